@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import sys
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import product
@@ -37,7 +38,7 @@ from mosaik.testing.instruments import NodeDisk, require_sources, source_of
 from mosaik.testing.node import PATIENCE, ClusterNode
 from mosaik.testing.offline import read_log
 from mosaik.testing.ports import free_ports
-from mosaik.testing.process import Kill, NotRunning
+from mosaik.testing.process import NotRunning
 from mosaik.testing.proxy import Proxy, ProxyThread
 
 __all__ = ["Cluster"]
@@ -61,7 +62,7 @@ class Cluster:
             writes down what its machine does. Needs a system on which all of 127.0.0.0/8 is this
             machine, such as Linux. An error that ends the cluster's block then has a note where the replicas
             parted, if they did.
-        path: directories in which the nodes find modules beside the usual ones.
+        path: directories in which the nodes find modules beside the usual ones; `containers` has its own.
         hosts: a host for each node (`Hosts`, `containers`); all are on this one when not given.
 
     Attributes:
@@ -153,16 +154,15 @@ class Cluster:
                 "source": source_of(number),
             }
         settings = {"network": network, "storage": {"url": url}, **shared}
-        kill: Kill = os.kill
-        if host is not None:
-            wrapper, kill = [*host.wrapper, *wrapper], host.kill
+        python = [*wrapper, sys.executable] if host is None else host.python(wrapper)
+        kill = os.kill if host is None else host.kill
         return ClusterNode(
             name,
             self.directory,
             address,
             url,
             settings,
-            wrapper,
+            python,
             options,
             environ,
             kill,

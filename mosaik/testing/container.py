@@ -1,9 +1,9 @@
 """Containers as hosts for nodes: each runs in one of its own, on a network of theirs. It needs Docker.
 
-``docker run`` hands on what a node reports and is asked, so that a node in a container is a process like any
-other to a test. Only signals go another way: nobody can hand on SIGKILL and SIGSTOP. Should the test die, the
-node's standard input ends, and with it the node. `testcontainers`, which starts databases for tests, is for
-servers: it runs containers in the background, where nobody can talk to a node's standard input.
+`testcontainers` makes the network and the containers, and removes them. A container idles, as a machine does,
+and outlives the nodes that are killed in it, so that they keep their address. ``docker exec`` starts a node
+there and hands on what it reports and is asked: to a test it is a process like any other. Only signals go
+another way, since nobody can hand on SIGKILL and SIGSTOP.
 
 .. code-block:: python
 
@@ -20,48 +20,53 @@ import signal
 import sys
 import sysconfig
 from collections.abc import Generator, Sequence
-from contextlib import contextmanager
-from itertools import count
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import mosaik
 from mosaik.primitives.errors import ConfigError
-from mosaik.testing.hosts import tool
+from mosaik.testing.hosts import PORT, tool
 
 __all__ = ["Container", "containers"]
 
-_serial: Final = count(1)
-#: What stands behind it names an interpreter that the container has not got, and a process as the parent that
-#: it cannot see: of an option that is given twice the last one counts.
-_PYTHON: Final = ("sh", "-c", 'exec python "$@" --parent "$PPID"')
+_NEEDS: Final = "containers need the command `docker`, and an engine on this machine"
+#: Where, within its container, a node leaves the number of its process.
+_PID_FILE: Final = '"${TMPDIR:-/tmp}/mosaik.pid"'
+#: A node cannot see the parent that it is told of; of an option that is given twice the last one counts.
+_START: Final = f'echo $$ > {_PID_FILE} && exec "$@" --parent "$PPID"'
+_SIGNAL: Final = f'read pid < {_PID_FILE} && kill "-$1" "$pid"'
 
 
 class Container(NamedTuple):
-    """Where one node runs; there is a new container each time that it starts.
+    """Where one node runs, however often it is started.
 
     Attributes:
-        name: the container's.
+        id: the container's, as ``docker`` takes it.
         address: where the node listens.
-        wrapper: what stands before a command that runs in it.
     """
 
-    name: str
+    id: str
     address: str
-    wrapper: Sequence[str]
+
+    def python(self, wrapper: Sequence[str]) -> list[str]:
+        """The command that runs the image's Python for a node, behind a wrapper."""
+        return self._shell(_START, *wrapper, "python")
 
     def kill(self, pid: int, signum: signal.Signals) -> None:
-        """Sends a signal to the node, whose container a process of ours waits for.
+        """Sends a signal to the node, and not to the process ``pid`` that waits for it.
 
         Raises:
-            ProcessLookupError: the container cannot be reached; it may have ended.
+            ProcessLookupError: the node is not there yet, or no more.
         """
+        del pid
         try:
-            _docker("kill", "--signal", signum.name, self.name)
+            tool(*self._shell(_SIGNAL, str(signum.value)), needs="is the node running?")
         except ConfigError as error:
-            if signum is not signal.SIGKILL:
-                raise ProcessLookupError(str(error)) from error
-            os.kill(pid, signum)  # there is no container yet, or no more
+            raise ProcessLookupError(str(error)) from error
+
+    def _shell(self, script: str, *arguments: str) -> list[str]:
+        return ["docker", "exec", "--interactive", self.id, "sh", "-c", script, "sh", *arguments]
 
 
 @contextmanager
@@ -70,44 +75,59 @@ def containers(
     directory: str | os.PathLike[str],
     *,
     image: str = f"python:{sys.version_info.major}.{sys.version_info.minor}-slim",
-    network: str = "10.231.78",
+    path: Sequence[str | os.PathLike[str]] = (),
 ) -> Generator[Sequence[Container]]:
     """So many containers on a network of their own, as long as the block lasts.
 
     Args:
         number: of containers.
-        directory: the cluster's, which they share with this machine. The module of its state machine stands
-            there, too.
+        directory: the cluster's, which they share with this machine.
         image: has this Python; mosaik and what it needs are taken from this machine.
-        network: the first three numbers of addresses that nobody else uses.
+        path: directories in which the nodes find more modules, such as that of their state machine.
 
     Raises:
-        ConfigError: no Docker engine answers, or it refuses.
+        ConfigError: `testcontainers` or ``docker`` is missing, no engine answers, or it refuses.
     """
-    name = f"mosaik-{os.getpid()}-{next(_serial)}"
-    shared = Path(directory).absolute()
-    shared.mkdir(parents=True, exist_ok=True)
-    packages = [sysconfig.get_path("purelib"), sysconfig.get_path("platlib")]
-    ours = dict.fromkeys([f"{Path(mosaik.__file__).parents[1]}", *packages])
-    options = ["--rm", "--interactive", "--user", f"{os.getuid()}:{os.getgid()}"]
-    options += ["--workdir", f"{shared}", "--mount", f"type=bind,source={shared},target={shared}"]
-    for each in ours:
-        options += ["--mount", f"type=bind,source={each},target={each},readonly"]
-    options += ["--env", f"PYTHONPATH={os.pathsep.join(ours)}", "--network", name]
-
-    def container(node: int) -> Container:
-        own, ip = f"{name}-{node}", f"{network}.{node + 1}"  # the first address is the engine's
-        run = ["docker", "run", "--name", own, "--ip", ip, *options, image, *_PYTHON]
-        return Container(own, f"{ip}:4433", run)
-
-    _docker("network", "create", "--subnet", f"{network}.0/24", name)
     try:
-        # Fetches the image, which may take longer than anybody waits for a node.
-        _docker("run", "--rm", image, "true")
-        yield [container(node) for node in range(1, number + 1)]
-    finally:
-        _docker("network", "rm", name)
+        from docker.errors import DockerException
+        from testcontainers.core.container import DockerContainer
+        from testcontainers.core.network import Network
+    except ImportError as error:
+        raise ConfigError(f"{error}; containers need mosaik's extra `containers`") from error
+    # The command asks first: where nobody answers, Docker's library leaves its socket open.
+    tool("docker", "version", needs=_NEEDS)
+    shared = os.path.abspath(directory)
+    os.makedirs(shared, exist_ok=True)
+    modules = _modules(path)
+
+    with ExitStack() as made:
+
+        def start(network: Network) -> Container:
+            container = DockerContainer(
+                image,
+                command="sleep infinity",
+                env={"PYTHONPATH": os.pathsep.join(modules)},
+                volumes=[*((each, each, "ro") for each in modules), (shared, shared, "rw")],
+                network=network,
+                user=f"{os.getuid()}:{os.getgid()}",  # a node refuses keys that are somebody else's
+                working_dir=shared,
+            )
+            own = made.enter_context(container).get_container_id()
+            return Container(own, f"{container.get_docker_client().bridge_ip(own)}:{PORT}")
+
+        try:
+            network = made.enter_context(Network())
+            hosts = [start(network) for _ in range(number)]
+        except DockerException as error:
+            raise ConfigError(f"no container of {image} starts: {error}") from error
+        yield hosts
 
 
-def _docker(*arguments: str) -> None:
-    tool("docker", *arguments, needs="containers need Docker, and an engine that answers")
+def _modules(path: Sequence[str | os.PathLike[str]]) -> list[str]:
+    """The directories of this machine from which a node imports."""
+    for each in path:
+        if not os.path.isdir(each):  # the engine would make it, as root
+            raise ConfigError(f"containers(path=...) names {each}, which is no directory")
+    installed = sysconfig.get_path("purelib"), sysconfig.get_path("platlib")
+    places = (*path, Path(mosaik.__file__).parents[1], *installed)
+    return list(dict.fromkeys(os.path.abspath(each) for each in places))

@@ -31,11 +31,12 @@ from mosaik.primitives.errors import ConfigError
 if TYPE_CHECKING:
     from mosaik.testing.node import ClusterNode
 
-__all__ = ["Host", "Hosts", "tool"]
+__all__ = ["PORT", "Host", "Hosts", "tool"]
 
 #: A network that exists in these namespaces only, so that it may be in use elsewhere.
 _NETWORK: Final = "10.231.77"
-_PORT: Final = 4433
+#: Where a node listens that has a host to itself.
+PORT: Final = 4433
 #: Where `ip` keeps them.
 _NAMESPACES: Final = Path("/run/netns")
 #: The names of ours: the process that made them, and what each is.
@@ -54,10 +55,9 @@ class Host(NamedTuple):
     namespace: str
     address: str
 
-    @property
-    def wrapper(self) -> list[str]:
-        """What stands before a command that runs on it."""
-        return ["ip", "netns", "exec", self.namespace]
+    def python(self, wrapper: Sequence[str]) -> list[str]:
+        """The command that runs Python on it, behind a wrapper."""
+        return ["ip", "netns", "exec", self.namespace, *wrapper, sys.executable]
 
     def kill(self, pid: int, signum: signal.Signals) -> None:
         """Sends a signal to a process on it: it has a network of its own, and nothing else."""
@@ -78,7 +78,7 @@ class Hosts(Sequence[Host]):
         prefix = f"mosaik-{os.getpid()}-{next(_serial)}"
         self._switch: Final = f"{prefix}-switch"
         self._hosts: Final = [
-            Host(f"{prefix}-{each}", f"{_NETWORK}.{each}:{_PORT}") for each in range(1, number + 1)
+            Host(f"{prefix}-{each}", f"{_NETWORK}.{each}:{PORT}") for each in range(1, number + 1)
         ]
         self._made = ExitStack()
 
@@ -161,7 +161,9 @@ def tool(*command: str, needs: str) -> None:
         ConfigError: it failed or is not there; says what it needs.
     """
     try:
-        done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603  # no shell, and ours
+        done = subprocess.run(  # noqa: S603  # no shell, and ours
+            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+        )
     except FileNotFoundError as error:
         raise ConfigError(f"there is no command `{command[0]}`; {needs}") from error
     if done.returncode != 0:

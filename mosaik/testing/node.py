@@ -41,7 +41,7 @@ class ClusterNode:
         address: str,
         storage: str,
         settings: Mapping[str, Any],
-        wrapper: Sequence[str] = (),
+        python: Sequence[str] = (sys.executable,),
         options: Sequence[str] = (),
         environ: Mapping[str, str] | None = None,
         kill: Kill = os.kill,
@@ -55,7 +55,7 @@ class ClusterNode:
         self._result_type = result_type
         self._file = directory / f"{name}.toml"
         self._peer: PeerId | None = None
-        command = [*wrapper, sys.executable, "-m", "mosaik", "node", "--config", str(self._file)]
+        command = [*python, "-m", "mosaik", "node", "--config", str(self._file)]
         command += ["--events", "--control", "--parent", str(os.getpid()), *options]
         log = directory / f"{name}.log"
         self.process: Final = Process(command, log=log, environ=environ, kill=kill)

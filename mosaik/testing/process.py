@@ -7,8 +7,8 @@ import itertools
 import json
 import os
 import signal
+import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, TypeGuard
 
@@ -25,6 +25,9 @@ Kill = Callable[[int, signal.Signals], None]
 _MAX_LINE: Final = 256 * 1024 * 1024
 #: How much of what a process said last goes into an error.
 _TAIL: Final = 4000
+#: Seconds after which a signal that found nobody is sent again, and for how long.
+_AGAIN_AFTER: Final = 0.05
+_REACHED_WITHIN: Final = 30.0
 
 
 class ProcessEnded(MosaikError):
@@ -214,7 +217,11 @@ class Process:
         self._kill(self.pid, signum)
 
     async def kill(self) -> None:
-        """Ends it with SIGKILL and waits until it is gone. Killing twice does nothing."""
+        """Ends it with SIGKILL and waits until it is gone. Killing twice does nothing.
+
+        Raises:
+            ProcessEnded: it runs elsewhere, and no signal gets there.
+        """
         await self._end(signal.SIGKILL)
 
     async def stop(self, timeout: float = 30.0) -> int:
@@ -240,12 +247,24 @@ class Process:
     async def _end(self, signum: signal.Signals) -> int:
         if self._child is None:
             return 0
-        with suppress(ProcessEnded, ProcessLookupError):  # it may have ended by itself
-            self.send_signal(signum)
-            # A stopped process takes no other signal than SIGKILL before it goes on.
-            if signum is not signal.SIGKILL:
-                self.send_signal(signal.SIGCONT)
+        await self._deliver(signum)
+        # A stopped process takes no other signal than SIGKILL before it goes on.
+        if signum is not signal.SIGKILL:
+            await self._deliver(signal.SIGCONT)
         return await self.wait()
+
+    async def _deliver(self, signum: signal.Signals) -> None:
+        """Sends a signal until it arrives or the process has ended: what runs elsewhere begins later than
+        the command that waits for it."""
+        assert self._reader is not None
+        deadline = time.monotonic() + _REACHED_WITHIN
+        while self.running:
+            try:
+                return self.send_signal(signum)
+            except ProcessLookupError as error:
+                if time.monotonic() > deadline:
+                    raise self._unexpected(f"cannot be sent {signum.name}: {error}") from error
+            await asyncio.wait([self._reader], timeout=_AGAIN_AFTER)
 
     def _unexpected(self, what: str) -> ProcessEnded:
         said = (

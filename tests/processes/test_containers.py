@@ -2,36 +2,53 @@
 
 from __future__ import annotations
 
-import os
+import signal
+import sys
 from collections.abc import Generator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
+from docker.errors import NotFound
+from testcontainers.core.config import testcontainers_config
+from testcontainers.core.docker_client import DockerClient
 
-from mosaik.machines import Map
+from mosaik.machines import Counter, Map
 from mosaik.primitives.errors import ConfigError
 from mosaik.testing import Cluster, Container, Recorder, assert_nothing_lost, containers
-from tests.processes import docker
+from mosaik.testing.hosts import tool
+from tests.processes.engine import stand_in
 from tests.processes.kills import FAST
 
 
-@pytest.fixture(params=["engine", "stand-in"])
-def hosts(
-    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Generator[Sequence[Container]]:
-    network, stands_in = "10.231.78", request.param == "stand-in"
-    if stands_in:
-        docker.install(tmp_path)
-        monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-        network = "127.0.78"  # where this machine listens, too
-    with ExitStack() as stack:
-        try:
-            made = stack.enter_context(containers(3, tmp_path / "cluster", network=network))
-        except ConfigError as error:
-            if stands_in:
-                raise
-            pytest.skip(f"only the stand-in is tried: {error}")
+@pytest.fixture
+def standing_in(monkeypatch: pytest.MonkeyPatch) -> Generator[None]:
+    monkeypatch.setattr(testcontainers_config, "ryuk_disabled", True)  # the reaper is an image
+    monkeypatch.setattr(testcontainers_config, "tc_properties", {})  # they may name another engine
+    with stand_in() as variables:
+        for name, value in variables.items():
+            monkeypatch.setenv(name, value)
+        yield
+
+
+@pytest.fixture(params=["docker", "stand-in"])
+def engine(request: pytest.FixtureRequest) -> Generator[DockerClient]:
+    if request.param == "stand-in":
+        request.getfixturevalue("standing_in")
+    try:
+        tool("docker", "version", needs="only the stand-in is tried")
+    except ConfigError as error:
+        if request.param == "stand-in":
+            raise
+        pytest.skip(f"no Docker engine answers: {error}")
+    found = DockerClient()
+    with closing(found.client):
+        yield found
+
+
+@pytest.fixture
+def hosts(engine: DockerClient, tmp_path: Path) -> Generator[Sequence[Container]]:
+    with containers(3, tmp_path / "cluster") as made:
         yield made
 
 
@@ -61,10 +78,64 @@ async def test_a_cluster_in_containers_is_one_like_any_other(
     assert_nothing_lost(recorder.acknowledged, await cluster.logs(Map(str, str).command_type))
 
 
-def test_without_docker_it_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_node_that_is_killed_while_it_starts_can_start_again(
+    engine: DockerClient, tmp_path: Path
+) -> None:
+    with containers(1, tmp_path) as hosts:
+        async with Cluster(tmp_path, nodes=1, consensus=FAST, hosts=hosts) as cluster:
+            (node,) = cluster.nodes
+            await node.kill()
+            for _ in range(3):
+                await node.process.start()  # does not wait for a word of it
+                await node.kill()
+                assert node.process.exit_status == 128 + signal.SIGKILL
+            await node.start()
+            await node.serves()
+
+
+async def test_a_node_has_its_wrapper_and_its_own_machine(
+    engine: DockerClient, tmp_path: Path
+) -> None:
+    source, place = tmp_path / "my source", tmp_path / "my cluster"
+    source.mkdir()
+    (source / "mine.py").write_text(
+        "import os, mosaik.machines\nmake = getattr(mosaik.machines, os.environ['MACHINE'])\n"
+    )
+    wrapper = ["env", "MACHINE=Counter"]
+    with containers(1, place, path=[source]) as hosts:
+        async with Cluster(
+            place, nodes=1, consensus=FAST, machine="mine:make", wrapper=wrapper, hosts=hosts
+        ) as cluster:
+            leader = await cluster.leader()
+            _, value = await leader.execute(Counter.Increment(5))
+    assert value == 5
+
+
+def test_two_clusters_stand_side_by_side_and_leave_nothing(
+    engine: DockerClient, tmp_path: Path
+) -> None:
+    with containers(1, tmp_path / "a") as (one,), containers(1, tmp_path / "b") as (other,):
+        assert one.address != other.address
+        (network,) = engine.get_container(one.id)["NetworkSettings"]["Networks"]
+        engine.client.networks.get(network)
+    with pytest.raises(NotFound):
+        engine.client.containers.get(one.id)
+    with pytest.raises(NotFound):
+        engine.client.networks.get(network)
+
+
+@pytest.mark.usefixtures("standing_in")
+def test_whatever_is_missing_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refusal(*path: Path) -> str:
+        with pytest.raises(ConfigError) as raised, ExitStack() as stack:
+            stack.enter_context(containers(1, tmp_path, image="none", path=path))
+        return str(raised.value)
+
+    assert "no container of none starts" in refusal()
+    assert "nowhere, which is no directory" in refusal(tmp_path / "nowhere")
+    monkeypatch.setenv("DOCKER_HOST", "unix:///nowhere")
+    assert "no engine answers" in refusal()
     monkeypatch.setenv("PATH", str(tmp_path))
-    with (
-        pytest.raises(ConfigError, match="no command `docker`; containers need Docker"),
-        containers(1, tmp_path),
-    ):
-        pass
+    assert "there is no command `docker`" in refusal()
+    monkeypatch.setitem(sys.modules, "testcontainers.core.container", None)
+    assert "extra `containers`" in refusal()

@@ -177,3 +177,18 @@ async def test_what_the_application_prints_is_no_event(make: Make, tmp_path: Pat
     await process.until("here")
     assert [event["event"] for event in process.events] == ["here"]
     assert (tmp_path / "log").read_text() == "hello\n5\n"
+
+
+async def test_a_process_that_no_signal_reaches_is_not_waited_for_for_ever(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def unreachable(pid: int, signum: signal.Signals) -> None:
+        raise ProcessLookupError("its host is away")
+
+    monkeypatch.setattr("mosaik.testing.process._REACHED_WITHIN", 0.1)
+    process = Process(["cat"], log=tmp_path / "log", kill=unreachable)
+    await process.start()
+    with pytest.raises(ProcessEnded, match="cannot be sent SIGKILL: its host is away"):
+        await process.kill()
+    os.kill(process.pid, signal.SIGKILL)
+    await process.wait()
