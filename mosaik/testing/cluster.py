@@ -87,6 +87,10 @@ class Cluster:
     ) -> None:
         if hosts is not None and (instrumented or len(hosts) != nodes):
             raise ConfigError(f"{nodes} nodes need {nodes} hosts, whose wires no instruments hold")
+        if path and any(isinstance(host, Container) for host in hosts or ()):
+            raise ConfigError(
+                "a container sees only what is mounted: write containers(..., path=...)"
+            )
         self.directory: Final = Path(directory).absolute()
         self.network: Final = network
         self.settings: Final[Mapping[str, Any]] = {

@@ -16,9 +16,11 @@ another way, since nobody can hand on SIGKILL and SIGSTOP.
 from __future__ import annotations
 
 import os
+import shlex
 import signal
 import sys
 import sysconfig
+import tempfile
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -98,19 +100,23 @@ def containers(
     tool("docker", "version", needs=_NEEDS)
     shared = os.path.abspath(directory)
     os.makedirs(shared, exist_ok=True)
-    modules = _modules(path)
+    modules, user = _modules(path), _user()
 
-    with ExitStack() as made:
+    with _lifeline() as lifeline, ExitStack() as made:
+        volumes = [*((each, each, "ro") for each in (*modules, lifeline)), (shared, shared, "rw")]
 
         def start(network: Network) -> Container:
             container = DockerContainer(
                 image,
-                command="sleep infinity",
+                command=shlex.join(["cat", lifeline]),
                 env={"PYTHONPATH": os.pathsep.join(modules)},
-                volumes=[*((each, each, "ro") for each in modules), (shared, shared, "rw")],
+                volumes=volumes,
                 network=network,
-                user=f"{os.getuid()}:{os.getgid()}",  # a node refuses keys that are somebody else's
                 working_dir=shared,
+                user=user,
+                # Neither remapped users nor SELinux shall stand between a node and our files.
+                userns_mode="host",
+                security_opt=["label=disable"],
             )
             own = made.enter_context(container).get_container_id()
             return Container(own, f"{container.get_docker_client().bridge_ip(own)}:{PORT}")
@@ -118,9 +124,28 @@ def containers(
         try:
             network = made.enter_context(Network())
             hosts = [start(network) for _ in range(number)]
-        except DockerException as error:
-            raise ConfigError(f"no container of {image} starts: {error}") from error
+        except (DockerException, OSError, RuntimeError) as error:  # the last are testcontainers'
+            raise ConfigError(
+                f"no container of {image} starts: {error}; if it is the reaper of testcontainers that "
+                "fails, set TESTCONTAINERS_RYUK_DISABLED=true"
+            ) from error
         yield hosts
+
+
+@contextmanager
+def _lifeline() -> Generator[str]:
+    """A named pipe that ends with this process, however that ends, and so does a container that reads it."""
+    with tempfile.TemporaryDirectory(prefix="mosaik-") as place:
+        pipe = os.path.join(place, "lifeline")
+        os.mkfifo(pipe)
+        with open(pipe, "r+b", buffering=0):  # for reading too, or it would wait for a reader
+            yield pipe
+
+
+def _user() -> str:
+    """Who we are within a container: a node refuses keys that are somebody else's."""
+    security = tool("docker", "info", "--format", "{{.SecurityOptions}}", needs=_NEEDS)
+    return "0:0" if "rootless" in security else f"{os.getuid()}:{os.getgid()}"
 
 
 def _modules(path: Sequence[str | os.PathLike[str]]) -> list[str]:

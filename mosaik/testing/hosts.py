@@ -41,6 +41,8 @@ PORT: Final = 4433
 _NAMESPACES: Final = Path("/run/netns")
 #: The names of ours: the process that made them, and what each is.
 _OURS: Final = re.compile(r"mosaik-(\d+)-\d+-(?:\d+|switch)")
+#: Seconds that a program of the system may take.
+_HANGS_AFTER: Final = 30.0
 _serial: Final = count(1)
 
 
@@ -154,17 +156,25 @@ def _ip(*arguments: str) -> None:
     )
 
 
-def tool(*command: str, needs: str) -> None:
-    """Runs a program of the system, and waits for it.
+def tool(*command: str, needs: str) -> str:
+    """Runs a program of the system, and answers what it printed.
 
     Raises:
-        ConfigError: it failed or is not there; says what it needs.
+        ConfigError: it failed, hangs or is not there; says what it needs.
     """
     try:
         done = subprocess.run(  # noqa: S603  # no shell, and ours
-            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=_HANGS_AFTER,
         )
     except FileNotFoundError as error:
         raise ConfigError(f"there is no command `{command[0]}`; {needs}") from error
+    except subprocess.TimeoutExpired as error:
+        raise ConfigError(f"{error}; {needs}") from error
     if done.returncode != 0:
         raise ConfigError(f"`{' '.join(command)}` failed: {done.stderr.strip()}; {needs}")
+    return done.stdout

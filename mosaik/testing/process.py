@@ -212,7 +212,7 @@ class Process:
         """Sends it a signal.
 
         Raises:
-            ProcessEnded: there is no process.
+            ProcessEnded: there is no process. ProcessLookupError: it has just ended, or not begun yet.
         """
         self._kill(self.pid, signum)
 
@@ -260,7 +260,10 @@ class Process:
         deadline = time.monotonic() + _REACHED_WITHIN
         while self.running:
             try:
-                return self.send_signal(signum)
+                if self._kill is os.kill:
+                    return self.send_signal(signum)
+                # The way is long. Clients go on meanwhile, or the signal would never meet a command.
+                return await asyncio.to_thread(self._kill, self.pid, signum)
             except ProcessLookupError as error:
                 if time.monotonic() > deadline:
                     raise self._unexpected(f"cannot be sent {signum.name}: {error}") from error

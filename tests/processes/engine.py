@@ -1,8 +1,8 @@
 """Stands in for Docker where no engine answers: for its API, and for the command ``docker exec``.
 
-A container is a directory that holds what it was made with, and has an address of the loopback network. As with
-an engine, what runs in it gets nothing of the caller's environment, and is not the process that the caller
-started. Nothing is isolated, and nothing is mounted.
+A container is a directory that holds what it was made with, and has an address of the loopback network.
+As with an engine, what runs in it gets nothing of the caller's environment, and is not the process that the
+caller started. Nothing is isolated, and nothing is mounted.
 """
 
 from __future__ import annotations
@@ -67,7 +67,8 @@ class _Engine(UnixStreamServer):
             case ["POST", _, "containers", _, "start"]:
                 return {}
             case ["GET", _, "networks" | "containers", name, *_] if (self._place / name).exists():
-                return {"Id": name}
+                asked = _made(self._place / name)
+                return {"Id": name, "Config": asked, "HostConfig": asked.get("HostConfig")}
             case ["DELETE", _, "networks" | "containers", name]:
                 shutil.rmtree(self._place / name)
                 return {}
@@ -104,6 +105,9 @@ def _docker(place: str, *words: str) -> int | str:
     match words:
         case ["version"]:
             return 0 if place in os.environ["DOCKER_HOST"] else "no engine answers"
+        case ["info", "--format", "{{.SecurityOptions}}"]:
+            print(os.environ.get("STAND_IN_SECURITY", "[name=seccomp]"))
+            return 0
         case ["exec", "--interactive", name, *command]:
             made = _made(Path(place, name))
             environ = dict(each.split("=", 1) for each in made["Env"])

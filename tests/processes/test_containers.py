@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import signal
+import subprocess
 import sys
+import sysconfig
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -24,14 +27,23 @@ from tests.processes.kills import FAST
 @pytest.fixture
 def standing_in(monkeypatch: pytest.MonkeyPatch) -> Generator[None]:
     monkeypatch.setattr(testcontainers_config, "ryuk_disabled", True)  # the reaper is an image
-    monkeypatch.setattr(testcontainers_config, "tc_properties", {})  # they may name another engine
+    # What somebody has set up for a real engine is not meant for this one.
+    monkeypatch.setattr(testcontainers_config, "tc_properties", {})
+    monkeypatch.setattr(testcontainers_config, "docker_auth_config", None)
+    monkeypatch.setattr(testcontainers_config, "hub_image_name_prefix", "")
+    monkeypatch.delenv("DOCKER_TLS_VERIFY", raising=False)
+    monkeypatch.delenv("DOCKER_CERT_PATH", raising=False)
     with stand_in() as variables:
         for name, value in variables.items():
             monkeypatch.setenv(name, value)
         yield
 
 
-@pytest.fixture(params=["docker", "stand-in"])
+#: The first test on a real engine fetches images.
+DOCKER = pytest.param("docker", marks=pytest.mark.timeout(280))
+
+
+@pytest.fixture(params=[DOCKER, "stand-in"])
 def engine(request: pytest.FixtureRequest) -> Generator[DockerClient]:
     if request.param == "stand-in":
         request.getfixturevalue("standing_in")
@@ -103,6 +115,8 @@ async def test_a_node_has_its_wrapper_and_its_own_machine(
     )
     wrapper = ["env", "MACHINE=Counter"]
     with containers(1, place, path=[source]) as hosts:
+        with pytest.raises(ConfigError, match="sees only what is mounted"):
+            Cluster(place, nodes=1, path=[source], hosts=hosts)
         async with Cluster(
             place, nodes=1, consensus=FAST, machine="mine:make", wrapper=wrapper, hosts=hosts
         ) as cluster:
@@ -122,6 +136,44 @@ def test_two_clusters_stand_side_by_side_and_leave_nothing(
         engine.client.containers.get(one.id)
     with pytest.raises(NotFound):
         engine.client.networks.get(network)
+
+
+@pytest.mark.parametrize("engine", [DOCKER], indirect=True)
+def test_a_container_ends_when_its_test_is_killed(engine: DockerClient, tmp_path: Path) -> None:
+    program = (
+        "from mosaik.testing import containers\n"
+        "with containers(1, '.') as (host,): input(host.id + '\\n')"
+    )
+    environ = os.environ | {"TESTCONTAINERS_RYUK_DISABLED": "true", "TMPDIR": str(tmp_path)}
+    pipe = subprocess.PIPE
+    with subprocess.Popen(
+        [sys.executable, "-c", program], stdin=pipe, stdout=pipe, cwd=tmp_path, env=environ
+    ) as test:
+        assert test.stdout is not None
+        container = engine.client.containers.get(test.stdout.readline().decode().strip())
+        assert container.exec_run("true").exit_code == 0
+        test.kill()
+    try:
+        assert container.wait(timeout=30)["StatusCode"] == 0
+    finally:
+        container.remove(force=True)
+        engine.client.networks.get(container.attrs["HostConfig"]["NetworkMode"]).remove()
+
+
+@pytest.mark.parametrize("engine", ["stand-in"], indirect=True)
+@pytest.mark.parametrize(("security", "user"), [("[]", "1234:567"), ("[name=rootless]", "0:0")])
+def test_a_container_is_our_user_and_writes_to_the_cluster_alone(
+    engine: DockerClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, security: str, user: str
+) -> None:
+    monkeypatch.setenv("STAND_IN_SECURITY", security)
+    monkeypatch.setattr(os, "getuid", lambda: 1234)  # root would be the same in both
+    monkeypatch.setattr(os, "getgid", lambda: 567)
+    with containers(1, tmp_path) as (host,):
+        made = engine.client.containers.get(host.id).attrs
+    assert made["Config"]["User"] == user
+    mounts, packages = made["HostConfig"]["Binds"], sysconfig.get_path("purelib")
+    assert f"{packages}:{packages}:ro" in mounts
+    assert [each for each in mounts if each.endswith(":rw")] == [f"{tmp_path}:{tmp_path}:rw"]
 
 
 @pytest.mark.usefixtures("standing_in")

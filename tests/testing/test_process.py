@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import sys
+import threading
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
@@ -192,3 +193,16 @@ async def test_a_process_that_no_signal_reaches_is_not_waited_for_for_ever(
         await process.kill()
     os.kill(process.pid, signal.SIGKILL)
     await process.wait()
+
+
+async def test_signals_that_go_a_long_way_go_together(tmp_path: Path) -> None:
+    both = threading.Barrier(2, timeout=10)
+
+    def far(pid: int, signum: signal.Signals) -> None:
+        both.wait()
+        os.kill(pid, signum)
+
+    processes = [Process(["cat"], log=tmp_path / "log", kill=far) for _ in range(2)]
+    await asyncio.gather(*(process.start() for process in processes))
+    await asyncio.gather(*(process.kill() for process in processes))
+    assert [process.exit_status for process in processes] == [-signal.SIGKILL] * 2
