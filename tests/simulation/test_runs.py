@@ -23,12 +23,7 @@ from mosaik.consensus.core import Core
 from mosaik.groups import Bonds, Group
 from mosaik.primitives.errors import GroupTerminated, HistoryLost, MosaikError
 from mosaik.testing.linearizability import (
-    MapEntry,
-    Operation,
     Vacuous,
-    check_linearizable,
-    require_telling,
-    with_stale_read,
 )
 from mosaik.testing.simulation import (
     Outcome,
@@ -46,8 +41,8 @@ from mosaik.testing.simulation.rules import watch
 from mosaik.testing.simulation.runner import REQUIRED, replay_command, scenario_of, shrink
 from mosaik.testing.simulation.scheduler import Scheduler
 from mosaik.testing.simulation.seeds import ENOUGH
-from tests.linearizability.kinds import inserted, is_exchange, is_read
 from tests.simulation.bugs import BUGS
+from tests.simulation.telling import Watched, asked_under_load
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -62,14 +57,6 @@ def test_a_fault_that_does_nothing_does_not_count() -> None:
 def test_replicas_read_what_has_left_their_memory() -> None:
     drawn = replace(scenario_of(1), tail_entries=24)
     assert run_seed(1, drawn).counts["fetches"]
-
-
-def asked_under_load(simulation: Simulation) -> list[Operation]:
-    """The clients' history without the reads at its end, which are asked all at once."""
-    operations = simulation.clients.recorded.operations()
-    return [
-        each for each in operations if each.client in range(PASSING, simulation.scenario.clients)
-    ]
 
 
 def test_each_client_asks_for_one_thing_at_a_time() -> None:
@@ -274,28 +261,6 @@ def test_a_group_that_stays_dead_is_noticed() -> None:
     assert not run_seed(5, drawn).violation
 
 
-class Watched(Simulation):
-    """Notes on the clients' clock when leaders changed: from one's end to its successor's beginning."""
-
-    def __init__(self, seed: int, scenario: Scenario | None = None) -> None:
-        super().__init__(seed, scenario)
-        self.changes: list[tuple[float, float]] = []
-        self._leader: SimNode | None = None
-        #: When whoever led last stepped down or crashed.
-        self._ended: float | None = None
-
-    def note(self, line: str) -> None:
-        """Whatever happens is noted, and so no leader comes or goes between two notes."""
-        super().note(line)
-        if self._leader is not None and not self._leader.leading:
-            self._leader, self._ended = None, self.clients.recorded.mark()
-        if self._leader is None:
-            self._leader = next((node for node in self.nodes if node.leading), None)
-            # The first leader of all follows nobody.
-            if self._leader is not None and self._ended is not None:
-                self.changes.append((self._ended, self.clients.recorded.mark()))
-
-
 def test_where_no_leader_changes_a_history_shows_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     # Of two nodes none can be missed, so that no leader has to go at the end; nor do both lose entries then.
     monkeypatch.setattr(settle, "_SCATTERED", 0.0)
@@ -304,9 +269,7 @@ def test_where_no_leader_changes_a_history_shows_nothing(monkeypatch: pytest.Mon
     simulation.run()
     assert not simulation.ledger.counts["elections"]
     with pytest.raises(Vacuous, match="during any of 0 changes of leaders"):
-        require_telling(
-            asked_under_load(simulation), simulation.changes, reads=is_read, exchanges=is_exchange
-        )
+        simulation.require_telling()
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -318,7 +281,5 @@ def test_the_history_of_a_seed_shows_something(seed: int) -> None:
     simulation = Watched(seed, replace(drawn, clients=6, faults=faults))
     simulation.run()
     operations = asked_under_load(simulation)
-    require_telling(operations, simulation.changes, reads=is_read, exchanges=is_exchange)
+    simulation.require_telling()
     assert sum(each.ended is None for each in operations) >= 5, "outcomes that nobody knows"
-    stale = with_stale_read(operations, reads=is_read, written=inserted)
-    assert check_linearizable(stale, MapEntry())

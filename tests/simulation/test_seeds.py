@@ -6,23 +6,46 @@ from collections.abc import Callable
 
 import pytest
 
-from mosaik.testing.simulation import FAULTS, Summary, run_seed, run_seeds
+from mosaik.testing.linearizability import Vacuous
+from mosaik.testing.simulation import FAULTS, Simulation, Summary, run_seed, run_seeds, runner
 from mosaik.testing.simulation.runner import REQUIRED, replay_command, run_beyond
 from mosaik.testing.simulation.seeds import ENOUGH
+from tests.simulation.telling import Watched
 
 PARTS, SEEDS = 6, 50
 BEYOND = 12
+#: Of each part's seeds, at least so many have a history that shows something. About four of five do, since
+#: calm ones are drawn, too, and among fifty that scatters by three seeds.
+TELLING = 2 / 3
+
+
+class Counted(Watched):
+    """Counts whether its history shows something, and says why not."""
+
+    def run(self) -> Simulation:
+        super().run()
+        try:
+            self.require_telling()
+        except Vacuous as why:
+            print(f"seed {self.seed}: {why}")
+        else:
+            self.ledger.counts["telling histories"] += 1
+        return self
 
 
 @pytest.mark.timeout(280)
 @pytest.mark.parametrize("part", range(PARTS))
-def test_no_seed_breaks_a_rule(part: int, record_property: Callable[[str, object], None]) -> None:
+def test_no_seed_breaks_a_rule(
+    part: int, record_property: Callable[[str, object], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(runner, "Simulation", Counted)  # the same runs, looked at more closely
     summary = Summary(REQUIRED, replay_command)
     for outcome in run_seeds(run_seed, part * SEEDS, SEEDS, workers=1):
         summary.add(outcome)
     record_property("simulation", (summary.seeds, summary.steps, dict(summary.counts)))
     assert summary.seeds >= ENOUGH, "too few to say whether they reach anything"
     assert summary.passed, "\n".join(summary.lines())
+    assert summary.counts["telling histories"] >= TELLING * SEEDS, "too many histories are vacuous"
     # A fault that is drawn and never done would prove nothing.
     happen = [*(f"fault: {name}" for name in FAULTS), "scattered damage", "places given away"]
     assert [name for name in happen if not summary.counts[name]] == []

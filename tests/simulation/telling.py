@@ -1,0 +1,58 @@
+"""Whether the history of a simulated seed could have shown anything."""
+
+from __future__ import annotations
+
+from typing import TextIO
+
+from mosaik.testing.linearizability import (
+    MapEntry,
+    Operation,
+    check_linearizable,
+    require_telling,
+    with_stale_read,
+)
+from mosaik.testing.simulation import Scenario, Simulation
+from mosaik.testing.simulation.clients import PASSING
+from mosaik.testing.simulation.node import SimNode
+from tests.linearizability.kinds import inserted, is_exchange, is_read
+
+__all__ = ["Watched", "asked_under_load"]
+
+
+def asked_under_load(simulation: Simulation) -> list[Operation]:
+    """The clients' history without the reads at its end, which are asked all at once."""
+    operations = simulation.clients.recorded.operations()
+    return [
+        each for each in operations if each.client in range(PASSING, simulation.scenario.clients)
+    ]
+
+
+class Watched(Simulation):
+    """Notes on the clients' clock when leaders changed: from one's end to its successor's beginning."""
+
+    def __init__(
+        self, seed: int, scenario: Scenario | None = None, *, trace: TextIO | None = None
+    ) -> None:
+        super().__init__(seed, scenario, trace=trace)
+        self.changes: list[tuple[float, float]] = []
+        self._leader: SimNode | None = None
+        #: When whoever led last stepped down or crashed.
+        self._ended: float | None = None
+
+    def note(self, line: str) -> None:
+        """Whatever happens is noted, and so no leader comes or goes between two notes."""
+        super().note(line)
+        if self._leader is not None and not self._leader.leading:
+            self._leader, self._ended = None, self.clients.recorded.mark()
+        if self._leader is None:
+            self._leader = next((node for node in self.nodes if node.leading), None)
+            # The first leader of all follows nobody.
+            if self._leader is not None and self._ended is not None:
+                self.changes.append((self._ended, self.clients.recorded.mark()))
+
+    def require_telling(self) -> None:
+        """Raises `Vacuous` unless there was something to get wrong, and the checker would have seen it."""
+        operations = asked_under_load(self)
+        require_telling(operations, self.changes, reads=is_read, exchanges=is_exchange)
+        stale = with_stale_read(operations, reads=is_read, written=inserted)
+        assert check_linearizable(stale, MapEntry()), "the checker let a stale read pass"
