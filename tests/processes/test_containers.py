@@ -191,3 +191,9 @@ def test_whatever_is_missing_is_named(tmp_path: Path, monkeypatch: pytest.Monkey
     assert "there is no command `docker`" in refusal()
     monkeypatch.setitem(sys.modules, "testcontainers.core.container", None)
     assert "extra `containers`" in refusal()
+
+
+def test_a_command_that_hangs_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mosaik.testing.hosts._HANGS_AFTER", 0.1)
+    with pytest.raises(ConfigError, match=r"timed out.*an engine"):
+        tool("sleep", "5", needs="an engine")  # as `docker` does when its engine is stuck

@@ -22,9 +22,7 @@ from mosaik.consensus import election
 from mosaik.consensus.core import Core
 from mosaik.groups import Bonds, Group
 from mosaik.primitives.errors import GroupTerminated, HistoryLost, MosaikError
-from mosaik.testing.linearizability import (
-    Vacuous,
-)
+from mosaik.testing.linearizability import Vacuous
 from mosaik.testing.simulation import (
     Outcome,
     Property,
