@@ -18,13 +18,12 @@ from mosaik.testing.linearizability import (
     History,
     MapEntry,
     Operation,
-    assert_linearizable,
     check_linearizable,
     require_telling,
-    with_stale_read,
 )
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
-from tests.linearizability.kinds import inserted, is_exchange, is_read
+from tests.linearizability.kinds import is_exchange, is_read
+from tests.linearizability.stale import assert_linearizable_until_a_read_is_stale
 from tests.waiting import until
 
 KEYS = ("a", "b", "c")
@@ -133,9 +132,7 @@ async def test_every_history_has_an_order(world: World, seed: int) -> None:
     operations, changes = await recorded(world, seed)
     print(f"{len(operations)} operations, {sum(e.ended is None for e in operations)} unknown")
     require_telling(operations, changes, reads=is_read, exchanges=is_exchange)
-    assert_linearizable(operations, MapEntry())
-    stale = with_stale_read(operations, reads=is_read, written=inserted)
-    assert check_linearizable(stale, MapEntry())
+    assert_linearizable_until_a_read_is_stale(operations)
 
 
 async def test_the_planted_bug_that_reads_from_its_own_copy_is_found(world: World) -> None:

@@ -2,29 +2,32 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TextIO
 
 from mosaik.testing.linearizability import (
-    MapEntry,
     Operation,
-    check_linearizable,
     require_telling,
-    with_stale_read,
 )
 from mosaik.testing.simulation import Scenario, Simulation
-from mosaik.testing.simulation.clients import PASSING
 from mosaik.testing.simulation.node import SimNode
-from tests.linearizability.kinds import inserted, is_exchange, is_read
+from tests.linearizability.kinds import is_exchange, is_read
+from tests.linearizability.stale import assert_linearizable_until_a_read_is_stale
 
-__all__ = ["Watched", "asked_under_load"]
+__all__ = ["Watched", "asked_under_load", "busier"]
+
+
+def busier(scenario: Scenario) -> Scenario:
+    """With more clients, and more changes of leaders for them to meet."""
+    return replace(scenario, clients=6, faults={**scenario.faults, "isolate leader": 4.0})
 
 
 def asked_under_load(simulation: Simulation) -> list[Operation]:
     """The clients' history without the reads at its end, which are asked all at once."""
+    first = simulation.scenario.clients
+    last_askers = range(first, first + len(simulation.nodes))
     operations = simulation.clients.recorded.operations()
-    return [
-        each for each in operations if each.client in range(PASSING, simulation.scenario.clients)
-    ]
+    return [each for each in operations if each.client not in last_askers]
 
 
 class Watched(Simulation):
@@ -54,5 +57,4 @@ class Watched(Simulation):
         """Raises `Vacuous` unless there was something to get wrong, and the checker would have seen it."""
         operations = asked_under_load(self)
         require_telling(operations, self.changes, reads=is_read, exchanges=is_exchange)
-        stale = with_stale_read(operations, reads=is_read, written=inserted)
-        assert check_linearizable(stale, MapEntry()), "the checker let a stale read pass"
+        assert_linearizable_until_a_read_is_stale(operations)

@@ -40,7 +40,7 @@ from mosaik.testing.simulation.runner import REQUIRED, replay_command, scenario_
 from mosaik.testing.simulation.scheduler import Scheduler
 from mosaik.testing.simulation.seeds import ENOUGH
 from tests.simulation.bugs import BUGS
-from tests.simulation.telling import Watched, asked_under_load
+from tests.simulation.telling import Watched, asked_under_load, busier
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -62,7 +62,9 @@ def test_each_client_asks_for_one_thing_at_a_time() -> None:
     simulation = Simulation(3, drawn).run()
     last: dict[object, float] = {}
     passing = 0
-    for each in asked_under_load(simulation):
+    for each in simulation.clients.recorded.operations():
+        if each.client not in range(PASSING, drawn.clients):
+            continue  # commands that are given together or by applications, and the last reads
         passing += each.client == PASSING
         if each.client != PASSING and each.client in last:
             assert last[each.client] <= each.call
@@ -273,10 +275,7 @@ def test_where_no_leader_changes_a_history_shows_nothing(monkeypatch: pytest.Mon
 @pytest.mark.parametrize("seed", range(3))
 def test_the_history_of_a_seed_shows_something(seed: int) -> None:
     """The clients' history is checked in each run; here it is shown that there is something to check."""
-    drawn = scenario_of(seed)
-    # One seed in a dozen has so few changes of leaders that nobody asks for anything during them.
-    faults = {**drawn.faults, "isolate leader": 5.0}
-    simulation = Watched(seed, replace(drawn, clients=6, faults=faults))
+    simulation = Watched(seed, busier(scenario_of(seed)))
     simulation.run()
     operations = asked_under_load(simulation)
     simulation.require_telling()

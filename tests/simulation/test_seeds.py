@@ -10,24 +10,26 @@ from mosaik.testing.linearizability import Vacuous
 from mosaik.testing.simulation import FAULTS, Simulation, Summary, run_seed, run_seeds, runner
 from mosaik.testing.simulation.runner import REQUIRED, replay_command, run_beyond
 from mosaik.testing.simulation.seeds import ENOUGH
-from tests.simulation.telling import Watched
+from tests.simulation.telling import Watched, busier
 
 PARTS, SEEDS = 6, 50
 BEYOND = 12
-#: Of each part's seeds, at least so many have a history that shows something. About four of five do, since
-#: calm ones are drawn, too, and among fifty that scatters by three seeds.
-TELLING = 2 / 3
+#: Of each part's seeds, at least so many have a history that shows something as they are drawn. The soak runs
+#: them that way only.
+TELLING = 4 / 5
 
 
 class Counted(Watched):
-    """Counts whether its history shows something, and says why not."""
+    """Fails unless its history shows something; a calm seed may show it in a second, busier run."""
 
     def run(self) -> Simulation:
         super().run()
         try:
             self.require_telling()
-        except Vacuous as why:
-            print(f"seed {self.seed}: {why}")
+        except Vacuous:
+            again = Watched(self.seed, busier(self.scenario))
+            again.run()
+            again.require_telling()
         else:
             self.ledger.counts["telling histories"] += 1
         return self
