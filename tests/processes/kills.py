@@ -11,6 +11,7 @@ import asyncio
 import json
 import random
 import shutil
+import signal
 import sys
 import tempfile
 from collections.abc import Generator, Mapping
@@ -22,13 +23,10 @@ from mosaik.machines import Map
 from mosaik.primitives.errors import MosaikError
 from mosaik.testing import Cluster, ClusterNode, Recorder, assert_nothing_lost
 from mosaik.testing.linearizability import (
-    MapEntry,
-    assert_linearizable,
-    check_linearizable,
     require_telling,
-    with_stale_read,
 )
-from tests.linearizability.kinds import inserted, is_exchange, is_read
+from tests.linearizability.kinds import is_exchange, is_read
+from tests.linearizability.stale import assert_linearizable_until_a_read_is_stale
 from tests.storage.servers import KINDS, ServerSubject, find
 
 __all__ = ["Kills", "run"]
@@ -97,7 +95,8 @@ class Kills:
     async def _kill_at_its_start(self) -> None:
         """While it opens its store, replays its log, or catches up."""
         await asyncio.sleep(self._moments.uniform(0, SPREAD))  # as below
-        await self._victim.restart()
+        await _kill(self._victim)
+        await self._victim.start()
         self.kills += 1
 
     async def _kill_one(self) -> None:
@@ -107,7 +106,7 @@ class Kills:
         # Every other time the leader: the others' deaths interrupt less.
         victim = self._moments.choice(self.cluster.nodes) if self.kills % 2 else leader
         began = self.recorder.history.mark()
-        await victim.kill()
+        await _kill(victim)
         self.kills += 1
         others = [node for node in self.cluster.nodes if node is not victim]
         await self.cluster.leader(among=others)
@@ -147,6 +146,13 @@ class Kills:
         return Map.Insert(key, str(self._number))
 
 
+async def _kill(node: ClusterNode) -> None:
+    """A node that had ended by itself would be started again like a killed one, and nobody would know."""
+    await node.kill()
+    status = node.process.exit_status
+    assert status == -signal.SIGKILL, f"{node.name} had ended by itself, with status {status}"
+
+
 async def run(storage: str, kills: int, seed: int, directory: Path) -> dict[str, int]:
     """One round: load and kills, then everything is read again.
 
@@ -169,17 +175,14 @@ async def run(storage: str, kills: int, seed: int, directory: Path) -> dict[str,
         under_load = recorder.history.operations()
         require_telling(under_load, killing.changes, reads=is_read, exchanges=is_exchange)
         last = max(each.index for each in recorder.acknowledged)
-        await cluster.kill()
+        await asyncio.gather(*map(_kill, cluster.nodes))
         await cluster.start()  # cold: what they hold is what their disks hold
         for node in cluster.nodes:
             await node.reaches(last)
         await _reads_all(recorder, cluster.nodes)
     assert_nothing_lost(recorder.acknowledged, await cluster.logs(MACHINE.command_type))
     operations = recorder.history.operations()
-    assert_linearizable(operations, MapEntry())
-    stale = with_stale_read(operations, reads=is_read, written=inserted)
-    if not check_linearizable(stale, MapEntry()):
-        raise AssertionError("the checker let a read pass that was made stale")
+    assert_linearizable_until_a_read_is_stale(operations)
     return {
         "kills": killing.kills,
         "leaders killed": len(killing.changes),

@@ -40,3 +40,11 @@ async def test_the_planted_bug_that_reads_weakly_is_found(
     monkeypatch.setattr(ClusterNode, "query", weak)
     with pytest.raises(NotLinearizable):
         await kills.run("lmdb", 2, seed=2, directory=tmp_path)
+
+
+async def test_a_node_that_ended_by_itself_does_not_pass_for_killed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ClusterNode, "kill", ClusterNode.stop)
+    with pytest.RaisesGroup(pytest.RaisesExc(AssertionError, match="had ended by itself")):
+        await kills.run("lmdb", 1, seed=1, directory=tmp_path)
