@@ -110,11 +110,11 @@ def test_keys_know_nothing_of_each_other() -> None:
 
 
 def test_ten_thousand_operations_on_a_hundred_keys() -> None:
-    """And then one read among them is made stale."""
+    """Five at a time run on one key. And then one read among them is made stale."""
     history = History()
     running: list[tuple[int, Any]] = []
     for number in range(10_000):
-        key = number % 100
+        key = number // 5 % 100
         asked = Read() if number % 3 == 0 else Write(number)
         running.append((history.begin(key, asked), None))
         if len(running) == 20:
@@ -123,7 +123,8 @@ def test_ten_thousand_operations_on_a_hundred_keys() -> None:
     operations = history.operations()
     values: dict[Any, Any] = {}
     answered: list[Operation] = []
-    for each in operations:  # in the order of their calls, which is one that they may have
+    # Of each five the last takes effect first: the order of their calls does not fit.
+    for each in (one for at in range(0, 10_000, 5) for one in reversed(operations[at : at + 5])):
         values[each.key] = (
             each.input.value if isinstance(each.input, Write) else values.get(each.key, ABSENT)
         )
