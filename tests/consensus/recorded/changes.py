@@ -124,8 +124,8 @@ class Why(Enum):
     NOBODY = "no key and no store stands for nobody, as etcd's node 0 does"
     UPDATED = "a member is what it was when it joined: there is no wish to update it"
     DEMOTED = (
-        "a voter is never made a learner: it leaves, and may come back as an observer, which is "
-        "somebody new"
+        "nobody can wish for a voter to be a learner: only the leader takes a vote away, from a store in "
+        "memory for a disk's sake; who wants to be rid of its own leaves, and comes back as somebody new"
     )
     TOGETHER = (
         "nobody can wish for two voters at once: whoever joins or leaves asks for itself, and the "
