@@ -39,7 +39,6 @@ class Operator:
     def ended(self, node: SimNode, cause: BaseException | None) -> None:
         """The group ended on a node: an operator looks at the reason and sets it right."""
         simulation = self.simulation
-        simulation.ledger.counts[f"ended: {type(cause).__name__}"] += 1
         if cause is None:
             return  # it left, which whoever asked for it handles
         if self._is_careful:

@@ -343,7 +343,9 @@ class Simulation:
 
     def terminated(self, node: SimNode, cause: BaseException | None) -> None:
         """The group ended on a node."""
-        self.note(f"{node.name}: the group ended: {type(cause).__name__}")
+        how = "as was asked" if cause is None else type(cause).__name__
+        self.note(f"{node.name}: the group ended: {how}")
+        self.ledger.counts[f"ended: {how}"] += 1
         if cause is not None and not node.disk.may_have_done(cause):
             self.failed(cause, f"{node.name}: the group ended")
             return
