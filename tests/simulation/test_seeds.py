@@ -7,7 +7,15 @@ from collections.abc import Callable
 import pytest
 
 from mosaik.testing.linearizability import Vacuous
-from mosaik.testing.simulation import FAULTS, Simulation, Summary, run_seed, run_seeds, runner
+from mosaik.testing.simulation import (
+    FAULTS,
+    Simulation,
+    Summary,
+    Violation,
+    run_seed,
+    run_seeds,
+    runner,
+)
 from mosaik.testing.simulation.runner import REQUIRED, replay_command, run_beyond
 from mosaik.testing.simulation.seeds import ENOUGH
 from tests.simulation.telling import Watched, busier
@@ -27,12 +35,18 @@ class Counted(Watched):
         try:
             self.require_telling()
         except Vacuous:
-            again = Watched(self.seed, busier(self.scenario))
-            again.run()
-            again.require_telling()
+            self._run_busier()
         else:
             self.ledger.counts["telling histories"] += 1
         return self
+
+    def _run_busier(self) -> None:
+        again = Watched(self.seed, busier(self.scenario))
+        try:
+            again.run()
+            again.require_telling()
+        except (Violation, Vacuous) as found:  # the seed's own replay would show nothing of it
+            raise AssertionError(f"only with busier(scenario_of({self.seed})): {found}") from found
 
 
 @pytest.mark.timeout(280)
