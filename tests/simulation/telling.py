@@ -18,8 +18,12 @@ __all__ = ["Watched", "asked_under_load", "busier"]
 
 
 def busier(scenario: Scenario) -> Scenario:
-    """With more clients, and more changes of leaders for them to meet."""
-    return replace(scenario, clients=6, faults={**scenario.faults, "isolate leader": 4.0})
+    """With more clients, and more changes of leaders for them to meet.
+
+    They are quick, too: an exchange is done only if nobody wrote its key since its client read it.
+    """
+    faults = {**scenario.faults, "isolate leader": 4.0}
+    return replace(scenario, clients=6, think_seconds=0.05, faults=faults)
 
 
 def asked_under_load(simulation: Simulation) -> list[Operation]:
