@@ -280,3 +280,12 @@ def test_the_history_of_a_seed_shows_something(seed: int) -> None:
     operations = asked_under_load(simulation)
     simulation.require_telling()
     assert sum(each.ended is None for each in operations) >= 5, "outcomes that nobody knows"
+
+
+def test_too_much_is_destroyed_also_where_the_storm_leaves_too_few_voters() -> None:
+    """In this seed two voters are left, and neither leads for long enough to promote a third."""
+    trace = io.StringIO()
+    assert not run_seed(994, scenario_of(994, beyond=True), trace=trace).violation
+    before, struck, _ = trace.getvalue().partition("fault: a majority of the disks is gone")
+    assert struck
+    assert before.count("the world heals") > 1, "this seed did not have to wait: it shows nothing"

@@ -15,13 +15,21 @@ __all__ = ["Beyond"]
 
 #: Virtual seconds for which one voter hears nothing before the newest entries of the others rot.
 _LAG: Final = 1.2
+#: After so many virtual seconds the other faults end, if there are still too few voters. Two voters stop
+#: whenever one of them is struck, and a storm may leave them no time to promote a third.
+_CALM_AT: Final = 60.0
 
 
 class Beyond:
-    """Destroys what a majority of the voters holds, once: their disks, or the newest entries on them."""
+    """Destroys what a majority of the voters holds, once: their disks, or the newest entries on them.
+
+    Attributes:
+        chosen: whether it is settled who is struck; from then on no other store may be given up.
+    """
 
     def __init__(self, simulation: Simulation) -> None:
         self.simulation: Final = simulation
+        self.chosen = False
         self._chance: Final = simulation.chance
         self._destroyed_at: int | None = None
         self._refused_before = 0
@@ -43,8 +51,11 @@ class Beyond:
         # One that was reborn since holds nothing that could be left.
         voters = [node for node in self.simulation.nodes if _replica_on(node) in named]
         if len(named) < 3 or len(voters) < len(named):
+            if self.simulation.faults.active and self.simulation.scheduler.now >= _CALM_AT:
+                self.simulation.faults.stop()
             self.simulation.scheduler.after(0.5, self._strike)
             return
+        self.chosen = True
         # Whoever is left stays there: nodes that met nobody who knows of the history would be right to begin
         # another one.
         self.simulation.faults.stop()

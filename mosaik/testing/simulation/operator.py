@@ -54,7 +54,7 @@ class Operator:
     @property
     def _is_careful(self) -> bool:
         """Too much was destroyed: with one more store given up, all may be gone that the others lack."""
-        return self.simulation.scenario.beyond and not self.simulation.faults.active
+        return self.simulation.beyond.chosen
 
     def quarantined(self, node: SimNode) -> None:
         """A node's replica found that its disk was rolled back: an operator does what it says."""
