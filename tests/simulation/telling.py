@@ -5,10 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TextIO
 
-from mosaik.testing.linearizability import (
-    Operation,
-    require_telling,
-)
+from mosaik.testing.linearizability import Operation, require_telling
 from mosaik.testing.simulation import Scenario, Simulation
 from mosaik.testing.simulation.node import SimNode
 from tests.linearizability.kinds import is_exchange, is_read
