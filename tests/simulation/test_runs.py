@@ -289,3 +289,17 @@ def test_too_much_is_destroyed_also_where_the_storm_leaves_too_few_voters() -> N
     before, struck, _ = trace.getvalue().partition("fault: a majority of the disks is gone")
     assert struck
     assert before.count("the world heals") > 1, "this seed did not have to wait: it shows nothing"
+
+
+def test_spoilt_stores_are_given_up_until_it_is_settled_who_is_struck() -> None:
+    """Before, a third voter may need a new store; afterwards it may hold the last copy."""
+    careful: list[bool] = []
+
+    class Noting(Simulation):
+        def note(self, line: str) -> None:
+            super().note(line)
+            if line == "the world heals":
+                careful.append(self.operator._is_careful)
+
+    Noting(994, scenario_of(994, beyond=True)).run()
+    assert careful == [False, True, True], "when the storm ends early, at the strike, at the end"
