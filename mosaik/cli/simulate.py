@@ -120,7 +120,7 @@ def _least(seed: int, scenario: Scenario, beyond: bool) -> dict[str, dict[str, s
     """What to add to a report: the least of a failing scenario that still fails."""
     from mosaik.testing.simulation.runner import replay_command, shrink
 
-    with counting("shrinking", 0, "scenarios") as count:
+    with counting("shrinking", None, "scenarios") as count:
         least = shrink(seed, scenario, progress=lambda: count(1))
     if least is None:
         return {}

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import pytest
 
-from mosaik.cli import main
+from mosaik.cli import counting, main
 from mosaik.groups.outcome import Pending
 from mosaik.groups.reads import Reads, answer
 from mosaik.testing.simulation import Property, run_seed
@@ -79,6 +79,7 @@ def test_what_is_broken_is_shrunk_and_can_be_seen_again(
         answer(reads._answer, query, pending)
 
     monkeypatch.setattr(Reads, "ask", at_once)
+    monkeypatch.setattr(counting, "_PAUSE", 0.0)
     first = next(seed for seed in range(20) if run_seed(seed).violation)
     status, out, err = run("--seeds", "2", "--seed", str(first), "--workers", "1", "--json")
     assert status == 1
@@ -87,6 +88,7 @@ def test_what_is_broken_is_shrunk_and_can_be_seen_again(
     failure, shrunk = report["failures"][0], report["shrunk"]
     # At once: a long run may be interrupted before it prints anything else.
     assert f"seed {first}: {failure['violation']}\n  replay: {failure['replay']}" in err
+    assert "shrinking: 1 scenarios\n" in err, "how many it will take is not known"
     assert failure["seed"] == first
     assert failure["replay"] == f"mosaik simulate --seed {first} --trace"
     assert Property.LINEARIZABLE.value in shrunk["violation"]
