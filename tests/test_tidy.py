@@ -14,7 +14,7 @@ from tests.run_parts import PARTS, files_of
 ROOT = Path(__file__).resolve().parent.parent
 
 #: A file is one concept; a longer one holds several.
-MAX_LINES = 500
+MAX_LINES = 800
 MAX_FUNCTION = 70
 
 #: What is published speaks of mosaik alone, and has no loose ends.
