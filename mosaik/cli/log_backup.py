@@ -20,7 +20,7 @@ from mosaik.primitives.errors import ConfigError, CorruptEntry
 from mosaik.storage.backup import BackupHead, cut_head, stream_backup
 from mosaik.storage.backup_file import backup_path, write_backup
 from mosaik.storage.closed import engine_of, opened_closed
-from mosaik.storage.contract import Storage, StorageEnvironment
+from mosaik.storage.contract import GroupLog, StorageEnvironment
 from mosaik.storage.environment import EngineEnvironment
 from mosaik.storage.findings import find_damage_in_look
 from mosaik.storage.transfer import LogHead, good_head, read_head, require_finished
@@ -66,13 +66,13 @@ def backup(url: str, file: Path, data_dir: Path | None, cut: bool, as_json: bool
         click.echo(f"{path}: {total:,} entries in {counted(len(logs), 'log')}, {human_size(size)}")
 
 
-def _before_damage(engine: EngineEnvironment) -> list[tuple[LogHead, Storage[Any]]]:
+def _before_damage(engine: EngineEnvironment) -> list[tuple[LogHead, GroupLog[Any]]]:
     """The logs, each up to where it is damaged; says what that is.
 
     Raises:
         CorruptEntry: a log has lost more than entries, or has nothing before its damage.
     """
-    logs: list[tuple[LogHead, Storage[Any]]] = []
+    logs: list[tuple[LogHead, GroupLog[Any]]] = []
     for group, _ in engine.survey():
         look = engine.look(group)
         head, url = good_head(look.log.identity, look.log), engine.describe().url
@@ -99,7 +99,7 @@ def _before_damage(engine: EngineEnvironment) -> list[tuple[LogHead, Storage[Any
 
 async def _write(
     environment: StorageEnvironment,
-    logs: list[tuple[LogHead, Storage[Any]]],
+    logs: list[tuple[LogHead, GroupLog[Any]]],
     path: Path,
     count: Count,
 ) -> int:

@@ -20,7 +20,7 @@ from mosaik.cli.stored import json_option
 from mosaik.cli.table import table_lines
 from mosaik.primitives.entry import Entry, join_sealed
 from mosaik.primitives.errors import ConfigError, StorageUnavailable
-from mosaik.storage.contract import Capability, LogIdentity, Storage
+from mosaik.storage.contract import Capability, GroupLog, LogIdentity
 from mosaik.storage.measure import BareFile, sealed_batches
 from mosaik.storage.registry import list_backends, open_storage
 from mosaik.storage.url import StorageURL
@@ -286,12 +286,12 @@ def _store(
 
     def start(size: int) -> Iterator[Callable[[], None]]:
         group = bytes([size % 251 + 1]) * 32
-        log: Storage[Any] = environment.log(LogIdentity(group=group, peer=_PEER, key=group))
+        log: GroupLog[Any] = environment.log(LogIdentity(group=group, peer=_PEER, key=group))
         return (_storing(log, batch) for batch in sealed_batches(size))
 
     power_safe = Capability.POWER_SAFE in environment.describe().capabilities
     return _Contender(name, directory, power_safe, start)
 
 
-def _storing(log: Storage[Any], batch: list[Entry[Any]]) -> Callable[[], None]:
+def _storing(log: GroupLog[Any], batch: list[Entry[Any]]) -> Callable[[], None]:
     return lambda: log.append(batch)

@@ -24,7 +24,7 @@ from mosaik.machines.machine import StateMachine
 from mosaik.machines.noop import NoOp
 from mosaik.primitives.codec import Codec
 from mosaik.primitives.errors import CodecError, ConfigError
-from mosaik.storage.contract import Storage, StorageEnvironment
+from mosaik.storage.contract import GroupLog, StorageEnvironment
 from mosaik.tickets.validator import TicketValidator
 
 __all__ = ["Joiner", "KeyStage", "MachineStage", "StorageStage"]
@@ -190,7 +190,7 @@ class MachineStage(_Joinable[C, Q, R]):
 
     def with_log_storage(
         self,
-        storage: str | StorageEnvironment | Storage[C],
+        storage: str | StorageEnvironment | GroupLog[C],
         *,
         allow_volatile: bool = False,
     ) -> StorageStage[C, Q, R]:
@@ -204,7 +204,7 @@ class MachineStage(_Joinable[C, Q, R]):
         Raises:
             ConfigError: it is none of these.
         """
-        if not isinstance(storage, str | Storage | StorageEnvironment):  # pyright: ignore[reportUnnecessaryIsInstance]  # as above
+        if not isinstance(storage, str | GroupLog | StorageEnvironment):  # pyright: ignore[reportUnnecessaryIsInstance]  # as above
             raise ConfigError(
                 f"with_log_storage takes a backend's name, a URL, or an opened store, not {storage!r}"
             )

@@ -20,9 +20,9 @@ from mosaik.primitives.membership import configuration_codec
 from mosaik.storage import (
     Capability,
     Description,
+    GroupLog,
     LogIdentity,
     Mendable,
-    Storage,
     StorageEnvironment,
     Writer,
     open_storage,
@@ -63,7 +63,7 @@ class StorageChoice:
 
     def __init__(
         self,
-        storage: str | StorageEnvironment | Storage[Any] | None = None,
+        storage: str | StorageEnvironment | GroupLog[Any] | None = None,
         *,
         allow_volatile: bool = False,
     ) -> None:
@@ -109,7 +109,7 @@ def _require_identity(node: Node, storage: str) -> None:
         )
 
 
-def recover(log: Storage[Any], peer: bytes) -> Recovered:
+def recover(log: GroupLog[Any], peer: bytes) -> Recovered:
     """What a log holds, as consensus starts from it. Reads a few entries and scans nothing.
 
     Raises:
@@ -138,7 +138,7 @@ def recover(log: Storage[Any], peer: bytes) -> Recovered:
     )
 
 
-def _newest(log: Storage[Any]) -> list[Entry[Any]]:
+def _newest(log: GroupLog[Any]) -> list[Entry[Any]]:
     """Entries up to the last one, as many as fit. Halved until they do, since sizes are unknown."""
     last = log.tail.index
     count = min(_NEWEST_ENTRIES, last - log.anchor.index)
@@ -156,7 +156,7 @@ class OpenedLog:
     def __init__(
         self,
         writer: Writer,
-        log: Storage[Any],
+        log: GroupLog[Any],
         identity: LogIdentity,
         recovered: Recovered,
         checksum_at_applied: int,
@@ -212,7 +212,7 @@ class OpenedLog:
         _lend(self._writer, self.identity, first, limit, found)
 
     @property
-    def storage(self) -> Storage[Any]:
+    def storage(self) -> GroupLog[Any]:
         """The log itself; to be touched in a `call` only."""
         return self._log
 
@@ -296,7 +296,7 @@ async def _open_writer(choice: StorageChoice, node: Node) -> Writer:
         return await Writer.open(
             lambda: open_storage(chosen, peer=node.peer, data_dir=node.data_dir)
         )
-    return Writer(chosen.environment if isinstance(chosen, Storage) else chosen)
+    return Writer(chosen.environment if isinstance(chosen, GroupLog) else chosen)
 
 
 async def open_damaged(choice: StorageChoice, config: GroupConfig, node: Node) -> DamagedLog:
@@ -330,13 +330,13 @@ async def open_log(
     """
     identity = _identity_of(config, node)
     decode = Codec[Any](command).decode
-    given = choice.storage if isinstance(choice.storage, Storage) else None
+    given = choice.storage if isinstance(choice.storage, GroupLog) else None
     writer = await _open_writer(choice, node)
 
     def opened(distrusted: bool) -> OpenedLog:
         environment = writer.environment
         if given is None or distrusted:
-            log: Storage[Any] = environment.log(identity, decode)
+            log: GroupLog[Any] = environment.log(identity, decode)
         else:
             check_given(identity, given.identity, environment.describe().url)
             log = given

@@ -2,7 +2,7 @@
 
 `open_storage` opens a store, `StorageEnvironment.log` a group's log in it, `Writer` does what blocks off
 the event loop. A backend is an `Engine` wrapped into an `EnginePlugin`, or implements `StorageEnvironment`
-and `Storage` itself; ``docs/storage.md`` has the rules.
+and `GroupLog` itself; ``docs/storage.md`` has the rules.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from __future__ import annotations
 from mosaik.storage.contract import (
     Capability,
     Description,
+    GroupLog,
     LogIdentity,
     Mendable,
-    Storage,
     StorageEnvironment,
     SyncMode,
 )
@@ -43,7 +43,7 @@ __all__ = [
     "Plugin",
     "Seconds",
     "Size",
-    "Storage",
+    "GroupLog",
     "StorageEnvironment",
     "StorageURL",
     "SyncMode",

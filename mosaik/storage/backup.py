@@ -40,7 +40,7 @@ from mosaik.primitives.errors import (
     StorageFormatTooNew,
     StorageUnavailable,
 )
-from mosaik.storage.contract import Storage
+from mosaik.storage.contract import GroupLog
 from mosaik.storage.transfer import LogHead, Report, follow
 
 __all__ = [
@@ -138,7 +138,7 @@ def cut_head(head: LogHead, tail: Anchor) -> LogHead:
 
 
 async def stream_backup(
-    head: BackupHead, logs: Sequence[tuple[LogHead, Storage[Any]]], call: Call
+    head: BackupHead, logs: Sequence[tuple[LogHead, GroupLog[Any]]], call: Call
 ) -> AsyncIterator[bytes]:
     """The bytes of a backup, a frame at a time.
 
@@ -172,7 +172,7 @@ async def stream_backup(
     yield _frame(_END, _ends.encode(BackupEnd(count, digest.digest())))
 
 
-def _reading(log: Storage[Any], first: int, last: int) -> Callable[[], list[Entry[Any]]]:
+def _reading(log: GroupLog[Any], first: int, last: int) -> Callable[[], list[Entry[Any]]]:
     return lambda: log.get_range(first, last, limit=_SLICE)
 
 

@@ -3,7 +3,7 @@
 Theory of operation
 -------------------
 A `StorageEnvironment` is one opened store. It holds the logs of any number of groups, has one writer,
-and commits batches of several logs in one transaction with one sync. A `Storage` is the log of one
+and commits batches of several logs in one transaction with one sync. A `GroupLog` is the log of one
 group in it. Every change goes through one door, `StorageEnvironment.commit`; the rest of the verbs
 are one-line calls of it.
 
@@ -28,7 +28,7 @@ __all__ = [
     "Description",
     "LogIdentity",
     "Mendable",
-    "Storage",
+    "GroupLog",
     "StorageEnvironment",
     "SyncMode",
 ]
@@ -88,7 +88,7 @@ class LogIdentity(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @runtime_checkable
-class Storage(Protocol[C]):
+class GroupLog(Protocol[C]):
     """The log of one group on one node.
 
     Reads raise `CorruptEntry` for an entry that was acknowledged and is not what was written,
@@ -217,12 +217,12 @@ class StorageEnvironment(Protocol):
         ...
 
     @overload
-    def log(self, identity: LogIdentity, decode: None = None) -> Storage[Any]: ...
+    def log(self, identity: LogIdentity, decode: None = None) -> GroupLog[Any]: ...
     @overload
-    def log(self, identity: LogIdentity, decode: Callable[[bytes], C]) -> Storage[C]: ...
+    def log(self, identity: LogIdentity, decode: Callable[[bytes], C]) -> GroupLog[C]: ...
     def log(
         self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None
-    ) -> Storage[Any]:
+    ) -> GroupLog[Any]:
         """Opens, or makes, the log of a group. Scans nothing.
 
         Args:
@@ -242,14 +242,14 @@ class StorageEnvironment(Protocol):
         """
         ...
 
-    def commit(self, batches: Sequence[tuple[Storage[Any], WriteBatch[Any]]]) -> None:
+    def commit(self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
         """Writes batches of several logs in one transaction with one sync, all or none.
 
         Every batch is validated before the transaction opens.
         """
         ...
 
-    def verify(self, log: Storage[Any], report: Callable[[int], None] | None = None) -> None:
+    def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
         """Reads every entry of a log; raises `CorruptEntry` for the first that is damaged.
 
         Args:
@@ -309,7 +309,7 @@ class Mendable(Protocol):
 
     def distrust(self, identity: LogIdentity, first: int) -> bool:
         """Opens a log, anew if it was open, without its entries from ``first`` on: that one was acknowledged
-        and is damaged, and nobody gave it back. They are `Storage.suspect` from then on, until others are
+        and is damaged, and nobody gave it back. They are `GroupLog.suspect` from then on, until others are
         written in their place.
 
         Returns:

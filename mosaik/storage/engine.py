@@ -11,7 +11,7 @@ A *row* is a run of sealed entries, at most `ROW_SIZE` bytes unless one entry is
 ones. The framework cuts rows when it truncates or prunes inside one; an engine never looks inside.
 *Meta* is one opaque value per log, a few hundred bytes, replaced when it changes.
 
-A backend may implement `StorageEnvironment` and `Storage` directly instead; then all of the contract
+A backend may implement `StorageEnvironment` and `GroupLog` directly instead; then all of the contract
 is its own business.
 """
 

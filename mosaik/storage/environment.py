@@ -31,7 +31,7 @@ from mosaik.primitives.errors import (
     StorageLocked,
     StorageMismatch,
 )
-from mosaik.storage.contract import Description, LogIdentity, Storage
+from mosaik.storage.contract import Description, GroupLog, LogIdentity
 from mosaik.storage.engine import Change, CountsOpenings, Engine
 from mosaik.storage.held import HeldEngine
 from mosaik.storage.identity import check_identity, check_parts, fresh_record, plain
@@ -162,7 +162,7 @@ class EngineEnvironment(HeldEngine):
             self._usable()
             return [self._records.identity(key) for key in self._records.groups()]
 
-    def commit(self, batches: Sequence[tuple[Storage[Any], WriteBatch[Any]]]) -> None:
+    def commit(self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
         with self._lock:
             engine = self._usable()
             if (watermark := self._watermark) is not None and watermark.overdue:
@@ -172,7 +172,7 @@ class EngineEnvironment(HeldEngine):
             if plans:
                 self._apply(engine, plans)
 
-    def verify(self, log: Storage[Any], report: Callable[[int], None] | None = None) -> None:
+    def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
         self._slot_of(log)
         verify(log, self.url, report)
 
@@ -205,7 +205,7 @@ class EngineEnvironment(HeldEngine):
             yield self._records.rows(slot.identity.group)
 
     def retire(self, slot: LogSlot) -> None:
-        """See `Storage.retire`."""
+        """See `GroupLog.retire`."""
         with self._lock:
             engine = self._usable(slot)
             log = slot.identity.group
@@ -336,7 +336,7 @@ class EngineEnvironment(HeldEngine):
     # -- writing ------------------------------------------------------------------------------------
 
     def _plan(
-        self, batches: Sequence[tuple[Storage[Any], WriteBatch[Any]]], engine: Engine
+        self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]], engine: Engine
     ) -> list[tuple[LogSlot, Plan]]:
         plans: list[tuple[LogSlot, Plan]] = []
         seen: set[bytes] = set()
@@ -417,7 +417,7 @@ class EngineEnvironment(HeldEngine):
         self._transact(engine, [Change(log=identity.group, drop=True, meta=meta)])
         return record
 
-    def _slot_of(self, log: Storage[Any]) -> LogSlot:
+    def _slot_of(self, log: GroupLog[Any]) -> LogSlot:
         if not isinstance(log, EngineLog) or log.environment is not self:
             raise InvalidBatch(f"{log!r} is not a log of this store", url=self.url)
         return log.slot

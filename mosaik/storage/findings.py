@@ -15,7 +15,7 @@ import msgspec
 from mosaik.primitives.durable import Anchor
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.errors import CorruptEntry, StorageUnavailable
-from mosaik.storage.contract import Storage
+from mosaik.storage.contract import GroupLog
 from mosaik.storage.log import Look
 
 __all__ = ["Finding", "find_damage", "find_damage_in_look", "read_past_damage"]
@@ -48,7 +48,7 @@ class Finding(msgspec.Struct, frozen=True):
         return f"{which}: {self.reason}"
 
 
-def find_damage(log: Storage[Any], report: Report | None = None) -> Iterator[Finding]:
+def find_damage(log: GroupLog[Any], report: Report | None = None) -> Iterator[Finding]:
     """Reads every entry of an opened log; gives each run of bad ones, ascending."""
     last = log.tail.index
     yield from _joined(_walk(log, last, last, report))
@@ -80,7 +80,7 @@ def _suspect(first: int, last: int) -> Finding:
     return Finding(first, last, reason, suspect=True)
 
 
-def _is_other(log: Storage[Any], mark: Anchor) -> bool:
+def _is_other(log: GroupLog[Any], mark: Anchor) -> bool:
     try:
         entry = log.get(mark.index)
     except (CorruptEntry, StorageUnavailable):
@@ -88,7 +88,7 @@ def _is_other(log: Storage[Any], mark: Anchor) -> bool:
     return entry is not None and (entry.term, entry.checksum) != (mark.term, mark.checksum)
 
 
-def _walk(log: Storage[Any], last: int, recorded: int, report: Report | None) -> Iterator[Finding]:
+def _walk(log: GroupLog[Any], last: int, recorded: int, report: Report | None) -> Iterator[Finding]:
     """Every bad entry up to ``last``, one by one; up to ``recorded`` the log's record knows their terms."""
     # What the next entry must continue; None behind a bad one, where nobody can tell.
     before: Anchor | None = log.anchor
@@ -112,7 +112,7 @@ def _walk(log: Storage[Any], last: int, recorded: int, report: Report | None) ->
 
 
 def read_past_damage(
-    log: Storage[Any], first: int, last: int
+    log: GroupLog[Any], first: int, last: int
 ) -> Iterator[list[Entry[Any]] | Finding]:
     """The entries from ``first`` to ``last``, in runs of about a megabyte; in the place of each that
     cannot be read, what is wrong with it."""
@@ -126,7 +126,7 @@ def _end_of(entry: Entry[Any]) -> Anchor:
     return Anchor(entry.term, entry.index, entry.checksum)
 
 
-def _good_run(log: Storage[Any], first: int, last: int) -> list[Entry[Any]] | Finding:
+def _good_run(log: GroupLog[Any], first: int, last: int) -> list[Entry[Any]] | Finding:
     """Entries that begin with ``first``, or what is wrong with that one."""
     try:
         entries = log.get_range(first, last, limit=_CHUNK)
@@ -142,7 +142,7 @@ def _good_run(log: Storage[Any], first: int, last: int) -> list[Entry[Any]] | Fi
 
 
 def _named(
-    log: Storage[Any], first: int, last: int, error: CorruptEntry | StorageUnavailable
+    log: GroupLog[Any], first: int, last: int, error: CorruptEntry | StorageUnavailable
 ) -> list[Entry[Any]] | Finding:
     if isinstance(error, CorruptEntry) and error.index == first:
         return Finding(first, first, error.reason)

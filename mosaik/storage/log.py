@@ -61,7 +61,7 @@ class Look(NamedTuple):
 
 
 class EngineLog(Generic[C]):
-    """Implements `Storage` over an engine. Made by `EngineEnvironment.log`."""
+    """Implements `GroupLog` over an engine. Made by `EngineEnvironment.log`."""
 
     def __init__(
         self,

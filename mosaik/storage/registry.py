@@ -20,7 +20,7 @@ import msgspec
 from mosaik.primitives.digest import DIGEST_SIZE
 from mosaik.primitives.errors import ConfigError, StorageUnavailable, UnknownScheme
 from mosaik.primitives.nearest import nearest
-from mosaik.storage.contract import Storage, StorageEnvironment
+from mosaik.storage.contract import GroupLog, StorageEnvironment
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, AnyPlugin, Schema
 from mosaik.storage.url import StorageURL, check_option_names, option_names, read_options
 
@@ -74,7 +74,7 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def open_storage(
-    where: str | StorageURL | StorageEnvironment | Storage[Any],
+    where: str | StorageURL | StorageEnvironment | GroupLog[Any],
     *,
     peer: bytes,
     data_dir: str | os.PathLike[str] | None = None,
@@ -95,7 +95,7 @@ def open_storage(
             distributions with one scheme.
         StorageUnavailable, StorageLocked, StorageMismatch, StorageFormatTooNew, CorruptEntry: see there.
     """
-    if isinstance(where, Storage):
+    if isinstance(where, GroupLog):
         return where.environment
     if not isinstance(where, str | StorageURL):
         return where

@@ -16,9 +16,9 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.errors import ConfigError, StorageClosed, StorageError, StorageLocked
 from mosaik.storage.contract import (
     Description,
+    GroupLog,
     LogIdentity,
     Mendable,
-    Storage,
     StorageEnvironment,
 )
 from mosaik.storage.forked import Guard
@@ -69,7 +69,7 @@ def share(
     """A handle of the store with this key, which is opened if this process has not got it open.
 
     A poisoned opening is not shared any further, and neither is one that was closed by way of one of its
-    logs (`Storage.environment`): who asks next gets a new one.
+    logs (`GroupLog.environment`): who asks next gets a new one.
 
     Raises:
         ConfigError: it is open here with other options.
@@ -139,21 +139,21 @@ class SharedEnvironment:
         return self.shared.poisoned
 
     @overload
-    def log(self, identity: LogIdentity, decode: None = None) -> Storage[Any]: ...
+    def log(self, identity: LogIdentity, decode: None = None) -> GroupLog[Any]: ...
     @overload
-    def log(self, identity: LogIdentity, decode: Callable[[bytes], C]) -> Storage[C]: ...
+    def log(self, identity: LogIdentity, decode: Callable[[bytes], C]) -> GroupLog[C]: ...
     def log(
         self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None
-    ) -> Storage[Any]:
+    ) -> GroupLog[Any]:
         return self._usable().log(identity, decode)
 
     def logs(self) -> list[LogIdentity]:
         return self._usable().logs()
 
-    def commit(self, batches: Sequence[tuple[Storage[Any], WriteBatch[Any]]]) -> None:
+    def commit(self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
         self._usable().commit(batches)
 
-    def verify(self, log: Storage[Any], report: Callable[[int], None] | None = None) -> None:
+    def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
         self._usable().verify(log, report)
 
     def first_damaged(self, identity: LogIdentity, index: int) -> int:

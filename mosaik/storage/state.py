@@ -23,7 +23,7 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
     """A log between two batches.
 
     Attributes:
-        hard_state, anchor, tail, term_starts, snapshot: see `Storage`.
+        hard_state, anchor, tail, term_starts, snapshot: see `GroupLog`.
         tail_time: when the last entry was sealed, in its leader's milliseconds; 0 when unknown.
         suspect: the range that is damaged beyond the watermark.
         suspect_term: no entry of it was of a higher term; 0 without one.

@@ -24,7 +24,7 @@ from mosaik.primitives.digest import short
 from mosaik.primitives.durable import Anchor, HardState, SnapshotRef, WriteBatch
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.errors import CorruptEntry, StorageError, StorageMismatch
-from mosaik.storage.contract import LogIdentity, Storage, StorageEnvironment
+from mosaik.storage.contract import GroupLog, LogIdentity, StorageEnvironment
 
 __all__ = [
     "LogHead",
@@ -84,7 +84,7 @@ class LogHead(msgspec.Struct, frozen=True, array_like=True):
         return self.tail.index - self.anchor.index
 
 
-def read_head(identity: LogIdentity, log: Storage[Any]) -> LogHead:
+def read_head(identity: LogIdentity, log: GroupLog[Any]) -> LogHead:
     """All of an opened log but its entries.
 
     Raises:
@@ -120,7 +120,7 @@ def require_finished(heads: Sequence[LogHead], url: str) -> None:
         )
 
 
-def good_head(identity: LogIdentity, log: Storage[Any]) -> LogHead:
+def good_head(identity: LogIdentity, log: GroupLog[Any]) -> LogHead:
     """The same, up to where the log is good; it is forgotten what was damaged behind that."""
     return LogHead(
         identity=identity,
@@ -132,7 +132,7 @@ def good_head(identity: LogIdentity, log: Storage[Any]) -> LogHead:
     )
 
 
-def read_entries(log: Storage[Any], head: LogHead) -> Iterator[list[Entry[Any]]]:
+def read_entries(log: GroupLog[Any], head: LogHead) -> Iterator[list[Entry[Any]]]:
     """The entries between a head's anchor and tail, each verified, in runs of about a megabyte.
 
     Raises:
@@ -176,7 +176,7 @@ def require_new(environment: StorageEnvironment) -> None:
         )
 
 
-def begin_log(environment: StorageEnvironment, head: LogHead) -> Storage[Any]:
+def begin_log(environment: StorageEnvironment, head: LogHead) -> GroupLog[Any]:
     """Makes a log in a store that has none of this group, or begins it again, quarantined for now.
 
     Raises:
@@ -189,7 +189,7 @@ def begin_log(environment: StorageEnvironment, head: LogHead) -> Storage[Any]:
 
 
 def fill_log(
-    log: Storage[Any], runs: Iterable[list[Entry[Any]]], report: Report | None = None
+    log: GroupLog[Any], runs: Iterable[list[Entry[Any]]], report: Report | None = None
 ) -> None:
     """Adds entries to a log that was begun.
 
@@ -202,7 +202,7 @@ def fill_log(
             report(len(run))
 
 
-def complete_log(log: Storage[Any], head: LogHead) -> None:
+def complete_log(log: GroupLog[Any], head: LogHead) -> None:
     """Gives a log that has all its entries what its replica remembers; it is quarantined still.
 
     Raises:

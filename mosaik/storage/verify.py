@@ -6,15 +6,15 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from mosaik.primitives.errors import CorruptEntry
-from mosaik.storage.contract import Storage
+from mosaik.storage.contract import GroupLog
 
 __all__ = ["verify"]
 
 _CHUNK: Final = 1 << 20
 
 
-def verify(log: Storage[Any], url: str, report: Callable[[int], None] | None = None) -> None:
-    """See `StorageEnvironment.verify`. Works for any `Storage`."""
+def verify(log: GroupLog[Any], url: str, report: Callable[[int], None] | None = None) -> None:
+    """See `StorageEnvironment.verify`. Works for any `GroupLog`."""
     before = log.anchor
     index, end = before.index + 1, log.tail
     while index <= end.index:

@@ -39,7 +39,7 @@ from mosaik.primitives.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
-from mosaik.storage.contract import Storage, StorageEnvironment
+from mosaik.storage.contract import GroupLog, StorageEnvironment
 from mosaik.storage.forked import Guard
 from mosaik.storage.shared import SharedEnvironment
 from mosaik.storage.watermark import LATENESS
@@ -61,7 +61,7 @@ _REFUSALS: Final = (InvalidBatch, StorageFull, StorageUnavailable, StorageClosed
 class Write(NamedTuple):
     """A batch to commit."""
 
-    log: Storage[Any]
+    log: GroupLog[Any]
     batch: WriteBatch[Any]
     loop: asyncio.AbstractEventLoop
     done: Callable[[Any], None]
@@ -320,7 +320,7 @@ class Writer:
 
     def write(
         self,
-        log: Storage[Any],
+        log: GroupLog[Any],
         batch: WriteBatch[Any],
         done: Callable[[StorageError | None], None],
     ) -> None:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from mosaik.cli import main
-from mosaik.storage import Storage, StorageEnvironment, open_existing, open_storage
+from mosaik.storage import GroupLog, StorageEnvironment, open_existing, open_storage
 from mosaik.storage.transfer import LogHead, copy_log, read_head
 from tests.cli.stores import damage, lose_last_row, lose_log, made, said
 from tests.storage import foreign
@@ -68,7 +68,7 @@ def where() -> Iterator[Where]:
 
 def content(url: str) -> tuple[LogHead, list[bytes]]:
     with closing(open_existing(url)) as environment:
-        log: Storage[Any] = environment.log(IDENTITY)
+        log: GroupLog[Any] = environment.log(IDENTITY)
         return read_head(IDENTITY, log), [each.sealed for each in log.get_range(0, 9999)]
 
 

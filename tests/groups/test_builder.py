@@ -172,9 +172,9 @@ async def test_a_type_that_passes_no_wire_is_refused_at_join(node: FakeNode, wha
 PROGRAM = """
 from mosaik.groups import Groups, GroupKey
 from mosaik.machines import Counter, NoOp
-from mosaik.storage import Storage
+from mosaik.storage import GroupLog
 
-def f(groups: Groups, key: GroupKey, numbers: Storage[None]) -> None:
+def f(groups: Groups, key: GroupKey, numbers: GroupLog[None]) -> None:
     {line}
 """
 

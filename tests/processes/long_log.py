@@ -8,7 +8,7 @@ from typing import Final
 
 from mosaik.primitives.durable import WriteBatch
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.storage import Storage, open_storage
+from mosaik.storage import GroupLog, open_storage
 from mosaik.transport.identity import Identity
 
 __all__ = ["lengthen"]
@@ -42,7 +42,7 @@ def lengthen(storage: str, data_dir: Path, length: int, payloads: Sequence[bytes
         identity.close()
 
 
-def _continue(log: Storage[bytes], until: int, payloads: Sequence[bytes]) -> list[Entry[bytes]]:
+def _continue(log: GroupLog[bytes], until: int, payloads: Sequence[bytes]) -> list[Entry[bytes]]:
     tail = log.tail
     last = log.get(tail.index)
     assert last is not None, "a log that has a history has an entry"

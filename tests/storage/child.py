@@ -18,7 +18,7 @@ from typing import Any
 
 from mosaik.primitives.durable import WriteBatch
 from mosaik.primitives.errors import MosaikError, StorageError, StorageFull
-from mosaik.storage import Storage, StorageEnvironment, Writer, open_storage
+from mosaik.storage import GroupLog, StorageEnvironment, Writer, open_storage
 from tests.storage.bugs import plant
 from tests.storage.stores import place_of, url_of
 from tests.storage.support import PEER, entries, identity
@@ -35,7 +35,7 @@ def open_(name: str, directory: str, query: str = "") -> StorageEnvironment:
 # -- a store that is written to, and one that is read ------------------------------------------------
 
 
-def _append_one(log: Storage[Any], size: int) -> bool:
+def _append_one(log: GroupLog[Any], size: int) -> bool:
     """One commit, between ``begin`` and ``ack`` or ``failed``."""
     batch = entries(size, log.tail)
     say(f"begin {batch[-1].index}")
@@ -117,7 +117,7 @@ def unprivileged(name: str, directory: str) -> None:
 
 async def _commits(name: str, directory: str, inline: bool, count: int) -> None:
     writer = await Writer.open(lambda: open_(name, directory))
-    log: Storage[Any] = await writer.call(lambda: writer.environment.log(identity()))
+    log: GroupLog[Any] = await writer.call(lambda: writer.environment.log(identity()))
     finished = asyncio.Event()
     left, after = count, log.tail
 

@@ -30,7 +30,7 @@ from mosaik.primitives.errors import (
     StorageUnavailable,
     UnknownScheme,
 )
-from mosaik.storage import Storage, StorageEnvironment, Writer, list_backends, open_storage
+from mosaik.storage import GroupLog, StorageEnvironment, Writer, list_backends, open_storage
 from mosaik.storage.plugin import WrapperPlugin
 from mosaik.storage.shared import SharedEnvironment
 from mosaik.testing.faults import (
@@ -71,7 +71,7 @@ def opened(tmp_path: Path) -> Iterator[Opener]:
         yield opener
 
 
-def append(log: Storage[Any], count: int = 1) -> None:
+def append(log: GroupLog[Any], count: int = 1) -> None:
     for _ in range(count):
         log.append(entries(1, log.tail))
 
@@ -231,7 +231,7 @@ class Lying(WrappedEnvironment):
     def __init__(self, inner: StorageEnvironment) -> None:
         super().__init__("lying", inner)
 
-    def log(self, identity: Any, decode: Any = None) -> Storage[Any]:
+    def log(self, identity: Any, decode: Any = None) -> GroupLog[Any]:
         return LyingLog(self, self.inner.log(identity, decode))
 
     def write(self, batches: Any) -> None:

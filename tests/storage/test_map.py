@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from mosaik.primitives.errors import StorageFull
-from mosaik.storage import Storage, StorageEnvironment, open_storage
+from mosaik.storage import GroupLog, StorageEnvironment, open_storage
 from mosaik.storage.environment import EngineEnvironment
 from mosaik.storage.lmdb import LmdbEngine
 from mosaik.storage.shared import SharedEnvironment
@@ -91,7 +91,7 @@ def test_a_grown_map_opens_with_a_smaller_size(tmp_path: Path) -> None:
         assert log.tail.index == 310
 
 
-def fill(log: Storage[Any]) -> None:
+def fill(log: GroupLog[Any]) -> None:
     for _ in range(100):
         log.append(entries(10, log.tail, size=4_000))
 

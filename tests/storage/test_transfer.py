@@ -23,7 +23,7 @@ from mosaik.primitives.errors import (
     StorageUnavailable,
 )
 from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
-from mosaik.storage import Storage, StorageEnvironment, open_storage
+from mosaik.storage import GroupLog, StorageEnvironment, open_storage
 from mosaik.storage.backup import (
     BackupHead,
     check_backup,
@@ -55,7 +55,7 @@ OTHERS = (Replica(OTHER, b"other store id..", 0), Replica(b"z" * 32, b"third sto
 HEAD = BackupHead(1_790_000_000_000, "0.1.0", "memory", PEER, hot=False)
 
 
-def founded(environment: StorageEnvironment, count: int = 1000) -> Storage[Any]:
+def founded(environment: StorageEnvironment, count: int = 1000) -> GroupLog[Any]:
     """A log of a founded history, pruned at its beginning, with everything set that can be."""
     log = environment.log(IDENTITY)
     members = Configuration(tuple(Member(each, Role.VOTER) for each in sorted((ME, *OTHERS))))
@@ -88,7 +88,7 @@ async def now(work: Callable[[], T]) -> T:
 
 
 def stream(
-    *logs: tuple[LogHead, Storage[Any]], call: Callable[[Callable[[], Any]], Awaitable[Any]] = now
+    *logs: tuple[LogHead, GroupLog[Any]], call: Callable[[Callable[[], Any]], Awaitable[Any]] = now
 ) -> AsyncIterator[bytes]:
     return stream_backup(HEAD, logs, call)
 

@@ -21,7 +21,7 @@ from mosaik.primitives.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
-from mosaik.storage import Change, Storage, StorageEnvironment, Writer, open_storage, writer
+from mosaik.storage import Change, GroupLog, StorageEnvironment, Writer, open_storage, writer
 from mosaik.storage.environment import EngineEnvironment
 from mosaik.storage.opening import engine_environment
 from mosaik.storage.watermark import Watermark
@@ -55,12 +55,12 @@ class Rig:
         self.writer = Writer(self.environment, owned=True)
         self.outcomes: list[tuple[str, StorageError | None]] = []
 
-    def log(self, name: str) -> Storage[Any]:
+    def log(self, name: str) -> GroupLog[Any]:
         log = self.environment.log(identity(name))
         self.commits.clear()
         return log
 
-    def submit(self, name: str, log: Storage[Any], batch: WriteBatch[Any]) -> None:
+    def submit(self, name: str, log: GroupLog[Any], batch: WriteBatch[Any]) -> None:
         self.writer.write(log, batch, lambda error: self.outcomes.append((name, error)))
 
     async def settle(self) -> None:
@@ -101,7 +101,7 @@ async def test_one_log_has_one_batch_in_a_transaction_and_keeps_its_order(
     tried: list[int] = []
     commit = rig.environment.commit
 
-    def counted(batches: Sequence[tuple[Storage[Any], WriteBatch[Any]]]) -> None:
+    def counted(batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
         tried.append(len(batches))
         commit(batches)
 
@@ -292,7 +292,7 @@ class Foreign:
             raise RuntimeError("something of its own")
 
 
-async def outcome(writer: Writer, log: Storage[Any], *written: Entry[Any]) -> StorageError | None:
+async def outcome(writer: Writer, log: GroupLog[Any], *written: Entry[Any]) -> StorageError | None:
     done: asyncio.Future[StorageError | None] = asyncio.get_running_loop().create_future()
     writer.write(log, batch(*written), done.set_result)
     return await asyncio.wait_for(done, 30)

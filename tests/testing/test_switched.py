@@ -11,13 +11,13 @@ import pytest
 
 from mosaik.primitives.durable import WriteBatch
 from mosaik.primitives.errors import ConfigError, StorageFull, StoragePoisoned
-from mosaik.storage import Storage, open_storage
+from mosaik.storage import GroupLog, open_storage
 from mosaik.testing.faults import switched as wrapper
 from mosaik.testing.faults.wrapped import Batches, WrappedEnvironment
 from mosaik.testing.instruments import NodeDisk
 from tests.storage.support import PEER, entries, identity
 
-Open = Callable[[], Storage[Any]]
+Open = Callable[[], GroupLog[Any]]
 
 
 @pytest.fixture
@@ -25,7 +25,7 @@ def opened(tmp_path: Path) -> Iterator[Open]:
     """Opens the log of the node in the directory, as a new process would."""
     stack = ExitStack()
 
-    def open_log() -> Storage[Any]:
+    def open_log() -> GroupLog[Any]:
         stack.close()
         environment = open_storage("switched+sqlite", peer=PEER, data_dir=tmp_path)
         stack.callback(environment.close)
@@ -40,7 +40,7 @@ def disk(tmp_path: Path) -> NodeDisk:
     return NodeDisk(tmp_path)
 
 
-def append(log: Storage[Any]) -> None:
+def append(log: GroupLog[Any]) -> None:
     log.append(entries(1, log.tail))
 
 

@@ -29,9 +29,9 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.errors import ConfigError, CorruptEntry, MosaikError, StoragePoisoned
 from mosaik.storage import (
     Description,
+    GroupLog,
     LogIdentity,
     Mendable,
-    Storage,
     StorageEnvironment,
     StorageURL,
     SyncMode,
@@ -83,7 +83,7 @@ class TeeStorage(WrappedStorage[C], Generic[C]):
     """
 
     def __init__(
-        self, environment: TeeEnvironment, group: bytes, inner: Storage[C], second: Storage[C]
+        self, environment: TeeEnvironment, group: bytes, inner: GroupLog[C], second: GroupLog[C]
     ) -> None:
         super().__init__(environment, inner)
         self.group: Final = group
@@ -109,7 +109,7 @@ class TeeStorage(WrappedStorage[C], Generic[C]):
     def retire(self) -> None:
         self._both("retire()", lambda log: log.retire())
 
-    def _both(self, question: str, ask: Callable[[Storage[C]], T], index: int = 0) -> T:
+    def _both(self, question: str, ask: Callable[[GroupLog[C]], T], index: int = 0) -> T:
         return self._tee.compare(
             self.group, question, lambda: ask(self.inner), lambda: ask(self.second), index
         )
@@ -161,13 +161,13 @@ class TeeEnvironment(WrappedEnvironment):
         return super().poisoned or self.second.poisoned
 
     @overload
-    def log(self, identity: LogIdentity, decode: None = None) -> Storage[Any]: ...
+    def log(self, identity: LogIdentity, decode: None = None) -> GroupLog[Any]: ...
     @overload
-    def log(self, identity: LogIdentity, decode: Callable[[bytes], C]) -> Storage[C]: ...
+    def log(self, identity: LogIdentity, decode: Callable[[bytes], C]) -> GroupLog[C]: ...
     def log(
         self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None
-    ) -> Storage[Any]:
-        opened: list[Storage[Any]] = []
+    ) -> GroupLog[Any]:
+        opened: list[GroupLog[Any]] = []
 
         def open_in(environment: StorageEnvironment) -> None:
             opened.append(
@@ -241,7 +241,7 @@ class TeeEnvironment(WrappedEnvironment):
             for log in logs:
                 log.compare_state()
 
-    def verify(self, log: Storage[Any], report: Callable[[int], None] | None = None) -> None:
+    def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
         mine = self._mine(log)
         self.compare(
             mine.group,
@@ -302,7 +302,7 @@ class TeeEnvironment(WrappedEnvironment):
             raise one.error
         return one
 
-    def _mine(self, log: Storage[Any]) -> TeeStorage[Any]:
+    def _mine(self, log: GroupLog[Any]) -> TeeStorage[Any]:
         self.behind(log)
         assert isinstance(log, TeeStorage)
         return log

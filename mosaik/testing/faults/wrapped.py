@@ -21,9 +21,9 @@ from mosaik.primitives.errors import InvalidBatch, StorageClosed, StoragePoisone
 from mosaik.storage import (
     Capability,
     Description,
+    GroupLog,
     LogIdentity,
     Mendable,
-    Storage,
     StorageEnvironment,
 )
 from mosaik.storage.plugin import API_VERSION
@@ -37,17 +37,17 @@ C = TypeVar("C")
 O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
 
 #: What `StorageEnvironment.commit` is given.
-Batches = Sequence[tuple[Storage[Any], WriteBatch[Any]]]
+Batches = Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]
 
 
 class WrappedStorage(Generic[C]):
-    """Implements `Storage`: reads what the log behind it holds, writes through its own environment.
+    """Implements `GroupLog`: reads what the log behind it holds, writes through its own environment.
 
     Attributes:
         inner: the log behind.
     """
 
-    def __init__(self, environment: WrappedEnvironment, inner: Storage[C]) -> None:
+    def __init__(self, environment: WrappedEnvironment, inner: GroupLog[C]) -> None:
         self._environment = environment
         self.inner: Final = inner
 
@@ -153,12 +153,12 @@ class WrappedEnvironment:
         return self._poison or self.inner.poisoned
 
     @overload
-    def log(self, identity: LogIdentity, decode: None = None) -> Storage[Any]: ...
+    def log(self, identity: LogIdentity, decode: None = None) -> GroupLog[Any]: ...
     @overload
-    def log(self, identity: LogIdentity, decode: Callable[[bytes], C]) -> Storage[C]: ...
+    def log(self, identity: LogIdentity, decode: Callable[[bytes], C]) -> GroupLog[C]: ...
     def log(
         self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None
-    ) -> Storage[Any]:
+    ) -> GroupLog[Any]:
         self.usable()
         # Two calls because an overload is chosen by the caller's argument, and None is one of them.
         inner = self.inner.log(identity) if decode is None else self.inner.log(identity, decode)
@@ -176,7 +176,7 @@ class WrappedEnvironment:
         """Commits batches of logs of the store behind."""
         self.inner.commit(batches)
 
-    def verify(self, log: Storage[Any], report: Callable[[int], None] | None = None) -> None:
+    def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
         self.usable()
         self.inner.verify(self.behind(log), report)
 
@@ -214,7 +214,7 @@ class WrappedEnvironment:
         """Lets go of the store behind. Twice does nothing more."""
         self.inner.close()
 
-    def behind(self, log: Storage[Any]) -> Storage[Any]:
+    def behind(self, log: GroupLog[Any]) -> GroupLog[Any]:
         """The log that a log of this store stands in front of.
 
         Raises:

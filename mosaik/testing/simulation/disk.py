@@ -22,7 +22,7 @@ from mosaik.primitives.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
-from mosaik.storage.contract import Capability, Description, LogIdentity, Storage, SyncMode
+from mosaik.storage.contract import Capability, Description, GroupLog, LogIdentity, SyncMode
 from mosaik.storage.engine import Change
 from mosaik.storage.environment import EngineEnvironment
 from mosaik.storage.identity import claim
@@ -261,7 +261,7 @@ class SimEnvironment(EngineEnvironment):
         self.opened = True
         return log
 
-    def commit(self, batches: Sequence[tuple[Storage[Any], WriteBatch[Any]]]) -> None:
+    def commit(self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
         for _, batch in batches:
             self.node.writing(batch)
         landed = self.disk.rows.commits

@@ -29,7 +29,7 @@ import msgspec
 
 from mosaik.primitives.durable import WriteBatch
 from mosaik.primitives.errors import StorageError
-from mosaik.storage import Storage, StorageEnvironment, examine_storage, open_storage
+from mosaik.storage import GroupLog, StorageEnvironment, examine_storage, open_storage
 from mosaik.storage.registry import load_plugin
 from mosaik.testing.storage.ground import entries, identity
 from mosaik.testing.storage.history import LOGS, History, decode_part, fingerprint, look, read
@@ -63,7 +63,7 @@ class Worker:
     def __init__(self, channel: socket.socket) -> None:
         self._channel = channel
         self._environment: StorageEnvironment | None = None
-        self._logs: list[Storage[Any]] = []
+        self._logs: list[GroupLog[Any]] = []
         self._history = History(0)
         self._child: tuple[int, socket.socket] | None = None
 

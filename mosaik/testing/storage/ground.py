@@ -15,7 +15,7 @@ import msgspec
 
 from mosaik.primitives.durable import Anchor, HardState
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.storage import LogIdentity, Storage, StorageEnvironment
+from mosaik.storage import GroupLog, LogIdentity, StorageEnvironment
 from mosaik.testing.storage.subject import PEER, Subject
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def entries(
     return made
 
 
-def hard_state(log: Storage[Any], **changes: Any) -> HardState:
+def hard_state(log: GroupLog[Any], **changes: Any) -> HardState:
     """The log's hard state with changes."""
     return msgspec.structs.replace(log.hard_state, **changes)
 
@@ -106,7 +106,7 @@ class Ground:
         self._opened.append(environment)
         return environment
 
-    def log(self, name: str = "group") -> Storage[Any]:
+    def log(self, name: str = "group") -> GroupLog[Any]:
         """Opens the store and a log in it."""
         return self.open().log(identity(name))
 
@@ -115,7 +115,7 @@ class Ground:
         while self._opened:
             self._opened.pop().close()
 
-    def reopened(self, name: str = "group") -> Storage[Any]:
+    def reopened(self, name: str = "group") -> GroupLog[Any]:
         """The same log after its store was closed and opened again."""
         self.close()
         return self.log(name)
@@ -157,7 +157,7 @@ class Ground:
         self._stack.callback(worker.close)
         return worker
 
-    def filled(self, count: int, *, size: int = 16) -> Storage[Any]:
+    def filled(self, count: int, *, size: int = 16) -> GroupLog[Any]:
         """A log with so many entries, committed ten at a time."""
         log = self.log()
         while log.tail.index < count:

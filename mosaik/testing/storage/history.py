@@ -20,7 +20,7 @@ from mosaik.primitives.durable import Anchor, WriteBatch
 from mosaik.primitives.entry import Entry, join_sealed, unseal
 from mosaik.primitives.errors import StorageError
 from mosaik.primitives.membership import Replica
-from mosaik.storage import Storage, StorageEnvironment
+from mosaik.storage import GroupLog, StorageEnvironment
 from mosaik.testing.storage.ground import entries, identity
 
 __all__ = [
@@ -83,7 +83,7 @@ class Part(NamedTuple):
     entries: tuple[Entry[Any], ...] = ()
     prune_to: int | None = None
 
-    def batch(self, log: Storage[Any]) -> WriteBatch[Any]:
+    def batch(self, log: GroupLog[Any]) -> WriteBatch[Any]:
         """The batch for a log that is open."""
         state = None
         if self.vote:
@@ -180,7 +180,7 @@ class History:
         return self._states[number]
 
     def commit(
-        self, environment: StorageEnvironment, logs: list[Storage[Any]], number: int
+        self, environment: StorageEnvironment, logs: list[GroupLog[Any]], number: int
     ) -> None:
         """Writes step ``number``; the logs must be as the step before left them."""
         step = self.step(number)
@@ -331,7 +331,7 @@ def _serves(view: LogView, right: LogView) -> bool:
     return view._replace(entries=view.entries[: len(right.entries)]) == right
 
 
-def _fits(log: Storage[Any], view: LogView, right: LogView) -> bool:
+def _fits(log: GroupLog[Any], view: LogView, right: LogView) -> bool:
     """Whether a log holds just that, but for an end that it suspects."""
     if log.suspect is None:
         return view == right
@@ -340,7 +340,7 @@ def _fits(log: Storage[Any], view: LogView, right: LogView) -> bool:
     return view == kept and follows and log.suspect.end >= right.tail.index
 
 
-def look(log: Storage[Any]) -> LogView:
+def look(log: GroupLog[Any]) -> LogView:
     """Reads a log in every way there is.
 
     Raises:

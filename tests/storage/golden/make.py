@@ -26,7 +26,7 @@ from mosaik.primitives.membership import (
     Role,
     configuration_codec,
 )
-from mosaik.storage import LogIdentity, Storage, StorageEnvironment, open_storage
+from mosaik.storage import GroupLog, LogIdentity, StorageEnvironment, open_storage
 
 __all__ = ["BACKENDS", "Expected", "fill", "place_of", "read_all"]
 
@@ -114,7 +114,7 @@ def _sealed(
     return made
 
 
-def read_all(log: Storage[Any], identity: LogIdentity) -> Expected:
+def read_all(log: GroupLog[Any], identity: LogIdentity) -> Expected:
     """All that a log holds."""
     entries = log.get_range(0, log.tail.index)
     return Expected(

@@ -8,7 +8,7 @@ from mosaik.consensus import Recovered
 from mosaik.primitives.durable import Anchor, HardState, WriteBatch
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.membership import Configuration, configuration_codec
-from mosaik.storage.contract import Storage
+from mosaik.storage.contract import GroupLog
 from mosaik.testing.simulation.rules.violation import Property, Violation
 
 __all__ = ["PlainStore"]
@@ -33,7 +33,7 @@ class PlainStore:
         self.behind: list[Entry[Any]] = []
 
     @classmethod
-    def read(cls, log: Storage[Any]) -> PlainStore:
+    def read(cls, log: GroupLog[Any]) -> PlainStore:
         """All that a real log holds."""
         store = cls(log.hard_state.store)
         store.hard_state, store.anchor = log.hard_state, log.anchor
@@ -76,7 +76,7 @@ class PlainStore:
         self.suspect_term = max(self.suspect_term, self.tail.term)
         self.entries = self.entries[: from_index - self.anchor.index - 1]
 
-    def seen_by(self, log: Storage[Any]) -> PlainStore:
+    def seen_by(self, log: GroupLog[Any]) -> PlainStore:
         """This, as far as the log of a damaged disk reaches: not every entry of it can be read."""
         seen = self.copy()
         held, count = [*self.entries, *self.behind], max(0, log.tail.index - self.anchor.index)

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from mosaik.primitives.durable import Anchor, SnapshotRef, WriteBatch
 from mosaik.primitives.errors import InvalidBatch
-from mosaik.storage import Capability, Storage
+from mosaik.storage import Capability, GroupLog
 from mosaik.testing.storage.ground import Ground, entries, hard_state, identity
 from mosaik.testing.storage.rule import Broken, NotApplicable, NotAttested, rule
 from mosaik.testing.storage.rulebook.shown import end_of, must_raise, require, shown
@@ -78,7 +78,7 @@ def own_logs_once(ground: Ground) -> None:
     with must_raise(InvalidBatch, "a commit of two batches of one log"):
         environment.commit([(log, WriteBatch(entries=run[:1])), (log, WriteBatch(entries=run[1:]))])
     elsewhere = ground.open(ground.another("elsewhere"))
-    other: Storage[Any] = elsewhere.log(identity("other"))
+    other: GroupLog[Any] = elsewhere.log(identity("other"))
     with must_raise(InvalidBatch, "a commit of another store's log"):
         environment.commit([(log, WriteBatch(entries=run)), (other, WriteBatch(entries=run))])
     require(log, [], "after refusals")

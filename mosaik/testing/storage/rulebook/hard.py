@@ -7,7 +7,7 @@ from typing import Any
 from mosaik.primitives.cursor import Cursor
 from mosaik.primitives.durable import Anchor, HardState, WriteBatch
 from mosaik.primitives.membership import Replica
-from mosaik.storage import Storage
+from mosaik.storage import GroupLog
 from mosaik.testing.storage.ground import Ground, entries, hard_state
 from mosaik.testing.storage.rule import Broken, Mark, rule
 from mosaik.testing.storage.rulebook.shown import must_refuse, require
@@ -19,7 +19,7 @@ def _replica(name: str) -> Replica:
     return Replica(name.encode() * 32, b"s" * 16, 0)
 
 
-def _full(log: Storage[Any]) -> HardState:
+def _full(log: GroupLog[Any]) -> HardState:
     """A hard state of which every part is set."""
     return hard_state(
         log,

@@ -9,7 +9,7 @@ from typing import Any
 from mosaik.primitives.durable import Anchor, WriteBatch
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.errors import InvalidBatch
-from mosaik.storage import Storage
+from mosaik.storage import GroupLog
 from mosaik.testing.storage.history import Contradiction, LogView, look
 from mosaik.testing.storage.rule import Broken
 
@@ -32,7 +32,7 @@ def runs_of(held: Sequence[Entry[Any]]) -> list[tuple[int, int]]:
     return starts
 
 
-def shown(log: Storage[Any]) -> LogView:
+def shown(log: GroupLog[Any]) -> LogView:
     """All that a log shows.
 
     Raises:
@@ -45,7 +45,7 @@ def shown(log: Storage[Any]) -> LogView:
 
 
 def require(
-    log: Storage[Any], held: Sequence[Entry[Any]], when: str, anchor: Anchor = ORIGIN
+    log: GroupLog[Any], held: Sequence[Entry[Any]], when: str, anchor: Anchor = ORIGIN
 ) -> None:
     """The log holds these entries after this anchor, and says so in every way it can be asked.
 
@@ -81,7 +81,7 @@ def must_raise(kind: type[Exception], what: str) -> Generator[None]:
     raise Broken(f"{what} should raise {kind.__name__}, and was done")
 
 
-def must_refuse(log: Storage[Any], batch: WriteBatch[Any], what: str) -> None:
+def must_refuse(log: GroupLog[Any], batch: WriteBatch[Any], what: str) -> None:
     """A batch that does not fit, and leaves the log as it was.
 
     Raises:

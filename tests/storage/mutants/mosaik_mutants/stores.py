@@ -18,8 +18,8 @@ from mosaik.primitives.errors import CorruptEntry, InvalidBatch
 from mosaik.storage import (
     Capability,
     EnginePlugin,
+    GroupLog,
     LogIdentity,
-    Storage,
     StorageEnvironment,
     StorageURL,
     SyncMode,
@@ -121,7 +121,7 @@ class AcceptsGaps(Environment):
                 raise
 
     @staticmethod
-    def _gap(log: Storage[Any], batch: WriteBatch[Any]) -> bool:
+    def _gap(log: GroupLog[Any], batch: WriteBatch[Any]) -> bool:
         return bool(batch.entries) and batch.entries[0].index > log.tail.index + 1
 
 
