@@ -16,7 +16,7 @@ from mosaik.primitives.errors import ConfigError
 from mosaik.primitives.nearest import did_you_mean
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.expiration import Expiration
-from mosaik.tickets.validator import TicketValidator, valid_until
+from mosaik.tickets.validator import TicketValidator, signature_of, valid_until
 
 __all__ = [
     "ConsensusConfig",
@@ -300,9 +300,7 @@ class GroupConfig:
         self.consensus = consensus
         self.auth = tuple(auth)
         _require_digest("the machine's signature()", machine)
-        for validator in self.auth:
-            _require_digest(f"{type(validator).__name__}'s signature", validator.signature)
-        tickets = {f"ticket.{n}": bytes(v.signature).hex() for n, v in enumerate(self.auth)}
+        tickets = {f"ticket.{n}": signature_of(v).hex() for n, v in enumerate(self.auth)}
         self.parts: Mapping[str, str] = {**consensus.parts, "machine": machine.hex(), **tickets}
         written = [text.encode() for part in self.parts.items() for text in part]
         lengths = [len(text).to_bytes(4, "big") for text in written]

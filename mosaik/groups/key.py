@@ -6,6 +6,7 @@ import hashlib
 import hmac
 import os
 import re
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, NoReturn, Protocol, Self, runtime_checkable
 
@@ -30,8 +31,8 @@ class Signed(Protocol):
     """Anything with a signature that two nodes agree on, as a ticket validator has."""
 
     @property
-    def signature(self) -> bytes:
-        """Names its kind and all that changes its meaning."""
+    def signature(self) -> bytes | Callable[[], bytes]:
+        """Names its kind and all that changes its meaning. An attribute or a method."""
         ...
 
 
@@ -116,7 +117,9 @@ class GroupKey:
         So always call `require_ticket` with the same validator, and where a stranger must not even get as
         far as showing a ticket, use a key of `generate` instead.
         """
-        return cls(Digest.hash(b"mosaik group key validator 1", bytes(validator.signature)))
+        member = validator.signature
+        signature = member() if callable(member) else member
+        return cls(Digest.hash(b"mosaik group key validator 1", bytes(signature)))
 
     @classmethod
     def from_file(cls, path: str | Path) -> Self:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Protocol, runtime_checkable
 
 from mosaik.primitives.digest import Digest, short
-from mosaik.primitives.errors import InvalidTicket
+from mosaik.primitives.errors import ConfigError, InvalidTicket
 from mosaik.primitives.peer import PeerEntry
 from mosaik.primitives.quiet import QuietLog
 from mosaik.tickets.expiration import MAX_TIME, Expiration
@@ -20,7 +20,9 @@ from mosaik.tickets.expiration import MAX_TIME, Expiration
 __all__ = [
     "ChangingValidator",
     "TicketValidator",
+    "class_of",
     "same_keys",
+    "signature_of",
     "ticket_expiration",
     "valid_until",
     "watch",
@@ -40,15 +42,17 @@ class TicketValidator(Protocol):
 
     Any object with these three members is one. It is asked from within the event loop, for each change of
     a peer's entry: it has to be cheap, to wait for nothing, and to answer equal questions equally.
+
+    ``class_`` and ``signature`` may each be an attribute, a property, or a method without arguments.
     """
 
     @property
-    def class_(self) -> Digest:
+    def class_(self) -> Digest | Callable[[], Digest]:
         """Which tickets it judges."""
         ...
 
     @property
-    def signature(self) -> Digest:
+    def signature(self) -> Digest | Callable[[], Digest]:
         """Names its rules: equal for validators that judge alike. Enters the group's id."""
         ...
 
@@ -77,6 +81,35 @@ class ChangingValidator(TicketValidator, Protocol):
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
         """Has ``changed`` called after each change, until the returned function is called."""
         ...
+
+
+def signature_of(validator: TicketValidator) -> Digest:
+    """Returns a validator's ``signature``, whether it is an attribute or a method.
+
+    Raises:
+        ConfigError: the signature is not a `Digest`.
+    """
+    return _digest(validator, "signature")
+
+
+def class_of(validator: TicketValidator) -> Digest:
+    """Returns a validator's ``class_``, whether it is an attribute or a method.
+
+    Raises:
+        ConfigError: the class is not a `Digest`.
+    """
+    return _digest(validator, "class_")
+
+
+def _digest(validator: TicketValidator, name: str) -> Digest:
+    member: object = getattr(validator, name)
+    value = member() if callable(member) else member
+    if not isinstance(value, Digest):
+        raise ConfigError(
+            f"{_name(validator)}'s {name} must be a Digest, such as Digest('my rules 1'), "
+            f"not {value!r}"
+        )
+    return value
 
 
 def watch(validators: Iterable[TicketValidator], changed: Callable[[], None]) -> Callable[[], None]:
@@ -125,7 +158,7 @@ def ticket_expiration(validator: TicketValidator, entry: PeerEntry, now: float) 
         InvalidTicket: it accepts none, each for its ``reason``; ``retry_at`` is the earliest of theirs.
     """
     try:
-        kind = validator.class_
+        kind = class_of(validator)
         tickets = entry.tickets_of(kind)
     except Exception as error:  # somebody else's code; whatever it raises, nobody gets in
         raise _bug(validator, error) from error
