@@ -9,10 +9,13 @@
 
 ``with_consensus_config`` and ``require_ticket`` may stand after any step. Storage comes after the
 machine because it is typed by the machine's command.
+
+Stages are immutable: every step returns a new stage, so one stage can be the base of several groups.
 """
 
 from __future__ import annotations
 
+from copy import copy
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, NoReturn, Protocol, Self, TypeVar
 
@@ -25,7 +28,7 @@ from mosaik.machines.noop import NoOp
 from mosaik.primitives.codec import Codec
 from mosaik.primitives.errors import CodecError, ConfigError
 from mosaik.storage.contract import GroupLog, StorageEnvironment
-from mosaik.tickets.validator import TicketValidator
+from mosaik.tickets.validator import TicketValidator, signature_of
 
 __all__ = ["Joiner", "KeyStage", "MachineStage", "StorageStage"]
 
@@ -70,19 +73,23 @@ class _Stage:
         self._auth = auth
 
     def with_consensus_config(self, config: ConsensusConfig) -> Self:
-        """Sets all parameters; the last call counts. Without one the configuration's hold, with one none of
-        them: what ``config`` was not given is the default.
+        """Returns a stage with these consensus parameters; this stage is unchanged.
+
+        ``config`` replaces the node's configured parameters and those of any earlier call as a whole.
 
         Raises:
             ConfigError: it is not a `ConsensusConfig`.
         """
         if not isinstance(config, ConsensusConfig):  # pyright: ignore[reportUnnecessaryIsInstance]  # for the untyped
             raise ConfigError(f"with_consensus_config takes a ConsensusConfig, not {config!r}")
-        self._consensus = config
-        return self
+        stage = copy(self)
+        stage._consensus = config
+        return stage
 
     def require_ticket(self, validator: TicketValidator) -> Self:
-        """Bonds only with peers that carry a ticket which this validator accepts.
+        """Returns a stage whose group bonds only with peers that carry a ticket this validator accepts.
+
+        This stage is unchanged: a group that is joined from it does not require the ticket.
 
         Each call adds a validator to those that the configuration asks for, and all of them have to be
         satisfied. Their order matters: it enters the group's id. One that judges like an earlier one takes
@@ -97,9 +104,10 @@ class _Stage:
                 "require_ticket takes a validator with class_, signature and validate(), "
                 f"not {validator!r}"
             )
-        others = [each for each in self._auth if each.signature != validator.signature]
-        self._auth = (*others, validator)
-        return self
+        signature = signature_of(validator)
+        stage = copy(self)
+        stage._auth = (*(each for each in self._auth if signature_of(each) != signature), validator)
+        return stage
 
     def _config(self, machine: StateMachine[Any, Any, Any]) -> GroupConfig:
         consensus = self._consensus or ConsensusConfig()

@@ -140,6 +140,22 @@ async def test_a_ticket_may_be_required_at_every_stage(node: FakeNode) -> None:
     assert config.parts["ticket.0"] == first.signature.hex()
 
 
+async def test_builder_step_leaves_its_stage_unchanged(node: FakeNode) -> None:
+    validator = Jwt.with_key(Hs256.random())
+    keyed = node.groups.with_key(KEY)
+    machined = keyed.with_state_machine(Counter())
+    for base in (keyed, machined, machined.with_log_storage("memory")):
+        before = base._config(Counter())
+        guarded = base.require_ticket(validator)
+        tuned = base.with_consensus_config(FAST)
+        assert type(guarded) is type(tuned) is type(base)
+        assert base._config(Counter()).group_id == before.group_id
+        assert guarded._config(Counter()).auth == (validator,)
+        assert guarded._config(Counter()).consensus == before.consensus
+        assert tuned._config(Counter()).auth == ()
+        assert tuned._config(Counter()).consensus == FAST
+
+
 async def test_a_command_type_that_cannot_be_encoded_is_refused_at_join(node: FakeNode) -> None:
     class Odd(Counter):
         @property
