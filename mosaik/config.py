@@ -62,6 +62,8 @@ class NetworkSection(msgspec.Struct, frozen=True, kw_only=True):
         advertise: what others shall dial, where it differs from what is listened on, as behind NAT.
         source: the IP address to dial from, on a machine with several; None lets the system choose.
         bootstrap: addresses of nodes to begin with.
+        allow_group_access: accept key files that their group can read or write, as on a Kubernetes volume
+            or secret with ``fsGroup``. Secrets that all users can access are still refused.
     """
 
     name: str | None = None
@@ -70,6 +72,7 @@ class NetworkSection(msgspec.Struct, frozen=True, kw_only=True):
     advertise: tuple[str, ...] = ()
     source: str | None = None
     bootstrap: tuple[str, ...] = ()
+    allow_group_access: bool = False
 
 
 class StorageSection(msgspec.Struct, frozen=True, kw_only=True):

@@ -62,6 +62,8 @@ class Network:
         listen: the address to listen on; port 0 takes a free one.
         advertise: what others shall dial, where it differs from what is listened on.
         source: the IP address to dial from, on a machine with several.
+        allow_group_access: accept the node's key and the issuers' keys in files that their group can access,
+            as on a Kubernetes volume or secret with ``fsGroup``.
         transport: makes the transport; TLS over TCP when not given.
         discovery: limits and times of discovery.
         config: settings that were loaded already.
@@ -80,6 +82,7 @@ class Network:
         listen: str | None = None,
         advertise: Sequence[str] = (),
         source: str | None = None,
+        allow_group_access: bool | None = None,
         transport: TransportFactory | None = None,
         discovery: DiscoveryConfig | None = None,
         config: Config | None = None,
@@ -100,6 +103,9 @@ class Network:
         self._listen = listen or settings.listen or "127.0.0.1:0"
         self._advertise = _list(advertise, "advertise") or settings.advertise
         self._source = source or settings.source
+        self._allow_group_access = (
+            settings.allow_group_access if allow_group_access is None else allow_group_access
+        )
         if transport is None:
             # Checked now: later a wrong address would merely never answer.
             HostPort.parse(self._listen)
@@ -226,7 +232,9 @@ class Network:
         if self._running is not None or self._closed:
             raise NetworkError(f"{self!r} was started before; make another Network")
         async with AsyncExitStack() as undo:
-            tickets = await asyncio.to_thread(_tickets_of, self.config.group)
+            tickets = await asyncio.to_thread(
+                _tickets_of, self.config.group, self._allow_group_access
+            )
             identity = await asyncio.to_thread(self._open_identity)
             if identity is not self._identity_given:
                 undo.callback(identity.close)
@@ -295,9 +303,13 @@ class Network:
         if given is None or isinstance(given, SecretKey):
             secret = given
         else:
-            secret = Identity.from_key_file(given).secret
+            secret = Identity.from_key_file(
+                given, allow_group_access=self._allow_group_access
+            ).secret
         if self._directory is not None:
-            return Identity.in_directory(self._directory, secret=secret)
+            return Identity.in_directory(
+                self._directory, secret=secret, allow_group_access=self._allow_group_access
+            )
         return Identity.ephemeral() if secret is None else Identity.from_secret(secret)
 
     def _tls(self, secret: SecretKey, network: Digest) -> Transport:
@@ -310,13 +322,13 @@ class Network:
         )
 
 
-def _tickets_of(group: GroupSection) -> NodeTickets | None:
+def _tickets_of(group: GroupSection, allow_group_access: bool) -> NodeTickets | None:
     if not group.has_tickets:
         return None
     # Only now: it takes as long to load as half of the rest.
     from mosaik.discovery.node_tickets import NodeTickets
 
-    return NodeTickets(group)
+    return NodeTickets(group, allow_group_access=allow_group_access)
 
 
 def _list(addresses: Iterable[str], name: str) -> tuple[str, ...]:

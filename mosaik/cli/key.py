@@ -9,6 +9,7 @@ from typing import Final
 
 import click
 
+from mosaik.cli.group_access import group_access_option
 from mosaik.cli.table import field_lines
 from mosaik.groups.key import GroupKey
 from mosaik.primitives.errors import ConfigError
@@ -84,9 +85,10 @@ def generate(path: Path, kind: str, public: Path | None) -> None:
 @key.command()
 @click.argument("path", type=_file)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def show(path: Path, as_json: bool) -> None:
+@group_access_option
+def show(path: Path, as_json: bool, allow_group_access: bool) -> None:
     """Say what key is in the file at PATH, and its fingerprint; never a secret."""
-    fields = _shown(path)
+    fields = _shown(path, allow_group_access)
     if as_json:
         click.echo(json.dumps(fields, indent=2))
         return
@@ -94,14 +96,16 @@ def show(path: Path, as_json: bool) -> None:
     click.echo("\n".join(field_lines(fields.items())))
 
 
-def _shown(path: Path) -> dict[str, str]:
+def _shown(path: Path, allow_group_access: bool) -> dict[str, str]:
     content = KeptFile(path, "key", limit=64 * 1024).content.strip()
     if not content.startswith((b"{", b"-----BEGIN")):
-        return {"kind": "group key", "fingerprint": GroupKey.from_file(path).fingerprint.hex()}
+        group_key = GroupKey.from_file(path, allow_group_access=allow_group_access)
+        return {"kind": "group key", "fingerprint": group_key.fingerprint.hex()}
     try:
-        signing = load_signing_key(path)
+        signing = load_signing_key(path, allow_group_access=allow_group_access)
     except ConfigError:
-        verifying = load_verifying_key(path)  # or says what is wrong with it
+        # If it is no verifying key either, this says what is wrong with it.
+        verifying = load_verifying_key(path, allow_group_access=allow_group_access)
         kind = "verifies tickets"
     else:
         verifying = signing.verifying_key()

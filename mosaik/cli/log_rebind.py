@@ -37,15 +37,17 @@ _SERVERS: Final = ("postgresql", "mariadb")
 @click.command()
 @click.argument("url", required=False)
 @click.option("--config", "path", type=click.Path(), help="The file of settings [./mosaik.toml].")
+@click.option("--allow-group-access", is_flag=True, help="Accept group-accessible key files.")
 @json_option
-def rebind(url: str | None, path: str | None, as_json: bool) -> None:
+def rebind(url: str | None, path: str | None, allow_group_access: bool, as_json: bool) -> None:
     """Carry the group's log in the closed store at URL, by default the settings' own, over to the parameters
     that the settings have now.
 
     Changed parameters make another group. Stop every node, change its settings, run this, and only then
     start them again: a node where it was not done does not find the others.
     """
-    config = load_config(path, {})
+    config = load_config(path, {"network.allow_group_access": allow_group_access or None})
+    allow_group_access = config.network.allow_group_access
     url = url or config.storage.url
     if config.network.data_dir is None or url is None:
         raise ConfigError(
@@ -61,9 +63,11 @@ def rebind(url: str | None, path: str | None, as_json: bool) -> None:
         )
     key, machine = group_parts(config)
     consensus = ConsensusConfig.from_mapping(config.consensus.settings())
-    validator = validator_of(config.group)
+    validator = validator_of(config.group, allow_group_access=allow_group_access)
     group = GroupConfig(key, consensus, machine.signature(), [validator] if validator else [])
-    with closing(Identity.in_directory(directory)) as identity:
+    with closing(
+        Identity.in_directory(directory, allow_group_access=allow_group_access)
+    ) as identity:
         where = _of_node(url, identity.peer)
         wanted = LogIdentity(
             group=group.group_id, peer=identity.peer, key=key.fingerprint, parts=group.parts

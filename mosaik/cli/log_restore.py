@@ -10,6 +10,7 @@ from pathlib import Path
 import click
 
 from mosaik.cli.counting import counting
+from mosaik.cli.group_access import group_access_option
 from mosaik.cli.stored import (
     chosen,
     confirm,
@@ -53,6 +54,7 @@ _LOST = (
     help="The group that --new-history founds anew, where the backup holds several; repeatable.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask.")
+@group_access_option
 @json_option
 def restore(
     file: Path,
@@ -61,6 +63,7 @@ def restore(
     new_history: bool,
     wanted: tuple[str, ...],
     yes: bool,
+    allow_group_access: bool,
     as_json: bool,
 ) -> None:
     """Make a store at URL of the backup in FILE.
@@ -81,7 +84,7 @@ def restore(
         )
     if anew and not yes:
         confirm([*(f"group {short(group)} is founded anew." for group in anew), *_LOST], "new")
-    peer = _peer(data_dir) if data_dir is not None else before
+    peer = _peer(data_dir, allow_group_access) if data_dir is not None else before
     with closing(open_storage(url, peer=peer, data_dir=data_dir)) as environment:
         where = environment.describe().url
         made = _fill(environment, file, contents, peer, anew)
@@ -125,8 +128,8 @@ def _founded_anew(
     return groups
 
 
-def _peer(data_dir: Path) -> bytes:
-    identity = Identity.in_directory(data_dir)
+def _peer(data_dir: Path, allow_group_access: bool) -> bytes:
+    identity = Identity.in_directory(data_dir, allow_group_access=allow_group_access)
     identity.close()
     return bytes(identity.peer)
 

@@ -55,6 +55,7 @@ _COMMANDS: Final = {
 @click.option("--storage", help="A backend's name or a storage URL.")
 @click.option("--key-file", help="The file with the group's key.")
 @click.option("--machine", help="What makes the state machine, package.module:name.")
+@click.option("--allow-group-access", is_flag=True, help="Accept group-accessible key files.")
 @click.option("--events", is_flag=True, help="Say what happens on standard output, as JSON lines.")
 @click.option("--control", is_flag=True, hidden=True, help="Answer requests on standard input.")
 @click.option("--parent", type=int, hidden=True, help="Die with this process.")
@@ -68,6 +69,7 @@ def node(
     storage: str | None,
     key_file: str | None,
     machine: str | None,
+    allow_group_access: bool,
     events: bool,
     control: bool,
     parent: int | None,
@@ -83,6 +85,7 @@ def node(
         "network.data_dir": data_dir,
         "network.listen": listen,
         "network.bootstrap": list(bootstrap) or None,
+        "network.allow_group_access": allow_group_access or None,
         "storage.url": storage,
         "group.key_file": key_file,
         "group.machine": machine,
@@ -198,7 +201,11 @@ async def _operated(network: Network, group: Group[Any, Any, Any]) -> AsyncGener
     from mosaik.cli.node_server import serving_operator
 
     async with serving_operator(
-        network.data_dir, group, network.peer, lambda: tuple(network.addresses)
+        network.data_dir,
+        group,
+        network.peer,
+        lambda: tuple(network.addresses),
+        allow_group_access=network.config.network.allow_group_access,
     ):
         yield
 
@@ -228,7 +235,10 @@ def group_parts(config: Config) -> tuple[GroupKey, StateMachine[Any, Any, Any]]:
         raise ConfigError(
             "the group has no key; set [group] key_file, or make one with `mosaik key generate group.key`"
         )
-    return GroupKey.from_file(config.group.key_file), make_machine(config.group.machine)
+    key = GroupKey.from_file(
+        config.group.key_file, allow_group_access=config.network.allow_group_access
+    )
+    return key, make_machine(config.group.machine)
 
 
 async def _watch(group: Group[Any, Any, Any], report: Report) -> None:

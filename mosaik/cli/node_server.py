@@ -42,7 +42,12 @@ class Served(Protocol):
 
 @asynccontextmanager
 async def serving_operator(
-    data_dir: Path, group: Served, peer: bytes, addresses: Callable[[], tuple[str, ...]]
+    data_dir: Path,
+    group: Served,
+    peer: bytes,
+    addresses: Callable[[], tuple[str, ...]],
+    *,
+    allow_group_access: bool = False,
 ) -> AsyncGenerator[None, None]:
     """Answers at the socket in the data directory while the block runs.
 
@@ -51,12 +56,13 @@ async def serving_operator(
         group: what is asked about.
         peer: the node's id.
         addresses: where the node can be dialled.
+        allow_group_access: as in `listening_socket`.
 
     Raises:
         IdentityError: something that is not a socket lies in its place.
     """
     try:
-        listening = listening_socket(data_dir)
+        listening = listening_socket(data_dir, allow_group_access=allow_group_access)
     except OSError as error:
         # A node serves its group on a file system without sockets, too.
         _logger.warning("`mosaik node inspect` and `backup` will not work: %s", error)

@@ -27,15 +27,20 @@ _BACKLOG: Final = 8
 _CREDENTIALS: Final = struct.Struct("iII")
 
 
-def listening_socket(data_dir: Path) -> socket.socket:
+def listening_socket(data_dir: Path, *, allow_group_access: bool = False) -> socket.socket:
     """The socket of the node that holds the lock of this directory; replaces what a killed one left.
+
+    Args:
+        data_dir: the node's data directory.
+        allow_group_access: also replace another user's socket. On a volume that a group shares, the previous
+            node may have run under another user id.
 
     Raises:
         IdentityError: something else lies in its place.
         OSError: the file system has no sockets.
     """
     with _opened(data_dir) as directory:
-        _remove(directory, data_dir / NAME)
+        _remove(directory, data_dir / NAME, any_owner=allow_group_access)
         listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             # On Linux the mode of a socket that has no name yet is the one that the name gets.
@@ -123,11 +128,13 @@ def _owner(directory: int, path: Path) -> int:
     return found.st_uid
 
 
-def _remove(directory: int, path: Path) -> None:
+def _remove(directory: int, path: Path, *, any_owner: bool = False) -> None:
     try:
         owner = _owner(directory, path)
     except FileNotFoundError:
         return
-    if owner != os.geteuid():
-        raise IdentityError(f"{path} belongs to user {owner}; remove it, or run as its owner")
+    if owner != os.geteuid() and not any_owner:
+        raise IdentityError(
+            f"{path} belongs to user {owner}; remove it, run as its owner, or set allow_group_access"
+        )
     os.unlink(NAME, dir_fd=directory)

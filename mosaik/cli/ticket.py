@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import click
 
+from mosaik.cli.group_access import group_access_option
 from mosaik.cli.table import field_lines, printable
 from mosaik.primitives.digest import Digest, PeerId
 from mosaik.primitives.errors import ConfigError, InvalidTicket
@@ -57,6 +58,7 @@ def ticket() -> None:
 @click.option("--audience", help="Whom it is shown to (aud).")
 @click.option("--expires-in", callback=_duration, help="For how long: 90s, 15m, 6h, 30d.")
 @click.option("--claim", "claims", multiple=True, help="NAME=VALUE; the value is JSON, or text.")
+@group_access_option
 def issue(
     key_file: Path,
     peer: PeerId,
@@ -64,9 +66,10 @@ def issue(
     audience: str | None,
     expires_in: float | None,
     claims: tuple[str, ...],
+    allow_group_access: bool,
 ) -> None:
     """Print a new ticket for one node. Without --expires-in it never expires, which few groups accept."""
-    builder = JwtTicketBuilder(load_signing_key(key_file))
+    builder = JwtTicketBuilder(load_signing_key(key_file, allow_group_access=allow_group_access))
     if issuer is not None:
         builder = builder.issuer(issuer)
     if audience is not None:
@@ -111,6 +114,7 @@ def inspect(token: str, as_json: bool) -> None:
 @click.option("--audience", "audiences", multiple=True, help="Accept this one.")
 @click.option("--allow-non-expiring", is_flag=True, help="Accept one that never expires.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@group_access_option
 def verify(
     token: str,
     key_files: tuple[Path, ...],
@@ -119,9 +123,12 @@ def verify(
     audiences: tuple[str, ...],
     allow_non_expiring: bool,
     as_json: bool,
+    allow_group_access: bool,
 ) -> None:
     """Judge TOKEN (- reads it from standard input) as a node would. Ends with status 1 if it is refused."""
-    first, *others = map(load_verifying_key, key_files)
+    first, *others = (
+        load_verifying_key(path, allow_group_access=allow_group_access) for path in key_files
+    )
     validator = Jwt.with_key(first)
     for other in others:
         validator = validator.add_key(other)

@@ -14,6 +14,7 @@ from mosaik.primitives.errors import ConfigError, InvalidTicket
 from mosaik.primitives.peer import PeerEntry
 from mosaik.primitives.secret_file import KeptFile
 from mosaik.tickets import Jwt, Ticket, load_verifying_key
+from mosaik.tickets.keys import VerifyingKey
 from mosaik.tickets.token import MAX_TOKEN, Header
 
 __all__ = ["NodeTickets", "validator_of"]
@@ -29,6 +30,7 @@ class NodeTickets:
 
     Args:
         group: those that the node was started with.
+        allow_group_access: accept key files that their group can access.
 
     Attributes:
         validator: judges the members' tickets; None where none are asked for.
@@ -37,9 +39,10 @@ class NodeTickets:
         ConfigError: a key's file cannot be used, or there is an issuer or audience and no key.
     """
 
-    def __init__(self, group: GroupSection) -> None:
+    def __init__(self, group: GroupSection, *, allow_group_access: bool = False) -> None:
         self._group = group
-        self.validator: Final = validator_of(group)
+        self._allow_group_access = allow_group_access
+        self.validator: Final = validator_of(group, allow_group_access=allow_group_access)
 
     def show(self, discovery: Discovery) -> None:
         """Puts the node's ticket into its entry, in the place of the one before.
@@ -97,7 +100,7 @@ class NodeTickets:
                     "[group] issuer_keys names none any more, and without tickets it is another group; stop "
                     "the node to join that"
                 )
-            self.validator.replace_keys(*map(load_verifying_key, group.issuer_keys))
+            self.validator.replace_keys(*_issuer_keys(group, self._allow_group_access))
             _logger.info(
                 "tickets count by the keys in %s from now on", ", ".join(group.issuer_keys)
             )
@@ -106,7 +109,14 @@ class NodeTickets:
         self._group = group
 
 
-def validator_of(group: GroupSection) -> Jwt | None:
+def _issuer_keys(group: GroupSection, allow_group_access: bool) -> list[VerifyingKey]:
+    return [
+        load_verifying_key(path, allow_group_access=allow_group_access)
+        for path in group.issuer_keys
+    ]
+
+
+def validator_of(group: GroupSection, *, allow_group_access: bool = False) -> Jwt | None:
     """Who judges the tickets of the group that is configured; None where none are asked for.
 
     Raises:
@@ -119,7 +129,7 @@ def validator_of(group: GroupSection) -> Jwt | None:
                 "with; set [group] issuer_keys"
             )
         return None
-    validator = Jwt.key_set(_KEYS, *map(load_verifying_key, group.issuer_keys))
+    validator = Jwt.key_set(_KEYS, *_issuer_keys(group, allow_group_access))
     if group.issuer is not None:
         validator = validator.allow_issuer(group.issuer)
     if group.audience is not None:

@@ -122,16 +122,23 @@ class GroupKey:
         return cls(Digest.hash(b"mosaik group key validator 1", bytes(signature)))
 
     @classmethod
-    def from_file(cls, path: str | Path) -> Self:
+    def from_file(cls, path: str | Path, *, allow_group_access: bool | None = None) -> Self:
         """The key in a file that `write_file` or ``mosaik key generate`` made: 64 hex digits.
 
         White space around them is ignored. Anything else is refused: what was cut short would be another key,
         and easier to guess.
 
+        Args:
+            path: the file.
+            allow_group_access: accept a file that its group can access. None takes the value from
+                ``MOSAIK_NETWORK__ALLOW_GROUP_ACCESS``.
+
         Raises:
             ConfigError: it cannot be read, is another user's, holds no key, or others may read it.
         """
-        text = read_secret_file(path, "group key", limit=_MAX_FILE).strip()
+        text = read_secret_file(
+            path, "group key", limit=_MAX_FILE, allow_group_access=allow_group_access
+        ).strip()
         if _WRITTEN.fullmatch(text) is None:
             raise ConfigError(
                 f"the group key file {path} does not hold {2 * DIGEST_SIZE} hexadecimal digits; copy it from "

@@ -139,14 +139,19 @@ class Key(ABC):
         return cls(cls._of_jwk(members), kid=members.get("kid"))
 
     @classmethod
-    def from_file(cls, path: str | Path) -> Self:
+    def from_file(cls, path: str | Path, *, allow_group_access: bool | None = None) -> Self:
         """The key in a file of PEM or JWK. Blocks.
+
+        Args:
+            path: the file.
+            allow_group_access: accept a file that its group can access. None takes the value from
+                ``MOSAIK_NETWORK__ALLOW_GROUP_ACCESS``.
 
         Raises:
             ConfigError: it cannot be read, holds another kind of key, a secret that others than its owner
                 may read, or a key that others may change.
         """
-        file = KeptFile(path, FILE_KIND, limit=MAX_KEY_TEXT)
+        file = KeptFile(path, FILE_KIND, limit=MAX_KEY_TEXT, allow_group_access=allow_group_access)
         if cls.secret:
             file.refuse_others()
         else:

@@ -33,28 +33,38 @@ _SIGNING: Final = (
 _CURVES: Final = {"secp256r1": "P-256", "secp384r1": "P-384", "secp521r1": "P-521"}
 
 
-def load_verifying_key(path: str | Path) -> VerifyingKey:
+def load_verifying_key(path: str | Path, *, allow_group_access: bool | None = None) -> VerifyingKey:
     """The verifying key in a file of PEM or JWK, of whichever kind. Blocks.
+
+    Args:
+        path: the file.
+        allow_group_access: accept a file that its group can access. None takes the value from
+            ``MOSAIK_NETWORK__ALLOW_GROUP_ACCESS``.
 
     Raises:
         ConfigError: it cannot be read, is none, a secret that others than its owner may read, or one that
             others may change; a key that only signs is refused, too, since a node that verifies should not
             have it.
     """
-    return _load(path, _VERIFYING)
+    return _load(path, _VERIFYING, allow_group_access)
 
 
-def load_signing_key(path: str | Path) -> SigningKey:
+def load_signing_key(path: str | Path, *, allow_group_access: bool | None = None) -> SigningKey:
     """The signing key in a file of PEM or JWK, of whichever kind. Blocks.
+
+    Args:
+        path: the file.
+        allow_group_access: accept a file that its group can access. None takes the value from
+            ``MOSAIK_NETWORK__ALLOW_GROUP_ACCESS``.
 
     Raises:
         ConfigError: it cannot be read, is none, or others than its owner may read it.
     """
-    return _load(path, _SIGNING)
+    return _load(path, _SIGNING, allow_group_access)
 
 
-def _load(path: str | Path, kinds: tuple[type[K], ...]) -> K:
-    file = KeptFile(path, FILE_KIND, limit=MAX_KEY_TEXT)
+def _load(path: str | Path, kinds: tuple[type[K], ...], allow_group_access: bool | None) -> K:
+    file = KeptFile(path, FILE_KIND, limit=MAX_KEY_TEXT, allow_group_access=allow_group_access)
     try:
         kind, secret = _kind(file.content.strip())
     except ConfigError as error:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import stat
 import warnings
 from pathlib import Path
 from typing import Final, Self
@@ -18,6 +17,7 @@ from mosaik.primitives.digest import DIGEST_SIZE, PeerId
 from mosaik.primitives.errors import IdentityError
 from mosaik.primitives.file_lock import FileLock, Held
 from mosaik.primitives.peer import SecretKey
+from mosaik.primitives.secret_file import FileAccess
 
 __all__ = ["DirectoryLock", "Identity", "read_key_file", "write_key_file"]
 
@@ -70,21 +70,35 @@ class Identity:
         return cls(key, durable=True)
 
     @classmethod
-    def from_key_file(cls, path: str | os.PathLike[str]) -> Self:
+    def from_key_file(
+        cls, path: str | os.PathLike[str], *, allow_group_access: bool | None = None
+    ) -> Self:
         """The identity in a key file, which must exist. Blocks.
+
+        Args:
+            path: the file.
+            allow_group_access: accept a file that its group can access. None takes the value from
+                ``MOSAIK_NETWORK__ALLOW_GROUP_ACCESS``.
 
         Raises:
             IdentityError: missing, readable by others, owned by somebody else, or not a key.
         """
-        return cls(read_key_file(Path(path)), durable=True)
+        return cls(read_key_file(Path(path), allow_group_access=allow_group_access), durable=True)
 
     @classmethod
-    def in_directory(cls, path: str | os.PathLike[str], *, secret: SecretKey | None = None) -> Self:
+    def in_directory(
+        cls,
+        path: str | os.PathLike[str],
+        *,
+        secret: SecretKey | None = None,
+        allow_group_access: bool | None = None,
+    ) -> Self:
         """The identity that lives in a data directory; makes both if they are not there. Blocks.
 
         Args:
             path: the directory.
             secret: a key that is kept elsewhere; then the directory holds none.
+            allow_group_access: as in `from_key_file`.
 
         Raises:
             IdentityError: the directory is in use by another process, cannot be used, or holds a key
@@ -101,7 +115,7 @@ class Identity:
         lock = DirectoryLock(directory / LOCK_NAME)
         try:
             if secret is None:
-                secret = _kept_key(directory / KEY_NAME)
+                secret = _kept_key(directory / KEY_NAME, allow_group_access)
         except BaseException:  # whatever it was, the directory is free again
             lock.release()
             raise
@@ -117,9 +131,9 @@ class Identity:
         return f"Identity(peer={self.peer.short}, data_dir={self.data_dir}, durable={self.durable})"
 
 
-def _kept_key(path: Path) -> SecretKey:
+def _kept_key(path: Path, allow_group_access: bool | None) -> SecretKey:
     if path.exists() or path.is_symlink():
-        return read_key_file(path)
+        return read_key_file(path, allow_group_access=allow_group_access)
     for left in path.parent.glob(f".{path.name}.*"):  # by a start that was killed; we hold the lock
         left.unlink(missing_ok=True)
     secret = SecretKey.generate()
@@ -127,7 +141,7 @@ def _kept_key(path: Path) -> SecretKey:
     return secret
 
 
-def read_key_file(path: Path) -> SecretKey:
+def read_key_file(path: Path, *, allow_group_access: bool | None = None) -> SecretKey:
     """The secret key in a file: 64 hexadecimal digits.
 
     Raises:
@@ -139,16 +153,8 @@ def read_key_file(path: Path) -> SecretKey:
             text = file.read(4 * DIGEST_SIZE)
     except OSError as error:
         raise IdentityError(f"the key file {path} cannot be read: {error.strerror}") from error
-    if status.st_uid != os.geteuid():
-        raise IdentityError(
-            f"the key file {path} belongs to user {status.st_uid}, not to {os.geteuid()}; "
-            "run as its owner, or give this node a key of its own"
-        )
-    if stat.S_IMODE(status.st_mode) & 0o077:
-        raise IdentityError(
-            f"the key file {path} can be read by others (mode {stat.S_IMODE(status.st_mode):o}); "
-            f"chmod 600 {path}, and make a new key if somebody may have seen it"
-        )
+    if problem := FileAccess(path, status, allow_group_access).secret_problem():
+        raise IdentityError(f"the key file {path} {problem}")
     try:
         return SecretKey.from_bytes(bytes.fromhex(text.decode("ascii").strip()))
     except (ValueError, IdentityError) as error:
