@@ -5,6 +5,7 @@ from mosaik.groups.builder import KeyStage, MachineStage, StorageStage
 from mosaik.groups.call import AppliedRange
 from mosaik.groups.config import (
     ConsensusConfig,
+    ConsensusConfigBuilder,
     GroupConfig,
     LeadershipPreference,
     Normal,
@@ -26,6 +27,7 @@ __all__ = [
     "Bonds",
     "Consistency",
     "ConsensusConfig",
+    "ConsensusConfigBuilder",
     "Ending",
     "Group",
     "GroupConfig",

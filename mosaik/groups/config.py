@@ -20,6 +20,7 @@ from mosaik.tickets.validator import TicketValidator, signature_of, valid_until
 
 __all__ = [
     "ConsensusConfig",
+    "ConsensusConfigBuilder",
     "GroupConfig",
     "LeadershipPreference",
     "Normal",
@@ -198,6 +199,16 @@ class ConsensusConfig:
             )
 
     @classmethod
+    def default(cls) -> Self:
+        """The configuration in which every setting has its default."""
+        return cls()
+
+    @staticmethod
+    def builder() -> ConsensusConfigBuilder:
+        """A builder that starts from the defaults."""
+        return ConsensusConfigBuilder()
+
+    @classmethod
     def from_mapping(cls, settings: Mapping[str, Any]) -> Self:
         """The configuration that these settings name; the rest keeps its default.
 
@@ -261,6 +272,76 @@ class ConsensusConfig:
             # A follower verifies a message at once: this much takes it one or two milliseconds.
             message_bytes=32 * 1024,
         )
+
+
+@dataclass(frozen=True, slots=True)
+class ConsensusConfigBuilder:
+    """Builds a `ConsensusConfig` one setting at a time. Get one from `ConsensusConfig.builder`.
+
+    A builder is immutable: each setter returns a new builder. Durations are seconds or a ``timedelta``.
+    Values are checked by `build`, so the order of the setters does not matter.
+    """
+
+    _settings: tuple[tuple[str, object], ...] = ()
+
+    def _with(self, name: str, value: object) -> Self:
+        return type(self)(tuple(sorted({**dict(self._settings), name: value}.items())))
+
+    def with_heartbeat_interval(self, value: Seconds) -> Self:
+        """Sets the interval between heartbeats. Default: 0.5 s."""
+        return self._with("heartbeat_interval", value)
+
+    def with_heartbeat_jitter(self, value: Seconds) -> Self:
+        """Sets the most that is taken off a bond's heartbeat interval at random. Default: 0.15 s."""
+        return self._with("heartbeat_jitter", value)
+
+    def with_max_missed_heartbeats(self, value: int) -> Self:
+        """Sets the number of silent intervals that end a bond. Default: 10."""
+        return self._with("max_missed_heartbeats", value)
+
+    def with_election_timeout(self, value: Seconds) -> Self:
+        """Sets the silence after which a voter campaigns. Default: 2 s."""
+        return self._with("election_timeout", value)
+
+    def with_election_timeout_jitter(self, value: Seconds) -> Self:
+        """Sets the most that is added to the election timeout at random. Default: 0.5 s."""
+        return self._with("election_timeout_jitter", value)
+
+    def with_bootstrap_delay(self, value: Seconds) -> Self:
+        """Sets how long a node without a log looks for peers before it bootstraps. Default: 3 s."""
+        return self._with("bootstrap_delay", value)
+
+    def with_forward_timeout(self, value: Seconds) -> Self:
+        """Sets how long a command waits for a silent leader. Default: 2 s."""
+        return self._with("forward_timeout", value)
+
+    def with_query_timeout(self, value: Seconds) -> Self:
+        """Sets how long a strong query may take. Default: 2 s."""
+        return self._with("query_timeout", value)
+
+    def with_bootstrap_expect(self, value: int) -> Self:
+        """Sets the number of nodes that must meet before the group bootstraps."""
+        return self._with("bootstrap_expect", value)
+
+    def with_max_voters(self, value: int) -> Self:
+        """Sets the largest number of voters. Default: 5."""
+        return self._with("max_voters", value)
+
+    def with_dead_voter_timeout(self, value: Seconds) -> Self:
+        """Sets the silence after which a learner replaces a voter. Default: 60 s."""
+        return self._with("dead_voter_timeout", value)
+
+    def with_on_lost_history(self, value: Literal["block", "forget"]) -> Self:
+        """Sets what a volatile group does when a majority lost its state. Default: ``"block"``."""
+        return self._with("on_lost_history", value)
+
+    def build(self) -> ConsensusConfig:
+        """The configuration with these settings, and defaults for the others.
+
+        Raises:
+            ConfigError: a value is out of range, or two values contradict each other.
+        """
+        return ConsensusConfig.from_mapping(dict(self._settings))
 
 
 def _require_digest(what: str, value: object) -> None:

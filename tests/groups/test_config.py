@@ -151,6 +151,39 @@ def test_a_wrong_value_is_refused_by_name(wrong: dict[str, Any], named: str) -> 
         ConsensusConfig(**wrong)
 
 
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("heartbeat_interval", timedelta(milliseconds=100)),
+        ("heartbeat_jitter", 0.1),
+        ("max_missed_heartbeats", 9),
+        ("election_timeout", timedelta(seconds=3)),
+        ("election_timeout_jitter", 0.4),
+        ("bootstrap_delay", 2),
+        ("forward_timeout", 3),
+        ("query_timeout", timedelta(seconds=4)),
+        ("bootstrap_expect", 3),
+        ("max_voters", 3),
+        ("dead_voter_timeout", 30),
+        ("on_lost_history", "forget"),
+    ],
+)
+def test_builder_setter_changes_one_setting_and_not_the_builder(name: str, value: Any) -> None:
+    builder = ConsensusConfig.builder()
+    built = getattr(builder, f"with_{name}")(value).build()
+    assert built == ConsensusConfig(**{name: value}) != ConsensusConfig.default()
+    assert builder.build() == ConsensusConfig.default() == ConsensusConfig()
+
+
+def test_builder_checks_values_at_build_in_any_order() -> None:
+    slow = ConsensusConfig.builder().with_heartbeat_interval(5)
+    with pytest.raises(ConfigError, match="election_timeout"):
+        slow.build()
+    assert slow.with_election_timeout(1).with_election_timeout(20).build().election_timeout == 20
+    other_order = ConsensusConfig.builder().with_election_timeout(20).with_heartbeat_interval(5)
+    assert other_order == slow.with_election_timeout(20)
+
+
 def test_settings_of_a_file() -> None:
     config = ConsensusConfig.from_mapping({"heartbeat_interval": 0.2, "leadership": "observer"})
     assert config == ConsensusConfig(heartbeat_interval=0.2, leadership=Observer())
