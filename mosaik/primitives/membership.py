@@ -62,9 +62,25 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
-    """The members of a history, as one ``CONFIG`` entry of its log names them. Ordered by peer id."""
+    """The members of a history, as one ``CONFIG`` entry of its log names them.
+
+    Attributes:
+        members: ordered by peer id.
+        volatile: the group was bootstrapped by volatile replicas. No configuration change alters it.
+    """
 
     members: tuple[Member, ...] = ()
+    volatile: bool = False
+
+    @property
+    def durable(self) -> bool:
+        """Whether this is a durable group, in which only durable replicas may become voters.
+
+        An entry written before `volatile` existed decodes with False, so the voters decide as well: such a
+        group is durable if any of them is.
+        """
+        voters = (member for member in self.members if member.role is Role.VOTER)
+        return not self.volatile and any(not voter.volatile for voter in voters)
 
     def find(self, replica: Replica) -> Member | None:
         """The member that is this replica, if it is one."""
@@ -97,11 +113,13 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
     def with_member(self, member: Member) -> Configuration:
         """This configuration with the member added, or put in the place of the same peer's old one."""
         others = [m for m in self.members if m.replica.peer != member.replica.peer]
-        return Configuration(tuple(sorted([*others, member], key=lambda m: m.replica)))
+        members = tuple(sorted([*others, member], key=lambda m: m.replica))
+        return msgspec.structs.replace(self, members=members)
 
     def without(self, replica: Replica) -> Configuration:
         """This configuration with the replica removed."""
-        return Configuration(tuple(m for m in self.members if m.replica != replica))
+        members = tuple(m for m in self.members if m.replica != replica)
+        return msgspec.structs.replace(self, members=members)
 
     def __str__(self) -> str:
         voters = " ".join(str(replica) for replica in self.voters)
