@@ -290,7 +290,7 @@ async def test_a_socket_that_another_user_serves_is_not_believed(
 async def test_a_file_system_without_sockets_stops_no_node(
     directory: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    def refuse(*_: object) -> None:
+    def refuse(*_: object, **__: object) -> None:
         raise OSError(95, "Operation not supported")
 
     monkeypatch.setattr(node_server, "listening_socket", refuse)
