@@ -250,14 +250,14 @@ async def _watch_leader(group: Group[Any, Any, Any], report: Report) -> None:
     leader = await group.when().leader_elected()
     while True:
         changed = group.when().leader_changed()
-        report("leader", peer=str(leader), me=group.is_leader, term=int(group.log_position.term))
+        report("leader", peer=str(leader), me=group.is_leader, term=group.term)
         leader = await changed
 
 
 async def _watch_online(group: Group[Any, Any, Any], report: Report) -> None:
     while True:
         await group.when().online()
-        report("online", committed=int(group.committed))
+        report("online", committed=int(group.applied))
         await group.when().offline()
         report("offline")
 

@@ -148,6 +148,9 @@ class Core:
         self.leader_round = 0  #: The newest round of the leader to echo.
         self.acknowledged = 0
         self.answered_round = 0
+        #: The commit index in this leader's first message, and what to apply to be ready; see `readiness`.
+        self.first_leader_commit: int | None = None
+        self.catch_up_index = 0
 
     def _lead_afresh(self, now: float) -> None:
         self.round = 0
@@ -353,6 +356,7 @@ class Core:
         """Nothing is known any more of how far our log agrees with a leader's."""
         self.matched = self.acknowledged = 0
         self.leader_round = self.answered_round = 0
+        self.first_leader_commit, self.catch_up_index = None, 0
         self.online = False
 
     def lose_quorum(self, detail: str) -> None:

@@ -127,6 +127,8 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
         role: follower, pre-candidate, candidate or leader.
         lost: a majority of the volatile history forgot; writes are refused for good.
         quarantined: this store was rolled back; it takes no part any more.
+        catch_up_index: covers all that was committed when it met the leader; 0 until that is known.
+        voter: it is a voter of the newest configuration that it knows to be committed.
     """
 
     term: int
@@ -143,6 +145,8 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     last_term: int = 0
     lost: bool = False
     quarantined: bool = False
+    catch_up_index: int = 0
+    voter: bool = False
 
 
 class Effects(msgspec.Struct, kw_only=True):

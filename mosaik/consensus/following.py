@@ -119,6 +119,8 @@ def _hear(core: Core, message: AppendEntries) -> None:
     core.lost = False  # whoever was elected has a majority, so it cannot be gone
     core.hurry_until = float("-inf")
     core.heard_append = True
+    if core.first_leader_commit is None:
+        core.first_leader_commit = message.commit
     core.regain_quorum()
     core.leader_round = max(core.leader_round, message.round)
     core.reset_election_timer()

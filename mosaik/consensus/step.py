@@ -32,6 +32,7 @@ from mosaik.consensus import (
     leaving,
     lost,
     messages,
+    readiness,
     reads,
     replication,
     suspect,
@@ -143,6 +144,8 @@ class Consensus:
             role=core.standing.value,
             lost=core.lost,
             quarantined=core.quarantine,
+            catch_up_index=core.catch_up_index,
+            voter=readiness.is_committed_voter(core),
         )
 
     @property
@@ -358,6 +361,7 @@ def _conclude(core: Core) -> None:
         leaving.hand_over(core)
     reads.fail_remote(core, "the leader changed before the read was answered")
     histories.apply_dissolve(core)
+    readiness.fix_target(core)
 
 
 def _deadline(core: Core) -> float:

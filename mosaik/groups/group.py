@@ -77,9 +77,24 @@ class Group(Generic[C, Q, R]):
         return self._running.bonds
 
     @property
-    def committed(self) -> Index:
-        """The last entry that this node has applied."""
+    def term(self) -> int:
+        """This node's current Raft term; 0 before the store is open."""
+        return self._running.state.term
+
+    @property
+    def commit_index(self) -> Index:
+        """The highest index that this node knows to be committed; never below `applied`."""
+        return Index(self._running.state.commit_index)
+
+    @property
+    def applied(self) -> Index:
+        """The index of the last entry that this node's state machine has applied."""
         return self._running.state.committed.value
+
+    @property
+    def committed(self) -> Index:
+        """Another name for `applied`. The commit index is `commit_index`."""
+        return self.applied
 
     @property
     def log_position(self) -> Cursor:

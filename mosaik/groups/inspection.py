@@ -72,7 +72,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         group: its id, in hex.
         parts: what the id is made of besides the key.
         history: the history that it is in; empty before there is one.
-        founded, online, lost, quarantined: see `mosaik.consensus.View`.
+        founded, lost, quarantined: see `mosaik.consensus.View`.
+        online: a leader is known and this node has caught up; see `When.online`.
         role: follower, pre-candidate, candidate or leader.
         leader: the leader's id, if it is known.
         term, committed, applied, last: where the log stands; ``last`` need not be committed.
@@ -128,13 +129,13 @@ async def report_on(running: RunningGroup) -> GroupReport:
         parts=running.config.parts,
         history=view.history.hex(),
         founded=view.founded,
-        online=view.online,
+        online=running.state.online.value,
         lost=view.lost,
         quarantined=view.quarantined,
         role=view.role,
         leader=view.leader.peer.hex() if view.leader else None,
         term=view.term,
-        committed=view.commit,
+        committed=running.state.commit_index,
         applied=running.replica.applier.applied,
         last=view.last,
         members=members,

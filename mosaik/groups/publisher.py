@@ -7,7 +7,7 @@ from typing import Final
 
 from mosaik.consensus import Event, Notice, View
 from mosaik.groups.watch import State
-from mosaik.primitives.cursor import Cursor
+from mosaik.primitives.cursor import Cursor, Index
 from mosaik.primitives.digest import PeerId
 from mosaik.primitives.membership import Replica
 
@@ -29,12 +29,14 @@ _LEVELS: Final = {
 class Publisher:
     """Keeps a group's `State` up to date and its log file informed."""
 
-    __slots__ = ("_leader", "_name", "_state")
+    __slots__ = ("_catch_up_index", "_leader", "_name", "_state")
 
     def __init__(self, name: str, state: State) -> None:
         self._name = name
         self._state = state
         self._leader: Replica | None = None
+        #: The node is online once it has applied this index; 0 while applying cannot make it so.
+        self._catch_up_index = 0
 
     def show(self, view: View, *, writable: bool = True) -> None:
         """Consensus has made a step.
@@ -46,18 +48,38 @@ class Publisher:
         if leader is not self._leader:
             self._leader = leader
             state.leader.set(PeerId.from_bytes(leader.peer) if leader is not None else None)
-        online = view.online and view.founded and writable
-        state.online.set(online)
-        if online:
+        state.term = view.term
+        # A core that was rebuilt from the store learns the commit index again.
+        state.commit_index = max(state.commit_index, view.commit)
+        state.voter.set(view.voter)
+        connected = view.online and view.founded and writable
+        self._catch_up_index = view.catch_up_index if connected else 0
+        self._show_online()
+        if connected:
             # A core that was built anew has not lost any quorum, and will not say that it is back.
             state.quorum_lost.set(False)
         state.log.set(Cursor(view.last_term, view.last))
+
+    def applied(self, index: int) -> None:
+        """The state machine has applied the log up to ``index``."""
+        self._state.committed.set(Index(index))
+        self._show_online()
+
+    def emptied(self) -> None:
+        """The state machine was reset, and the log that follows may be another one."""
+        self._state.commit_index = self._catch_up_index = 0
+        self.applied(0)
+
+    def _show_online(self) -> None:
+        self._state.online.set(0 < self._catch_up_index <= self._state.committed.value)
 
     def hide(self) -> None:
         """There is no consensus to show: the store is being opened."""
         self._leader = None
         self._state.leader.set(None)
-        self._state.online.set(False)
+        self._state.voter.set(False)
+        self._catch_up_index = 0
+        self._show_online()
 
     def heard(self, event: Event) -> None:
         """Something happened that people want to hear of."""

@@ -70,7 +70,6 @@ from mosaik.groups.wire import (
     Raft,
 )
 from mosaik.machines.machine import StateMachine
-from mosaik.primitives.cursor import Index
 from mosaik.primitives.digest import PeerId
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.errors import (
@@ -123,7 +122,6 @@ class Replica:
         self.peer = peer
         self._name = str(config)
         self._bonds = bonds
-        self._state = state
         self._publisher = Publisher(self._name, state)
         self.loans: Final = Loans(bonds, lambda: self.view is not None and self.view.last > 0)
         self._broken = broken
@@ -451,14 +449,14 @@ class Replica:
         """Empties the machine, to apply the log from its start."""
         self.reads.emptied()
         self.applier.restart()
-        self._state.committed.set(Index(0))
+        self._publisher.emptied()
 
     def landed(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
         """The state machine has applied these entries."""
         self.pipeline.landed(entries, results)
         index = entries[-1].index
         self.reads.applied(index)
-        self._state.committed.set(Index(index))
+        self._publisher.applied(index)
         if self.pipeline.queued:
             self.wake()
 

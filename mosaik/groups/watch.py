@@ -82,17 +82,32 @@ class State:
 
     Attributes:
         leader: who leads, as far as this node knows.
-        online: this node leads, or follows a leader whose log its own continues.
+        online: a leader is known, and this node has applied what was committed when it met the leader.
+        voter: this node is a voter of the committed configuration.
+        term: this node's current term.
+        commit_index: the highest index that this node knows to be committed.
         committed: the last entry that this node has applied.
         log: the last entry of its log.
         quorum_lost: the voters that can be reached are too few to decide anything.
     """
 
-    __slots__ = ("committed", "leader", "log", "online", "quorum_lost")
+    __slots__ = (
+        "commit_index",
+        "committed",
+        "leader",
+        "log",
+        "online",
+        "quorum_lost",
+        "term",
+        "voter",
+    )
 
     def __init__(self) -> None:
         self.leader: Watch[PeerId | None] = Watch(None)
         self.online: Watch[bool] = Watch(value=False)
+        self.voter: Watch[bool] = Watch(value=False)
+        self.term = 0
+        self.commit_index = 0
         self.committed: Watch[Index] = Watch(Index(0))
         self.log: Watch[Cursor] = Watch(Cursor())
         self.quorum_lost: Watch[bool] = Watch(value=False)
@@ -101,6 +116,7 @@ class State:
         """Wakes everybody who waits for anything."""
         self.leader.end(error)
         self.online.end(error)
+        self.voter.end(error)
         self.committed.end(error)
         self.log.end(error)
         self.quorum_lost.end(error)

@@ -97,12 +97,20 @@ class When:
         return self._state.leader.until(lambda leader: leader != self._me)
 
     def online(self) -> Pending[bool]:
-        """Resolves once commands can be given: this node leads, or follows a leader."""
+        """Resolves once a leader is known and this node has applied what was committed when they met.
+
+        After a restart that includes the replay of the log; for a new member, fetching it. Commands that are
+        committed meanwhile do not delay it.
+        """
         return self._state.online.until(bool)
 
     def offline(self) -> Pending[bool]:
-        """Resolves once they cannot."""
+        """Resolves once this node is not online, which includes the moment of a leader change."""
         return self._state.online.until(lambda online: not online)
+
+    def voter(self) -> Pending[bool]:
+        """Resolves once this node is a voter of the committed configuration. An observer never is."""
+        return self._state.voter.until(bool)
 
     def quorum_lost(self) -> Pending[bool]:
         """Resolves once too few voters can be reached for anything to be decided."""

@@ -317,7 +317,7 @@ class Cluster:
         return {node.name: log for node, log in zip(self.nodes, found, strict=True)}
 
     async def online(self, *, timeout: float = PATIENCE) -> None:
-        """Waits until the last word of every running node is that it leads or follows a leader. One that was
+        """Waits until the last word of every running node is that it is online (`When.online`). One that was
         just cut off, frozen or given a failing disk may not have noticed yet.
 
         Raises:
