@@ -260,7 +260,7 @@ class Network:
         """Pauses the groups, says goodbye, and releases everything. Closing twice does nothing."""
         running, self._running = self._running, None
         self._closed = True
-        if running is not None:
+        if running is not None and not running.inherited:
             await running.close()
 
     async def __aenter__(self) -> Self:
@@ -277,7 +277,7 @@ class Network:
 
     def __del__(self) -> None:
         running: _Running | None = getattr(self, "_running", None)
-        if running is not None:
+        if running is not None and not running.inherited:
             warnings.warn(
                 f"{self!r} was not closed; use 'async with'", ResourceWarning, stacklevel=2
             )
@@ -426,7 +426,13 @@ class _Running:
         self.groups: Groups | None = None
         self._resources = resources
         self._loop = asyncio.get_running_loop()
+        self._pid = os.getpid()
         _open.add(self)
+
+    @property
+    def inherited(self) -> bool:
+        """Whether this is a forked child's copy. The node is the parent's, and the parent closes it."""
+        return self._pid != os.getpid()
 
     async def close(self) -> None:
         try:

@@ -159,6 +159,7 @@ async def serve(
     loop = asyncio.get_running_loop()
     for signum in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(signum, stop.set)
+    os.register_at_fork(after_in_child=_default_signals)
     key, machine = group_parts(config)
     if config.group.has_tickets:
         loop.add_signal_handler(signal.SIGHUP, renew.set)
@@ -182,6 +183,13 @@ async def serve(
             async with _operated(network, group):
                 await _first(ends)
     report("stopped")
+
+
+def _default_signals() -> None:
+    """Runs in a forked worker: a signal sent to it must not reach the node through the loop's socket."""
+    signal.set_wakeup_fd(-1)
+    for signum in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(signum, signal.SIG_DFL)
 
 
 async def _renew_when(asked: asyncio.Event, network: Network, reread: Callable[[], Config]) -> None:

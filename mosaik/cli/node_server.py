@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import socket
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
 from pathlib import Path
@@ -21,10 +22,13 @@ from mosaik.cli.node_socket import listening_socket, peer_uid, remove_socket
 from mosaik.cli.node_wire import MAX_FRAME, MAX_REQUEST, Kind, NodeReport, Request, frame
 from mosaik.groups.inspection import GroupReport
 from mosaik.primitives.errors import IdentityError, MosaikError
+from mosaik.primitives.quiet import QuietLog
+from mosaik.transport.listener import Listener
 
 __all__ = ["Served", "serving_operator"]
 
 _logger = logging.getLogger("mosaik.node")
+_quiet: Final = QuietLog(_logger)
 
 #: Seconds for a request to come, and for a frame to be taken.
 _PATIENCE: Final = 10.0
@@ -69,7 +73,7 @@ async def serving_operator(
         yield
         return
     desk = _Desk(group, peer, addresses)
-    server = await asyncio.start_unix_server(desk.answer, sock=listening, limit=MAX_REQUEST)
+    server = Listener(listening, desk.accept, _not_accepted)
     try:
         yield
     finally:
@@ -77,6 +81,10 @@ async def serving_operator(
         await desk.close()
         with suppress(OSError, IdentityError):  # whoever removed it has done our work
             remove_socket(data_dir)
+
+
+def _not_accepted(error: OSError) -> None:
+    _quiet.warning("cannot accept an operator's connection: %s", error)
 
 
 class _Desk:
@@ -90,25 +98,26 @@ class _Desk:
         self._addresses = addresses
         self._busy: set[asyncio.Task[None]] = set()
 
-    async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.current_task()
-        assert task is not None  # the server runs this as one
+    def accept(self, connection: socket.socket) -> None:
+        """Starts to answer a new connection."""
+        task = asyncio.create_task(self._serve(connection), name="mosaik operator")
         self._busy.add(task)
+        task.add_done_callback(self._busy.discard)
+
+    async def _serve(self, connection: socket.socket) -> None:
+        reader, writer = await asyncio.open_unix_connection(sock=connection, limit=MAX_REQUEST)
         try:
             await self._answer(reader, writer)
         except TimeoutError:
             _logger.info("an operator's connection was given up: it was too slow")
         except ConnectionError as error:
             _logger.info("an operator's connection was given up: %s", error)
-        except asyncio.CancelledError:
-            # The node ends. A task that is cancelled is logged by the server as a failure.
-            pass
         finally:
-            self._busy.discard(task)
             writer.close()
 
     async def close(self) -> None:
         """Ends the answers that are being made."""
+        await asyncio.sleep(0)  # a task that has not started yet would never close its socket
         tasks = list(self._busy)
         for task in tasks:
             task.cancel()

@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from mosaik.primitives.descriptors import new_socket
 from mosaik.primitives.errors import DialError, IdentityError
 
 __all__ = ["NAME", "connected_socket", "listening_socket", "peer_uid", "remove_socket"]
@@ -41,13 +42,12 @@ def listening_socket(data_dir: Path, *, allow_group_access: bool = False) -> soc
     """
     with _opened(data_dir) as directory:
         _remove(directory, data_dir / NAME, any_owner=allow_group_access)
-        listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        listening = new_socket(socket.AF_UNIX)
         try:
             # On Linux the mode of a socket that has no name yet is the one that the name gets.
             os.fchmod(listening.fileno(), 0o600)
             listening.bind(_address(directory))
             listening.listen(_BACKLOG)
-            listening.setblocking(False)
         except BaseException:  # whatever it was, the socket is closed
             listening.close()
             raise

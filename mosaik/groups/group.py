@@ -47,6 +47,7 @@ class Group(Generic[C, Q, R]):
         self._replica = running.replica
         self._loop = asyncio.get_running_loop()
         self._commands = running.replica.commands
+        self._pid = os.getpid()
         self._open = True
         running.handles += 1
 
@@ -326,6 +327,8 @@ class Group(Generic[C, Q, R]):
         over first and keeps its vote. A replica on memory storage leaves instead, unless it is the last
         voter. Closing once more only waits until the first has come to its end.
         """
+        if self._pid != os.getpid():
+            return  # a forked child's copy; the replica is the parent's
         if not self._open:
             if self._running.handles == 0:
                 await self._running.ended()
@@ -347,7 +350,7 @@ class Group(Generic[C, Q, R]):
         await self.close()
 
     def __del__(self) -> None:
-        if getattr(self, "_open", False):
+        if getattr(self, "_open", False) and self._pid == os.getpid():
             running = self._running
             if not running.over:
                 warnings.warn(

@@ -14,7 +14,7 @@ import os
 import weakref
 from contextlib import suppress
 from pathlib import Path
-from threading import Lock
+from threading import RLock
 from typing import Final
 
 __all__ = ["FileLock", "Held"]
@@ -68,15 +68,17 @@ class FileLock:
 
     def release(self) -> None:
         """Lets the next one in. Releasing twice does nothing."""
-        descriptor, self._descriptor = self._descriptor, -1
-        if descriptor >= 0:
-            os.close(descriptor)
-        _held.discard(self)
+        with _taking:
+            descriptor, self._descriptor = self._descriptor, -1
+            if descriptor >= 0:
+                os.close(descriptor)
+            _held.discard(self)
 
 
 _held: Final[weakref.WeakSet[FileLock]] = weakref.WeakSet()
-#: Nobody forks between taking a lock and noting that it is held: the child would keep its copy.
-_taking: Final = Lock()
+#: Excludes a fork while `_held` and the descriptors disagree: the child would keep its copy. Reentrant,
+#: because a finalizer may release a lock at any time.
+_taking: Final = RLock()
 
 
 def _release_in_child() -> None:

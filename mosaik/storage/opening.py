@@ -12,6 +12,8 @@ import logging
 import shutil
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
+from fnmatch import fnmatchcase
+from functools import partial
 from glob import escape
 from itertools import count
 from pathlib import Path
@@ -19,6 +21,7 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
+from mosaik.primitives.descriptors import track_files
 from mosaik.primitives.errors import ConfigError, MosaikError, StorageFull, StorageUnavailable
 from mosaik.storage.contract import StorageEnvironment, SyncMode
 from mosaik.storage.directory import make_directory, sync_directory
@@ -49,6 +52,8 @@ __all__ = [
 O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
 _logger = logging.getLogger(__name__)
 _numbers: Final = count(1)
+#: What engines append to the name of a store's file for the files that they keep open.
+_SIDECARS: Final = ("", "-wal", "-shm", "-journal", ".wal")
 
 
 class Beside(NamedTuple):
@@ -106,7 +111,13 @@ def open_engine_store(
             _make_directory(notes.parent)
         try:
             return engine_environment(
-                connect, key=key, url=shown, peer=peer, beside=beside, notes=notes
+                connect,
+                key=key,
+                url=shown,
+                peer=peer,
+                beside=beside,
+                notes=notes,
+                is_engine_file=partial(_is_engine_file, plugin, place.path),
             )
         except MosaikError:
             raise
@@ -184,6 +195,7 @@ def _held(
                     url=shown,
                 )
             held.callback(StoreLock(beside.lock).release)
+            held.callback(track_files(partial(_is_engine_file, plugin, path)))
             require_trusted(beside.watermark, shown)
         try:
             yield place, shown
@@ -191,6 +203,19 @@ def _held(
             raise
         except Exception as error:  # as above
             raise _refusal(error, shown) from error
+
+
+def _is_engine_file(plugin: EnginePlugin[O], store: Path | None, path: Path) -> bool:
+    """Whether a path belongs to the engine of a store. The application's files may lie next to these."""
+    if store is None:
+        return False
+    if plugin.layout is Layout.FILE:
+        return any(str(path) == f"{store}{each}" for each in _SIDECARS)
+    if not path.is_relative_to(store):
+        return False
+    return path == store or any(
+        fnmatchcase(path.relative_to(store).parts[0], each) for each in plugin.files
+    )
 
 
 def _require_ours(place: Place, beside: Beside, files: Sequence[str], shown: str) -> None:
@@ -276,6 +301,7 @@ def engine_environment(
     peer: bytes,
     beside: Beside | None = None,
     notes: Path | None = None,
+    is_engine_file: Callable[[Path], bool] = lambda _: False,
 ) -> EngineEnvironment:
     """An environment of an engine, without sharing it in the process.
 
@@ -285,8 +311,14 @@ def engine_environment(
         peer: the node's id.
         beside: where lock and watermark lie; None for a store without files.
         notes: where the watermark of a store that is elsewhere lies; None when there is to be none.
+        is_engine_file: recognises the engine's files by their resolved path, so that forked children do not
+            keep them open.
     """
+    mark = beside.watermark if beside is not None else notes
+    marks = () if mark is None else (mark.resolve(), Path(f"{mark.resolve()}.new"))
     with ExitStack() as undo:
+        untrack = track_files(lambda path: path in marks or is_engine_file(path))
+        undo.callback(untrack)
         lock = StoreLock(beside.lock) if beside is not None else None
         if lock is not None:
             undo.callback(lock.release)
@@ -307,7 +339,7 @@ def engine_environment(
             url=url,
             record=record,
             watermark=watermark,
-            released=lambda clean: _release(clean, watermark, lock),
+            released=lambda clean: _release(clean, watermark, lock, untrack),
         )
         if (
             isinstance(engine, SetsAside)
@@ -319,13 +351,16 @@ def engine_environment(
     return environment
 
 
-def _release(clean: bool, watermark: Watermark | None, lock: StoreLock | None) -> None:
+def _release(
+    clean: bool, watermark: Watermark | None, lock: StoreLock | None, untrack: Callable[[], object]
+) -> None:
     try:
         if watermark is not None:
             with closing(watermark):
                 if clean and watermark.header.sync is SyncMode.OS:
                     watermark.write_header(watermark.header._replace(clean=True))
     finally:
+        untrack()
         if lock is not None:
             lock.release()
 

@@ -27,8 +27,8 @@ import time
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
-from weakref import WeakSet
 
+from mosaik.primitives.descriptors import fork_count, track_socket
 from mosaik.primitives.errors import (
     StorageError,
     StorageFull,
@@ -54,6 +54,8 @@ _LAST: Final = (1 << 63) - 1
 _PAGE: Final = 256
 #: Seconds between two attempts to get a lock that a dead session may still hold.
 _AGAIN: Final = 0.05
+#: A process that forks all the time must still be able to open its store.
+_CONNECT_ATTEMPTS: Final = 8
 
 
 class _Statements:
@@ -129,9 +131,7 @@ class ServerEngine:
         self._engine = server.connect(url, options, options.store)
         try:
             with self._mapped():
-                self._connection = self._engine.connect()
-                self._driver = self._connection.connection.driver_connection
-                _sessions.add(self)
+                self._connect()
                 self._place = server.enter(self._connection, self._url)
                 self._prepare(make, options.timeout)
                 self._settings = server.settings(self._connection, self._url)
@@ -150,17 +150,23 @@ class ServerEngine:
         self._prefix = number.to_bytes(4, "big")
         self._say = _Statements(server, number)
 
-    def leave(self) -> None:
-        """Lets go of the session in a forked child, without a word to the server: it lasts as long as anybody
-        has its socket open, and with it the store's lock."""
-        with suppress(Exception):  # it is closed, whatever the driver says then
-            descriptor = self._server.descriptor(self._driver)
-            # The driver's objects go on to name it, so it must not become another file's.
-            null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
-            os.dup2(null, descriptor, inheritable=False)
-            os.close(null)
-
     # -- opening ------------------------------------------------------------------------------------
+
+    def _connect(self) -> None:
+        """Begins a session whose socket no forked child keeps: a copy would keep the store's lock alive.
+
+        The socket is known only once the driver has connected. If the process forked meanwhile, the child may
+        have a copy, so that session is ended and another one begun.
+        """
+        for attempts_left in reversed(range(_CONNECT_ATTEMPTS)):
+            forks = fork_count()
+            self._connection = self._engine.connect()
+            self._driver = self._connection.connection.driver_connection
+            track_socket(self._server.descriptor(self._driver))
+            if fork_count() == forks or not attempts_left:
+                return
+            self._connection.invalidate()
+            self._connection.close()
 
     def _prepare(self, make: bool, patience: float) -> None:
         """Brings the tables to the newest revision, one session at a time."""
@@ -382,17 +388,6 @@ class ServerEngine:
             if self._is_lost:
                 raise self._lost(f": {said(error)}") from error
             raise refusal(error, self._url) from error
-
-
-_sessions: Final[WeakSet[ServerEngine]] = WeakSet()
-
-
-def _leave_to_parent() -> None:
-    for engine in list(_sessions):
-        engine.leave()
-
-
-os.register_at_fork(after_in_child=_leave_to_parent)
 
 
 def said(error: SQLAlchemyError) -> str:

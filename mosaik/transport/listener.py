@@ -12,6 +12,8 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
+from mosaik.primitives.descriptors import track_loop, track_socket, tracking
+
 __all__ = ["Listener"]
 
 #: After a failure, such as no free descriptor, accepting rests for so many seconds: no event tells
@@ -23,6 +25,8 @@ _BURST: Final = 16
 
 class Listener:
     """Calls ``accepted`` with each connection's socket, which is non-blocking and the callee's to close.
+
+    Forked children do not keep these sockets.
 
     Args:
         listening: a socket that listens; closed with this.
@@ -41,6 +45,7 @@ class Listener:
         self._failed = failed
         self._loop = asyncio.get_running_loop()
         self._resting: asyncio.TimerHandle | None = None
+        track_loop(self._loop)
         self._listen()
 
     def _listen(self) -> None:
@@ -50,7 +55,9 @@ class Listener:
     def _ready(self) -> None:
         for _ in range(_BURST):
             try:
-                stranger, _ = self._socket.accept()
+                with tracking:
+                    stranger, _ = self._socket.accept()
+                    track_socket(stranger.fileno())
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:

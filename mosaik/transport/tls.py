@@ -28,6 +28,7 @@ from collections.abc import Callable, Container, Sequence
 from ipaddress import ip_address
 from typing import Final
 
+from mosaik.primitives.descriptors import new_socket
 from mosaik.primitives.digest import Digest, PeerId
 from mosaik.primitives.errors import (
     BindError,
@@ -397,13 +398,11 @@ class TlsTransport:
             async with asyncio.timeout(timeout):
                 await asyncio.get_running_loop().create_connection(
                     lambda: connection,
-                    host.host,
-                    host.port,
+                    sock=await _connected_socket(host, self._source),
                     ssl=self._client_context,
                     server_hostname="",  # names prove nothing here, so none is sent
                     ssl_handshake_timeout=timeout,
                     ssl_shutdown_timeout=SHUTDOWN_TIMEOUT,
-                    local_addr=self._source,
                 )
                 self._check_who(_remote(connection), expect, avoid)
                 connection.write(ours.frame())
@@ -465,6 +464,20 @@ def _parse(connection: Connection, body: bytes) -> tuple[Hello, PeerId]:
         raise LinkClosed(CloseReason.PROTOCOL_VIOLATION, str(error)) from error
 
 
+async def _connected_socket(host: HostPort, source: tuple[str, int] | None) -> socket.socket:
+    """Connects to a numeric address. The socket is made here so that a forked child can give it up."""
+    family = socket.AF_INET6 if ":" in host.host else socket.AF_INET
+    made = new_socket(family, protocol=socket.IPPROTO_TCP)
+    try:
+        if source is not None:
+            made.bind(source)
+        await asyncio.get_running_loop().sock_connect(made, tuple(host))
+    except BaseException:  # a cancelled dial, too, leaves no socket
+        made.close()
+        raise
+    return made
+
+
 async def _listening_socket(address: HostPort) -> socket.socket:
     loop = asyncio.get_running_loop()
     listener: socket.socket | None = None
@@ -472,10 +485,9 @@ async def _listening_socket(address: HostPort) -> socket.socket:
         found = await loop.getaddrinfo(
             address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
-        family, kind, protocol, _, where = found[0]
-        listener = socket.socket(family, kind, protocol)
+        family, _, _, _, where = found[0]
+        listener = new_socket(family, protocol=socket.IPPROTO_TCP)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.setblocking(False)
         listener.bind(where)
         listener.listen(1024)
     except OSError as error:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -12,6 +15,7 @@ from mosaik.primitives.errors import ConfigError, StorageLocked
 from mosaik.storage import open_storage, shared
 from mosaik.storage.engine import Change
 from mosaik.testing.storage.subject import PEER
+from tests.processes.forking import descriptors
 from tests.storage.stores import ROOT
 from tests.storage.support import OTHER, entries, identity
 
@@ -72,6 +76,44 @@ def test_a_child_does_not_keep_the_store_of_a_node_that_was_killed(url: str) -> 
         log.append(entries(1, log.tail))
         assert log.tail.index == 6
         environment.close()
+
+
+def test_child_forked_while_connecting_has_no_copy_of_the_session(
+    url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from sqlalchemy import Engine
+
+    connect = Engine.connect
+    children: list[int] = []
+
+    def connect_and_fork(engine: Engine) -> Any:
+        connection = connect(engine)
+        if not children:
+            children.append(stopped_child())
+        return connection
+
+    def stopped_child() -> int:
+        if (child := os.fork()) == 0:
+            os.kill(os.getpid(), signal.SIGSTOP)
+            os._exit(0)
+        os.waitpid(child, os.WUNTRACED)
+        return child
+
+    monkeypatch.setattr(Engine, "connect", connect_and_fork)
+    environment = open_storage(url, peer=PEER, data_dir=tmp_path)
+    children.append(stopped_child())
+    try:
+        engine = engine_of(environment)
+        session = descriptors()[engine._server.descriptor(engine._driver)]
+        files = {name for name in descriptors().values() if name.startswith(str(tmp_path))}
+        assert files, "the watermark is open"
+        for child in children:
+            assert not {session, *files} & set(descriptors(child).values())
+    finally:
+        environment.close()
+        for child in children:
+            os.kill(child, signal.SIGKILL)
+            os.waitpid(child, 0)
 
 
 def test_the_stores_of_one_database_do_not_wait_for_each_other(subject: ServerSubject) -> None:

@@ -1,0 +1,155 @@
+"""Keeps a node's file descriptors out of forked children.
+
+Theory of operation
+-------------------
+A child of ``fork`` gets a copy of every descriptor. While a copy is open, the kernel keeps the connection,
+the listening port or the database session alive, even after the node's process has died. Close-on-exec does
+not help, because workers of `multiprocessing` never call ``exec``.
+
+So the node registers its descriptors here, and a fork handler gives them up in the child:
+
+* Sockets are registered by number and inode. `tracking` excludes a fork between creating a socket and
+  registering it. A closed socket needs no removal, because its number no longer has that inode.
+* Files are registered by path, because engines such as SQLite and RocksDB open them out of our sight. The
+  child finds them in ``/proc/self/fd``.
+
+The child does not close a descriptor. It puts ``/dev/null``, opened read-only, in its place. The inherited
+objects still hold the number and may close it or write to it later; neither can then reach the parent's peer
+or a file that the child has opened since. Nothing is sent and no socket is shut down.
+
+The epoll set of asyncio's event loop is shared with the child as well. A child that unwinds through
+`asyncio.run` would remove the loop's wake-up socket from it, and the parent would no longer notice when its
+store has synced. So in the child such a loop gets a set and a wake-up socket of its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import select
+import signal
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from threading import RLock
+from typing import Any, Final
+from weakref import WeakSet
+
+__all__ = ["fork_count", "new_socket", "track_files", "track_loop", "track_socket", "tracking"]
+
+#: Held while a socket is created and registered, and during a fork. Do nothing under it that can block.
+#: Reentrant, because a signal handler may fork.
+tracking: Final = RLock()
+
+_sockets: Final[dict[int, tuple[int, int]]] = {}
+_files: Final[dict[object, Callable[[Path], bool]]] = {}
+_loops: Final[WeakSet[asyncio.AbstractEventLoop]] = WeakSet()
+_forks = 0
+
+
+def new_socket(family: int, *, protocol: int = 0) -> socket.socket:
+    """Creates a non-blocking stream socket that forked children do not keep.
+
+    Args:
+        family: the address family.
+        protocol: for TCP, name it: asyncio turns off Nagle's algorithm only if it is ``IPPROTO_TCP``.
+
+    Raises:
+        OSError: the system refuses it.
+    """
+    with tracking:
+        made = socket.socket(family, socket.SOCK_STREAM, protocol)
+        track_socket(made.fileno())
+    made.setblocking(False)
+    return made
+
+
+def track_socket(descriptor: int) -> None:
+    """Registers an open socket. Hold `tracking` from its creation on, or compare `fork_count`."""
+    _sockets[descriptor] = _inode(descriptor)
+
+
+def track_files(matches: Callable[[Path], bool]) -> Callable[[], object]:
+    """Registers all files, open now or later, whose resolved path matches. Returns what undoes that."""
+    key = object()
+    _files[key] = matches
+    return lambda: _files.pop(key, None)
+
+
+def track_loop(loop: asyncio.AbstractEventLoop) -> None:
+    """Registers the event loop that a node runs on."""
+    with tracking:
+        _loops.add(loop)
+
+
+def fork_count() -> int:
+    """How often this process has forked; for sockets that a driver creates in a blocking call."""
+    with tracking:
+        return _forks
+
+
+def _inode(descriptor: int) -> tuple[int, int]:
+    status = os.fstat(descriptor)
+    return status.st_dev, status.st_ino
+
+
+def _open_sockets() -> list[int]:
+    found: list[int] = []
+    for descriptor, inode in _sockets.items():
+        with suppress(OSError):  # it was closed
+            if _inode(descriptor) == inode:
+                found.append(descriptor)
+    return found
+
+
+def _open_files() -> list[int]:
+    found: list[int] = []
+    with suppress(OSError):  # without /proc the files stay open, which holds no lock
+        for name in os.listdir("/proc/self/fd") if _files else ():
+            with suppress(OSError):  # the listing's own descriptor is closed by now
+                target = os.readlink(f"/proc/self/fd/{name}").removesuffix(" (deleted)")
+                if target.startswith("/") and any(each(Path(target)) for each in _files.values()):
+                    found.append(int(name))
+    return found
+
+
+def _unshare(loop: Any) -> None:
+    """Gives the child's copy of an asyncio selector loop its own epoll set and wake-up socket.
+
+    asyncio has no public way to do this. Other loops are left as they are.
+    """
+    poller = getattr(getattr(loop, "_selector", None), "_selector", None)
+    if isinstance(poller, select.epoll) and not poller.closed:
+        with select.epoll() as private:
+            os.dup2(private.fileno(), poller.fileno(), inheritable=False)
+        # Python 3.11 leaves signals directed at the old socket, whose number is about to be reused.
+        other = signal.set_wakeup_fd(-1)
+        if other != loop._csock.fileno():
+            signal.set_wakeup_fd(other)
+        loop._close_self_pipe()
+        loop._make_self_pipe()
+
+
+def _before_fork() -> None:
+    global _forks  # noqa: PLW0603 - a fact about the process
+    tracking.acquire()
+    _forks += 1
+
+
+def _in_child() -> None:
+    tracking.release()
+    inherited, loops = _open_sockets() + _open_files(), list(_loops)
+    _sockets.clear()
+    _files.clear()
+    _loops.clear()
+    if inherited:
+        null = os.open(os.devnull, os.O_RDONLY)
+        for descriptor in inherited:
+            os.dup2(null, descriptor, inheritable=False)
+        os.close(null)
+    for loop in loops:
+        _unshare(loop)
+
+
+os.register_at_fork(before=_before_fork, after_in_parent=tracking.release, after_in_child=_in_child)

@@ -1,0 +1,157 @@
+"""A program that runs nodes, forks, and fails if the child keeps a descriptor or disturbs the parent.
+
+Arguments: the event loop, how to fork, the storage URL and a directory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import multiprocessing
+import os
+import signal
+import socket
+import sys
+import time
+from collections.abc import Callable
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+from mosaik import ConsensusConfig, Group, GroupKey, Network
+from mosaik.cli.node_server import serving_operator
+from mosaik.cli.node_socket import connected_socket
+from mosaik.machines import Counter
+from mosaik.primitives.errors import DialError
+from mosaik.transport.address import HostPort
+from tests.waiting import until
+
+KEY = GroupKey.from_secret("a key for the tests of forking")
+
+
+def descriptors(pid: int | str = "self") -> dict[int, str]:
+    found: dict[int, str] = {}
+    for path in Path(f"/proc/{pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            found[int(path.name)] = os.readlink(path)
+    return found
+
+
+def name_of(made: socket.socket) -> str:
+    return descriptors()[made.fileno()]
+
+
+async def join(
+    stack: AsyncExitStack, network: Network, url: str, size: int
+) -> Group[Any, Any, Any]:
+    await stack.enter_async_context(network)
+    config = ConsensusConfig(bootstrap_expect=size, bootstrap_delay=0.05)
+    builder = network.groups().with_key(KEY).with_consensus_config(config)
+    return await stack.enter_async_context(
+        builder.with_state_machine(Counter()).with_log_storage(url).join()
+    )
+
+
+async def own_node(directory: Path) -> None:
+    async with AsyncExitStack() as stack:
+        group = await join(stack, Network("child", data_dir=directory), "sqlite", 1)
+        await group.when().online()
+        await group.execute(Counter.Increment(1))
+
+
+def work(root: Path, log: int) -> None:
+    """The child: stops to be looked at, then uses the application's file and runs a node."""
+    os.kill(os.getpid(), signal.SIGSTOP)
+    signal.alarm(60)
+    os.write(log, b"child")
+    asyncio.run(own_node(root / "child"))
+
+
+def fork(how: str, child: Callable[[], None]) -> int:
+    if how == "multiprocessing":
+        process = multiprocessing.get_context("fork").Process(target=child)
+        process.start()
+        assert process.pid is not None
+        return process.pid
+    if pid := os.fork():
+        return pid
+    child()
+    if how == "unwind":
+        sys.exit(0)
+    os._exit(0)
+
+
+async def unfinished(
+    stack: AsyncExitStack, network: Network, group: Group[Any, Any, Any]
+) -> set[str]:
+    """Starts connections that stay incomplete. Returns the application's ends of them."""
+    assert network.data_dir is not None
+    await stack.enter_async_context(serving_operator(network.data_dir, group, network.peer, tuple))
+    silent = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
+    before = set(descriptors().values())
+    ours = [
+        stack.enter_context(connected_socket(network.data_dir)),
+        stack.enter_context(socket.create_connection(HostPort.parse(network.addresses[0]))),
+    ]
+
+    async def dial() -> None:
+        with suppress(DialError):
+            await network.transport.dial(f"127.0.0.1:{silent.getsockname()[1]}", "x", timeout=60)
+
+    for _ in range(
+        2
+    ):  # the first stalls in the handshake; the full backlog stalls the second in connect
+        stack.callback(asyncio.create_task(dial()).cancel)
+    await until(lambda: len(set(descriptors().values()) - before) >= 6)
+    return {name_of(each) for each in (silent, *ours)}
+
+
+async def main(how: str, url: str, root: Path) -> None:
+    log = os.open(root / "one" / "application.log", os.O_WRONLY | os.O_CREAT)
+    application = set(descriptors().values())
+    async with AsyncExitStack() as stack:
+        one = Network("parent", data_dir=root / "one")
+        group = await join(stack, one, url, 2)
+        two = Network("parent", data_dir=root / "two", bootstrap=one.addresses)
+        other = await join(stack, two, "sqlite", 2)
+        await other.when().online()
+        await other.execute(Counter.Increment(1))
+        if how != "unwind":  # what the test itself holds open would be closed by an unwinding child
+            application |= await unfinished(stack, one, group)
+        nodes = {
+            name
+            for name in set(descriptors().values()) - application
+            if name.startswith(("socket:", str(root)))
+        }
+        assert len(nodes) >= 10, nodes
+        if how == "thread":
+            pid = await asyncio.to_thread(fork, how, lambda: work(root, log))
+        else:
+            pid = fork(how, lambda: work(root, log))
+        await asyncio.to_thread(os.waitpid, pid, os.WUNTRACED)
+        kept = nodes & set(descriptors(pid).values())
+        os.kill(pid, signal.SIGCONT)
+        _, status = await asyncio.to_thread(os.waitpid, pid, 0)
+        assert not kept, f"the child keeps {kept}"
+        assert status == 0, f"the child ended with {status}"
+        assert (root / "one" / "application.log").read_bytes() == b"child"
+        await require_wakeups()
+        await other.when().online()
+        assert (await other.execute(Counter.Increment(1))).result == 2
+        assert await group.query(Counter.Value(), "strong") == 2
+
+
+async def require_wakeups() -> None:
+    """A thread still wakes the loop; otherwise each call would wait for the next timer."""
+    began = time.monotonic()
+    for _ in range(200):
+        await asyncio.to_thread(time.sleep, 0.001)
+        assert time.monotonic() - began < 10, "threads no longer wake the parent's loop"
+
+
+if __name__ == "__main__":
+    factory = asyncio.new_event_loop
+    if sys.argv[1] == "uvloop":
+        from uvloop import new_event_loop as factory
+    Path(sys.argv[4], "one").mkdir()
+    with asyncio.Runner(loop_factory=factory) as runner:
+        runner.run(main(sys.argv[2], sys.argv[3], Path(sys.argv[4]).resolve()))

@@ -1,0 +1,110 @@
+"""A forked child keeps none of a node's descriptors, and leaves its parent undisturbed."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+from mosaik import GroupKey
+from mosaik.machines import Counter
+from mosaik.primitives.descriptors import new_socket, track_socket, tracking
+from tests.processes.forking import descriptors
+from tests.storage.stores import ROOT, require
+from tests.storage.test_forked import forked
+
+slow = pytest.mark.slow
+
+
+@pytest.mark.parametrize(
+    ("loop", "how", "backend"),
+    [
+        ("asyncio", "unwind", "sqlite"),
+        ("uvloop", "thread", "lmdb"),
+        pytest.param("asyncio", "multiprocessing", "rocksdb", marks=slow),
+        pytest.param("asyncio", "thread", "sqlite", marks=slow),
+        pytest.param("uvloop", "multiprocessing", "sqlite", marks=slow),
+    ],
+)
+def test_child_keeps_no_descriptor_and_runs_its_own_node(
+    loop: str, how: str, backend: str, tmp_path: Path
+) -> None:
+    pytest.importorskip(loop)
+    require("sqlite")
+    require(backend)
+    command = [sys.executable, "-m", "tests.processes.forking", loop, how, backend, str(tmp_path)]
+    done = subprocess.run(
+        command, cwd=ROOT, capture_output=True, text=True, timeout=90, check=False
+    )
+    assert done.returncode == 0, done.stderr
+
+
+def test_child_keeps_an_application_socket_that_reuses_a_number() -> None:
+    with new_socket(socket.AF_INET) as closed:
+        number = closed.fileno()
+    with socket.socket() as application:
+        assert application.fileno() == number
+        assert forked(lambda: descriptors()[number])() == repr(descriptors()[number])
+
+
+def test_fork_waits_for_a_socket_that_another_thread_is_registering() -> None:
+    made: list[socket.socket] = []
+    created = threading.Event()
+
+    def create() -> None:
+        with tracking:
+            made.append(socket.socket())
+            created.set()
+            time.sleep(0.1)  # the fork begins meanwhile
+            track_socket(made[0].fileno())
+
+    thread = threading.Thread(target=create)
+    thread.start()
+    assert created.wait(10)
+    assert forked(lambda: descriptors()[made[0].fileno()])() == repr(os.devnull)
+    thread.join()
+    made[0].close()
+
+
+def machine_with_worker() -> Counter:
+    """A machine for `mosaik node` that forks a worker and terminates it, as a pool does."""
+    reader, writer = os.pipe()
+    if (worker := os.fork()) == 0:
+        os.write(writer, b".")
+        time.sleep(5)  # until the signal comes
+        os._exit(0)
+    os.read(reader, 1)
+    os.kill(worker, signal.SIGTERM)
+    assert os.waitpid(worker, 0)[1] == signal.SIGTERM
+    return Counter()
+
+
+@slow
+async def test_sigterm_to_a_worker_does_not_stop_mosaik_node(tmp_path: Path) -> None:
+    GroupKey.generate().write_file(tmp_path / "key")
+    node = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "mosaik", "node", "--events", "--key-file", str(tmp_path / "key")),
+        *("--machine", f"{__name__}:machine_with_worker"),
+        env={**os.environ, "MOSAIK_NETWORK__NAME": "n", "MOSAIK_CONSENSUS__BOOTSTRAP_DELAY": "0.3"},
+        cwd=ROOT,
+        stdout=subprocess.PIPE,
+    )
+    assert node.stdout is not None
+    try:
+        events: list[str] = []
+        while "online" not in events and (line := await node.stdout.readline()):
+            events.append(json.loads(line)["event"])
+        assert "online" in events
+    finally:
+        if node.returncode is None:
+            node.terminate()
+        await node.communicate()
