@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import json
 import logging
+import os
+import re
+import sys
 import textwrap
 from collections import Counter
 from collections.abc import Generator, Sequence
@@ -16,6 +19,7 @@ import msgspec
 from mosaik.cli.counting import counting
 from mosaik.primitives.errors import ConfigError
 from mosaik.primitives.nearest import did_you_mean
+from mosaik.storage.class_plugin import class_url
 from mosaik.storage.url import StorageURL
 
 if TYPE_CHECKING:
@@ -24,6 +28,7 @@ if TYPE_CHECKING:
 __all__ = ["check", "template_of"]
 
 _WIDTH: Final = 96
+_CLASS: Final = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_][\w.]*")
 
 
 @click.command()
@@ -47,10 +52,16 @@ def check(
     empty directory, {name} a name that nothing else has, as in 'postgresql://host/db?store={name}'.
     Existing stores are never touched. What is made outside of {place} stays there, under names that begin
     with kit: give a server a database for it. Ends with status 1 if the card does not pass.
+
+    In place of a URL, module:Class names a Storage class whose constructor takes a path. The module may be
+    in the working directory.
     """
     from mosaik.testing.storage import Subject
     from mosaik.testing.storage import check as fill_in
 
+    if _CLASS.fullmatch(url):
+        sys.path.insert(0, os.getcwd())
+        url = class_url(url, "{place}/store")
     subject, chosen = Subject(template_of(url)), _chosen(only)
     with counting("trying", len(chosen), "rules") as count, _quiet():
         card = fill_in(

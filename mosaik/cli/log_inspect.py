@@ -209,7 +209,7 @@ def _store_lines(report: StoreReport) -> list[str]:
             *fields,
             ("engine", report.engine),
             ("sync", report.sync),
-            ("survives", ", ".join(report.capabilities) or "nothing"),
+            ("declares", ", ".join(report.capabilities) or "nothing"),
             ("settings", ", ".join(f"{name}={value}" for name, value in report.settings.items())),
         ]
         if report.boot:

@@ -155,7 +155,7 @@ def _group_fields(group: GroupReport) -> list[tuple[str, object]]:
             ("store", log.url),
             ("engine", log.engine),
             ("sync", log.sync),
-            ("survives", ", ".join(log.capabilities) or "nothing"),
+            ("declares", ", ".join(log.capabilities) or "nothing"),
             ("pruned", log.pruned or "none"),
         ]
         if log.suspect:

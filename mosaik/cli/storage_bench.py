@@ -142,7 +142,7 @@ def _durable() -> tuple[str, ...]:
         for each in list_backends()
         if each.importable
         and not (each.wraps or each.remote)
-        and Capability.POWER_SAFE in each.survives
+        and Capability.POWER_SAFE in each.declares
     )
 
 

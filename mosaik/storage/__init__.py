@@ -1,8 +1,11 @@
 """Where logs are kept: the contract, the framework around engines, and how backends are found.
 
-`open_storage` opens a store, `StorageEnvironment.log` a group's log in it, `Writer` does what blocks off
-the event loop. A backend is an `Engine` wrapped into an `EnginePlugin`, or implements `StorageEnvironment`
-and `GroupLog` itself; ``docs/storage.md`` has the rules.
+An application passes a built-in store such as `LmdbLogStore`, or its own `Storage`, to
+``with_log_storage``. `Engine` with `EnginePlugin` is the lower level, on which the built-in backends stand.
+``docs/storage-backends.md`` shows both, and ``docs/storage.md`` has the rules.
+
+`open_storage` opens a store, `StorageEnvironment.log` opens a group's log in it, and `Writer` makes the
+blocking calls off the event loop.
 """
 
 from __future__ import annotations
@@ -17,7 +20,14 @@ from mosaik.storage.contract import (
     SyncMode,
 )
 from mosaik.storage.engine import ROW_SIZE, Change, Engine
+from mosaik.storage.log_stores import (
+    InMemoryLogStore,
+    LmdbLogStore,
+    RocksDbLogStore,
+    SqliteLogStore,
+)
 from mosaik.storage.plugin import EnginePlugin, Layout, Place, Plugin, WrapperPlugin
+from mosaik.storage.protocol import Batch, Storage
 from mosaik.storage.registry import (
     Backend,
     examine_storage,
@@ -31,6 +41,12 @@ from mosaik.storage.writer import Writer
 __all__ = [
     "ROW_SIZE",
     "Backend",
+    "Batch",
+    "Storage",
+    "InMemoryLogStore",
+    "LmdbLogStore",
+    "RocksDbLogStore",
+    "SqliteLogStore",
     "Capability",
     "Change",
     "Description",

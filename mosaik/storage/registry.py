@@ -20,8 +20,10 @@ import msgspec
 from mosaik.primitives.digest import DIGEST_SIZE
 from mosaik.primitives.errors import ConfigError, StorageUnavailable, UnknownScheme
 from mosaik.primitives.nearest import nearest
+from mosaik.storage.class_plugin import ClassPlugin, open_instance
 from mosaik.storage.contract import GroupLog, StorageEnvironment
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, AnyPlugin, Schema
+from mosaik.storage.protocol import Storage
 from mosaik.storage.url import StorageURL, check_option_names, option_names, read_options
 
 __all__ = [
@@ -43,6 +45,7 @@ _OURS: Final[Mapping[str, str]] = {
     "rocksdb": "pip install 'mosaik-raft[rocksdb]'",
     "postgresql": "pip install 'mosaik-raft[postgres]'",
     "mariadb": "pip install 'mosaik-raft[mariadb]'",
+    "python": "pip install mosaik-raft",
     "faulty": "pip install mosaik-raft",
     "slow": "pip install mosaik-raft",
     "full": "pip install mosaik-raft",
@@ -57,7 +60,9 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
         scheme: how URLs name it.
         distribution, version: the package that registered it.
         importable: whether it and its drivers can be imported.
-        survives: what it claims to survive with its default options; empty when it cannot be loaded.
+        declares: the capabilities that it declares with its default options; empty when it cannot be
+            loaded. They are not verified here; ``mosaik storage check`` tests them.
+        delegates: each URL names a `Storage` class, which declares its own capabilities.
         wraps: it stands in front of another backend, as in ``scheme+sqlite:///…``.
         remote: it is a server, of which only a whole URL says where it is.
         problem: why it cannot be used; empty when it can.
@@ -67,14 +72,15 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
     distribution: str
     version: str
     importable: bool
-    survives: tuple[str, ...] = ()
+    declares: tuple[str, ...] = ()
+    delegates: bool = False
     wraps: bool = False
     remote: bool = False
     problem: str = ""
 
 
 def open_storage(
-    where: str | StorageURL | StorageEnvironment | GroupLog[Any],
+    where: str | StorageURL | Storage[Any] | StorageEnvironment | GroupLog[Any],
     *,
     peer: bytes,
     data_dir: str | os.PathLike[str] | None = None,
@@ -84,8 +90,8 @@ def open_storage(
     Two openings of one store in a process share it; it closes with the last of them.
 
     Args:
-        where: a backend's name (the store is in ``data_dir`` then), a URL, or a store that is open
-            already, which is given back.
+        where: a backend's name (the store is in ``data_dir`` then), a URL, a `Storage`, or a store that is
+            open already, which is given back.
         peer: the node's id, 32 bytes.
         data_dir: the node's data directory.
 
@@ -97,13 +103,15 @@ def open_storage(
     """
     if isinstance(where, GroupLog):
         return where.environment
-    if not isinstance(where, str | StorageURL):
+    if isinstance(where, StorageEnvironment):
         return where
     if len(peer) != DIGEST_SIZE:
         raise ConfigError(f"a node's id has {DIGEST_SIZE} bytes, not {len(peer)}")
+    directory = Path(data_dir).absolute() if data_dir is not None else None
+    if not isinstance(where, str | StorageURL):
+        return open_instance(where, peer=bytes(peer), data_dir=directory)
     url = StorageURL.parse(where) if isinstance(where, str) else where
     plugin, url, options = _resolve(url)
-    directory = Path(data_dir).absolute() if data_dir is not None else None
     return plugin.open(url, options, data_dir=directory, peer=bytes(peer))
 
 
@@ -292,6 +300,8 @@ def _load(point: EntryPoint) -> AnyPlugin:
     source = _source(point)
     try:
         plugin = point.load()
+        if isinstance(plugin, type):
+            plugin = ClassPlugin(point.name, plugin)
     except Exception as error:  # it is somebody else's module, and may raise anything
         hint = f"; to add what is missing: {_OURS[point.name]}" if point.name in _OURS else ""
         raise StorageUnavailable(
@@ -325,12 +335,13 @@ def _source(point: EntryPoint) -> str:
 
 def _describe(point: EntryPoint) -> Backend:
     problem = ""
-    survives: tuple[str, ...] = ()
-    wraps = remote = False
+    declares: tuple[str, ...] = ()
+    delegates = wraps = remote = False
     try:
         plugin = _load(point)
         wraps, remote = _wraps(plugin), bool(getattr(plugin, "remote", False))
-        survives = tuple(sorted(plugin.capabilities))
+        delegates = isinstance(plugin, ClassPlugin) and plugin.delegates
+        declares = tuple(sorted(plugin.capabilities))
         missing = [name for name in plugin.drivers if not _importable(name)]
         if missing:
             hint = f"; to add it: {plugin.install}" if plugin.install else ""
@@ -342,7 +353,8 @@ def _describe(point: EntryPoint) -> Backend:
         distribution=_source(point),
         version=point.dist.version if point.dist is not None else "",
         importable=not problem,
-        survives=survives,
+        declares=declares,
+        delegates=delegates,
         wraps=wraps,
         remote=remote,
         problem=problem,

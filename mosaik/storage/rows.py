@@ -38,6 +38,8 @@ __all__ = [
     "read",
     "read_good",
     "rest_of",
+    "row_of_entry",
+    "split_row",
 ]
 
 #: ``Engine.rows`` of one log: (first, last, limit) -> rows.
@@ -152,6 +154,22 @@ def pack(entries: Sequence[Entry[Any]], sealed: list[bytes]) -> list[Row]:
 def _packed(first: int, sealed: list[bytes]) -> Row:
     last = first + len(sealed) - 1
     return Row(first, last, b"".join([_head(first, last), *sealed]))
+
+
+def row_of_entry(index: int, sealed: bytes) -> bytes:
+    """Returns the row that holds one entry. The entry is not verified."""
+    return _head(index, index) + sealed
+
+
+def split_row(first: int, blob: bytes) -> list[bytes]:
+    """Returns the sealed entries of a row that `pack` or `row_of_entry` made, without verifying them."""
+    entries: list[bytes] = []
+    offset = HEAD_SIZE
+    for _ in range(first, _last_of(first, blob)):
+        end = offset + HEADER_SIZE + _WALK.unpack_from(blob, offset)[0]
+        entries.append(blob[offset:end])
+        offset = end
+    return [*entries, blob[offset:]]
 
 
 def _offset(blob: bytes, first: int, index: int) -> int:

@@ -72,8 +72,10 @@ def test_the_backends_are_listed() -> None:
     backends = {each["scheme"]: each for each in json.loads(done.stdout)}
     assert {"memory", "sqlite", "lmdb", "rocksdb"} <= backends.keys()
     assert backends["memory"]["distribution"] == "mosaik-raft"
-    assert "kill-safe" not in backends["memory"]["survives"]
-    assert "scheme" in run("storage", "list").stdout.lower()
+    assert "kill-safe" not in backends["memory"]["declares"]
+    table = run("storage", "list").stdout
+    assert table.split()[:5] == ["SCHEME", "DISTRIBUTION", "VERSION", "IMPORTS", "DECLARES"]
+    assert "mosaik storage check" in table
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,10 @@ import tempfile
 from collections.abc import Sequence
 from hashlib import blake2s
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, Self
 
-from mosaik.storage import Description, StorageEnvironment, open_storage
+from mosaik.storage import Description, Storage, StorageEnvironment, open_storage
+from mosaik.storage.class_plugin import class_url
 
 __all__ = ["PEER", "Subject", "data_dir"]
 
@@ -40,6 +41,14 @@ class Subject:
 
     def __init__(self, url: str) -> None:
         self.template = url
+
+    @classmethod
+    def of(cls, store: type[Storage[Any]]) -> Self:
+        """Returns the subject for a `Storage` class whose constructor takes the path of the store.
+
+        The kit's worker processes import the class, so it must be defined at the top level of a module.
+        """
+        return cls(class_url(f"{store.__module__}:{store.__qualname__}", "{place}/store"))
 
     def url(self, place: Path, query: str = "") -> str:
         """Where the store of this place is, with more options in its query."""

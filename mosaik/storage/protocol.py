@@ -1,0 +1,186 @@
+"""`Storage`: the protocol of a log store that an application writes itself.
+
+``docs/storage-backends.md`` has a complete example. `mosaik.storage.adapter` builds the rest of the
+storage contract on it.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+from abc import abstractmethod
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Final, Protocol, TypeVar, runtime_checkable
+
+import msgspec
+
+from mosaik.primitives.errors import ConfigError
+from mosaik.storage.contract import Capability
+
+__all__ = ["METHODS", "Batch", "Storage", "capabilities_of", "path_of", "require_storage"]
+
+C_co = TypeVar("C_co", covariant=True)
+
+#: The required methods of a `Storage`, with their parameters.
+METHODS: Final = {
+    "open": (),
+    "state": (),
+    "read": ("first", "last"),
+    "write": ("batch",),
+    "close": (),
+}
+
+
+class Batch(msgspec.Struct, frozen=True, kw_only=True):
+    """One transaction of a `Storage`. The store applies the fields in this order.
+
+    Attributes:
+        delete: ``(first, last)`` index ranges to delete, both ends included. Truncation and pruning arrive
+            here. An index in a range may have no entry.
+        entries: ``(index, data)`` pairs to store. A pair replaces an existing entry with the same index.
+        state: the new state record. It replaces the previous one and is never empty.
+    """
+
+    delete: Sequence[tuple[int, int]] = ()
+    entries: Sequence[tuple[int, bytes]] = ()
+    state: bytes
+
+
+@runtime_checkable
+class Storage(Protocol[C_co]):
+    """A log store: a table of entries by index, and one state record.
+
+    Entries and the state record are opaque bytes. The type parameter names the commands that the entries
+    encode; the store never decodes them. An index is an integer from 0 to 2**63 - 1, and the indexes in use
+    may have large gaps.
+
+    The methods block. mosaik calls them one at a time, never on an event loop, and makes all calls from
+    `open` to `close` on the same thread. The constructor only records its arguments.
+
+    Two optional attributes are read, too:
+
+    - ``path``: the store's file or directory. mosaik keeps its lock and watermark beside it. Without this
+      attribute it keeps them in the node's data directory.
+    - ``capabilities``: the set of `Capability` that a durable store declares. The default is all of them.
+
+    Attributes:
+        durable: True if `write` returns only after the batch is synced to stable storage. False if the
+            data ends with the process.
+    """
+
+    durable: bool
+
+    @abstractmethod
+    def open(self) -> None:
+        """Connects to the store, and creates it if it does not exist.
+
+        It may be called again after `close`. If it raises, `close` is not called.
+        """
+
+    @abstractmethod
+    def state(self) -> bytes | None:
+        """Returns the state record of the last batch, or None if no batch was ever written."""
+
+    @abstractmethod
+    def read(self, first: int, last: int) -> Iterable[tuple[int, bytes]]:
+        """Returns the ``(index, data)`` pairs from ``first`` to ``last``, both included, in any order."""
+
+    @abstractmethod
+    def write(self, batch: Batch) -> None:
+        """Applies a batch atomically: after a crash the store holds all of it or none of it.
+
+        Raises:
+            StorageFull: nothing was written, and the batch may be retried. After any other exception the
+                outcome is unknown: mosaik acknowledges nothing, closes the store and opens it again.
+        """
+
+    @abstractmethod
+    def close(self) -> None:
+        """Releases the connection. It is not called when the process is killed."""
+
+
+def require_storage(store: object) -> None:
+    """Checks that an instance, or a class, implements `Storage`. Calls none of its methods.
+
+    Raises:
+        ConfigError: lists every member that is missing or has the wrong form.
+    """
+    is_class = isinstance(store, type)
+    name = (store if isinstance(store, type) else type(store)).__qualname__
+    missing: list[str] = []
+    problems: list[str] = []
+    for method, parameters in METHODS.items():
+        found = getattr(store, method, None)
+        wanted = f"{method}({', '.join(parameters)})"
+        if not callable(found) or getattr(found, "__isabstractmethod__", False):
+            missing.append(wanted)
+        elif inspect.iscoroutinefunction(found) or inspect.isasyncgenfunction(found):
+            problems.append(f"{method} must be a plain def, not async def (it runs on a thread)")
+        elif not is_class and not _accepts(found, len(parameters)):
+            problems.append(f"{method} cannot be called as {wanted}")
+    if missing:
+        problems.insert(0, f"it lacks the methods {', '.join(missing)}")
+    # The constructor may set the attribute, so a class need not have it.
+    if not is_class and not isinstance(getattr(store, "durable", None), bool):
+        problems.append(
+            "it must set `durable = True` (write returns after the data is synced) or "
+            "`durable = False` (the data ends with the process)"
+        )
+    if problems:
+        raise ConfigError(f"{name} does not implement Storage: {'; '.join(problems)}")
+    if not is_class:
+        capabilities_of(store)
+        path_of(store)
+
+
+def capabilities_of(store: object) -> frozenset[Capability]:
+    """Returns what an instance or a class declares.
+
+    Raises:
+        ConfigError: ``capabilities`` is not a set of `Capability`, or contradicts ``durable``.
+    """
+    durable = getattr(store, "durable", None) is True
+    default = frozenset(Capability) if durable else frozenset[Capability]()
+    declared = getattr(store, "capabilities", default)
+    if isinstance(declared, property):
+        return default  # only an instance has a value
+    try:
+        capabilities = frozenset(map(Capability, declared))
+    except (TypeError, ValueError):
+        raise ConfigError(
+            f"the capabilities of a Storage are a set of {', '.join(Capability)}, not {declared!r}"
+        ) from None
+    if not isinstance(store, type) and durable != (Capability.KILL_SAFE in capabilities):
+        raise ConfigError(
+            f"{type(store).__qualname__} sets durable = {durable}, so its capabilities must "
+            f"{'include' if durable else 'omit'} {Capability.KILL_SAFE}"
+        )
+    return capabilities
+
+
+def path_of(store: object) -> Path | None:
+    """Returns the absolute ``path`` of a durable store, or None if it has none. Does no I/O.
+
+    Raises:
+        ConfigError: the attribute is not a path.
+    """
+    path = getattr(store, "path", None)
+    if path is None or not getattr(store, "durable", False):
+        return None
+    if not isinstance(path, str | os.PathLike) or not Path(path).name:  # pyright: ignore[reportUnknownArgumentType]
+        raise ConfigError(
+            f"{type(store).__qualname__}.path must name the store's file or directory, not {path!r}"
+        )
+    return Path(path).absolute()  # pyright: ignore[reportUnknownArgumentType]
+
+
+def _accepts(method: object, count: int) -> bool:
+    assert callable(method)
+    try:
+        inspect.signature(method).bind(*[None] * count)
+    except TypeError:
+        return False
+    except ValueError:
+        return True  # an extension's method may have no signature
+    return True
