@@ -28,6 +28,7 @@ from mosaik.machines.noop import NoOp
 from mosaik.primitives.codec import Codec
 from mosaik.primitives.errors import CodecError, ConfigError
 from mosaik.storage.contract import GroupLog, StorageEnvironment
+from mosaik.storage.protocol import Storage
 from mosaik.tickets.validator import TicketValidator, signature_of
 
 __all__ = ["Joiner", "KeyStage", "MachineStage", "StorageStage"]
@@ -198,29 +199,22 @@ class MachineStage(_Joinable[C, Q, R]):
 
     def with_log_storage(
         self,
-        storage: str | StorageEnvironment | GroupLog[C],
+        storage: str | Storage[C] | StorageEnvironment | GroupLog[C],
         *,
         allow_volatile: bool = False,
     ) -> StorageStage[C, Q, R]:
         """Says where this node keeps its log.
 
         Args:
-            storage: a backend's name (``"lmdb"``: in the node's data directory), a URL, an opened
-                environment, or a log of one.
+            storage: a backend's name (``"lmdb"``: in the node's data directory), a URL, a `Storage` such
+                as ``LmdbLogStore(path)`` or the application's own, an opened environment, or a log of one.
+                The group opens and closes a `Storage`; several groups of one node may share an instance.
             allow_volatile: take a store, other than memory, that does not survive this process.
 
         Raises:
-            ConfigError: it is none of these.
+            ConfigError: it is none of these. For an incomplete `Storage` it lists what is missing.
         """
-        if not isinstance(storage, str | GroupLog | StorageEnvironment):  # pyright: ignore[reportUnnecessaryIsInstance]  # as above
-            raise ConfigError(
-                f"with_log_storage takes a backend's name, a URL, or an opened store, not {storage!r}"
-            )
-        if not storage:
-            raise ConfigError(
-                "with_log_storage got an empty name; name a backend, or leave the call out"
-            )
-        chosen = StorageChoice(storage, allow_volatile=allow_volatile)
+        chosen = StorageChoice.checked(storage, allow_volatile=allow_volatile)
         return StorageStage(
             self._joiner, self._key, self._machine, self._consensus, self._auth, chosen
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -23,13 +24,17 @@ from mosaik.storage import (
     GroupLog,
     LogIdentity,
     Mendable,
+    Storage,
     StorageEnvironment,
     Writer,
     open_storage,
 )
+from mosaik.storage.class_plugin import instance_url
 from mosaik.storage.environment import EngineEnvironment
 from mosaik.storage.identity import check_given
 from mosaik.storage.left_behind import left_behind
+from mosaik.storage.log_stores import native_url
+from mosaik.storage.protocol import require_storage
 from mosaik.storage.url import StorageURL, in_memory
 
 __all__ = [
@@ -55,7 +60,7 @@ class StorageChoice:
     """Where a log is to be kept, as the application said it.
 
     Args:
-        storage: a name or URL, an environment, a log of one, or None for what is configured.
+        storage: a name or URL, a `Storage`, an environment, a log of one, or None for what is configured.
         allow_volatile: take a store that does not survive this process.
     """
 
@@ -63,12 +68,36 @@ class StorageChoice:
 
     def __init__(
         self,
-        storage: str | StorageEnvironment | GroupLog[Any] | None = None,
+        storage: str | Storage[Any] | StorageEnvironment | GroupLog[Any] | None = None,
         *,
         allow_volatile: bool = False,
     ) -> None:
         self.storage = storage
         self.allow_volatile = allow_volatile
+
+    @classmethod
+    def checked(
+        cls,
+        storage: str | Storage[Any] | StorageEnvironment | GroupLog[Any],
+        *,
+        allow_volatile: bool,
+    ) -> StorageChoice:
+        """Returns the choice for an argument of ``with_log_storage``. A built-in store becomes its URL.
+
+        Raises:
+            ConfigError: the argument is no store, or an incomplete one.
+        """
+        if isinstance(storage, str | GroupLog | StorageEnvironment):
+            if storage == "":
+                raise ConfigError(
+                    "with_log_storage got an empty name; name a backend, or leave the call out"
+                )
+            return cls(storage, allow_volatile=allow_volatile)
+        _require_instance(storage)
+        require_storage(storage)
+        if (url := native_url(storage)) is not None:
+            storage = url.text() if storage.durable else MEMORY
+        return cls(storage, allow_volatile=allow_volatile)
 
     def resolve(self, node: Node) -> StorageChoice:
         """This choice, with what the node's configuration says in the place of nothing.
@@ -87,6 +116,8 @@ class StorageChoice:
                 )
         if isinstance(storage, str) and not in_memory(storage):
             _require_identity(node, storage)
+        elif isinstance(storage, Storage) and storage.durable:
+            _require_identity(node, instance_url(storage))
         return StorageChoice(storage, allow_volatile=self.allow_volatile)
 
     def same_as(self, other: StorageChoice) -> bool:
@@ -97,7 +128,21 @@ class StorageChoice:
     def __repr__(self) -> str:
         if isinstance(self.storage, str):
             return StorageURL.shown(self.storage)
+        if isinstance(self.storage, Storage):
+            return instance_url(self.storage)
         return type(self.storage).__name__
+
+
+def _require_instance(storage: object) -> None:
+    if isinstance(storage, type):
+        raise ConfigError(
+            f"with_log_storage takes an instance, not a class; write {storage.__name__}(...)"
+        )
+    if isinstance(storage, os.PathLike) or type(storage).__module__ == "builtins":
+        raise ConfigError(
+            "with_log_storage takes a backend's name, a URL, or a store such as SqliteLogStore(path), "
+            f"not {storage!r}"
+        )
 
 
 def _require_identity(node: Node, storage: str) -> None:
@@ -295,6 +340,10 @@ async def _open_writer(choice: StorageChoice, node: Node) -> Writer:
     if isinstance(chosen, str):
         return await Writer.open(
             lambda: open_storage(chosen, peer=node.peer, data_dir=node.data_dir)
+        )
+    if not isinstance(chosen, GroupLog | StorageEnvironment):
+        return await Writer.open(
+            partial(open_storage, chosen, peer=node.peer, data_dir=node.data_dir)
         )
     return Writer(chosen.environment if isinstance(chosen, GroupLog) else chosen)
 

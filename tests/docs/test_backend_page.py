@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import inspect
+import re
+
+import msgspec
 import pytest
 
-from tests.docs.backend_page import commands, files
-from tests.storage.foreign import PACKAGE
+from mosaik.storage import Batch, Capability, Change, Description, Engine, EnginePlugin, Storage
+from tests.docs.backend_page import PAGE, commands, files
+from tests.storage.foreign import PACKAGE, ROOT
 
 FILES = files()
 
@@ -29,3 +34,22 @@ def test_it_has_every_file_that_makes_the_package() -> None:
 @pytest.mark.parametrize("name", FILES)
 def test_its_files_are_those_of_the_example(name: str) -> None:
     assert lines(FILES[name]) == lines((PACKAGE / name).read_text())
+
+
+def test_first_block_is_the_journal_example() -> None:
+    block = PAGE.read_text().split("```python\n")[1].partition("```")[0]
+    _, *example = lines((ROOT / "examples" / "journal.py").read_text())
+    assert lines(block) == example
+    assert len(block.splitlines()) <= 50
+
+
+def test_tables_list_every_member_field_and_capability() -> None:
+    names = [
+        *(name for each in (Storage, Engine) for name in vars(each) if not name.startswith("_")),
+        *Storage.__annotations__,
+        *(f.name for each in (Batch, Change, Description) for f in msgspec.structs.fields(each)),
+        *inspect.signature(EnginePlugin).parameters,
+        *(each.name for each in Capability),
+    ]
+    cells = " ".join(re.findall(r"^\| (.*?) \|", PAGE.read_text(), re.MULTILINE))
+    assert [name for name in names if not re.search(rf"`{name}[`(]", cells)] == []
