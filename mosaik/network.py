@@ -319,6 +319,7 @@ class Network:
             listen=self._listen,
             advertise=self._advertise,
             source=self._source,
+            bootstrap=self._bootstrap,
         )
 
 
@@ -375,7 +376,6 @@ class _GroupsNode:
         self.storage_url: Final = network.storage_url
         self.consensus: Final = network.config.consensus.settings()
         self._discovery = running.discovery
-        self._transport = running.transport
         self.accept: Final = handlers.add
 
     def entry(self) -> SignedPeerEntry:
@@ -405,7 +405,7 @@ class _GroupsNode:
     async def dial(self, address: str, peer: PeerId, timeout: float) -> Link:
         from mosaik.groups.wire import PROTOCOL
 
-        return await self._transport.dial(address, PROTOCOL, expect=peer, timeout=timeout)
+        return await self._discovery.dial_logged(address, PROTOCOL, peer, timeout=timeout)
 
 
 class _Running:

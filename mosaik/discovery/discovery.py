@@ -16,6 +16,7 @@ import msgspec
 from mosaik.discovery.address_book import AddressBook
 from mosaik.discovery.catalog import Catalog, Registry, Verdict
 from mosaik.discovery.config import DiscoveryConfig
+from mosaik.discovery.dial_log import DialLog
 from mosaik.discovery.events import (
     Event,
     Events,
@@ -29,7 +30,7 @@ from mosaik.discovery.neighbour import Neighbour
 from mosaik.discovery.seeker import Seeker
 from mosaik.discovery.wire import PROTOCOL, Departed
 from mosaik.primitives.digest import Digest, PeerId
-from mosaik.primitives.errors import DialError, LinkClosed
+from mosaik.primitives.errors import DialCause, DialError, LinkClosed
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.ticket import Ticket
 from mosaik.transport.contract import CloseReason, Link, Transport
@@ -89,6 +90,8 @@ class Discovery:
         self._registry = Registry(entry.sign(secret), self._config)
         self._gossip = Gossip(self._registry, self._config, self, now_ms)
         self._address_book = AddressBook(address_book)
+        bootstrap = tuple(bootstrap)
+        self._dial_log = DialLog(bootstrap, self._loop.time)
         self._seeker = Seeker(
             self._config,
             connect=self._connect,
@@ -96,7 +99,7 @@ class Discovery:
             known=self.catalog,
             absent=lambda: self._address_book.absent(self.catalog(), now_ms()),
             own=lambda: self.me().addresses,
-            bootstrap=tuple(bootstrap),
+            bootstrap=bootstrap,
         )
         self._subscribers: Subscribers[Event] = Subscribers()
         self._watchers: Subscribers[Catalog] = Subscribers()
@@ -272,16 +275,52 @@ class Discovery:
 
     def accept(self, link: Link) -> None:
         """A peer dialled us for discovery."""
+        self._announce_addresses()
         self._gossip.adopt(link)
 
     async def _connect(
         self, address: str, expect: PeerId | None, avoid: Container[PeerId] = ()
     ) -> PeerId:
-        link = await self._transport.dial(
-            address, PROTOCOL, expect=expect, avoid=avoid, timeout=self._config.dial_timeout
+        link = await self.dial_logged(
+            address, PROTOCOL, expect, avoid=avoid, timeout=self._config.dial_timeout
         )
+        self._announce_addresses()
         self._gossip.adopt(link)
         return link.remote
+
+    async def dial_logged(
+        self,
+        address: str,
+        protocol: str,
+        expect: PeerId | None,
+        *,
+        avoid: Container[PeerId] = (),
+        timeout: float,
+    ) -> Link:
+        """`Transport.dial` for the node's own protocols: a failure is also logged, at a bounded rate.
+
+        Raises:
+            DialError: no link was established.
+        """
+        try:
+            link = await self._transport.dial(
+                address, protocol, expect=expect, avoid=avoid, timeout=timeout
+            )
+        except DialError as error:
+            if expect is not None:
+                expected = self._registry.tombstone(expect) is not None  # it said goodbye
+            else:
+                # A bootstrap list may name this node, and a name need not stand for an unknown one.
+                expected = error.cause is DialCause.SELF or avoid != ()
+            self._dial_log.failed(address, error, expected=expected)
+            raise
+        self._dial_log.reached(address)
+        return link
+
+    def _announce_addresses(self) -> None:
+        """Revises the node's entry if its addresses changed, as they can with each new link."""
+        if (addresses := self._transport.addresses) != self.me().addresses:
+            self._revise(addresses=addresses)
 
     # Life.
 
@@ -327,6 +366,7 @@ class Discovery:
                 self._revise(addresses=self._transport.addresses)
                 self._gossip.drop_silent(3 * interval)
                 self._outdone_pause /= 2
+            self._announce_addresses()
             self._purge(self._now_ms())
             deadline = self._registry.next_deadline_ms()
             wait = min(announce_at - now, _LOOK)

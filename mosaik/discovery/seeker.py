@@ -195,10 +195,8 @@ class Seeker:
                 try:
                     avoid = self._known() if target.others else ()
                     peer = await self._connect(address, target.expect, avoid)
-                except DialError as error:
-                    # Once at each bootstrap address: it may be misspelt, and nobody else would say so.
-                    first = target.key in self._bootstrap and target.key not in self._failures
-                    log.log(logging.WARNING if first else logging.DEBUG, "%s; trying on", error)
+                except DialError:
+                    continue  # `connect` has logged it
                 except Exception as error:  # noqa: BLE001 - without a pause it would be dialled for ever
                     self._quiet.warning("dialling %r raised %r; trying on", address, error)
                 else:

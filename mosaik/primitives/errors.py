@@ -20,7 +20,7 @@
     │   └── StorageClosed             used after ``close()``
     ├── NetworkError
     │   ├── BindError                 the address is in use or not ours
-    │   ├── DialError                 nobody answered, or somebody else did
+    │   ├── DialError                 no link was established; carries ``cause``
     │   ├── LinkClosed                the other side closed; carries ``reason``
     │   └── ProtocolViolation         the peer sent what the protocol does not allow
     ├── InvalidTicket                 a peer's ticket is not accepted; carries ``reason``, ``retry_at``
@@ -48,6 +48,7 @@ A message names what happened, where, and the cure. Nothing here is raised for c
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import StrEnum
 from typing import Any
 
 __all__ = [
@@ -57,6 +58,7 @@ __all__ = [
     "CommandError",
     "ConfigError",
     "CorruptEntry",
+    "DialCause",
     "DialError",
     "FrameTooLarge",
     "GroupError",
@@ -202,8 +204,31 @@ class BindError(NetworkError):
     """The address to listen on is in use, or does not belong to this machine."""
 
 
+class DialCause(StrEnum):
+    """Why a dial failed."""
+
+    DNS = "dns"
+    REFUSED = "refused"
+    UNREACHABLE = "unreachable"
+    TIMEOUT = "timeout"
+    TLS = "tls"
+    OTHER_NETWORK = "other network"
+    WRONG_PEER = "wrong peer"
+    #: The address leads to the dialling node itself.
+    SELF = "self"
+    OTHER = "other"
+
+
 class DialError(NetworkError):
-    """Nobody answered at an address in time, or somebody other than the expected peer did."""
+    """No peer answered at an address in time, or a peer other than the expected one did.
+
+    Attributes:
+        cause: the kind of failure. For a name with several hosts it is that of one of them.
+    """
+
+    def __init__(self, message: str, cause: DialCause = DialCause.OTHER) -> None:
+        super().__init__(message)
+        self.cause = cause
 
 
 class LinkClosed(NetworkError):

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, Self
 
 from mosaik.primitives.errors import BindError, ConfigError
 
-__all__ = ["HostPort", "own_host", "require_own", "source_of"]
+__all__ = ["HostPort", "require_own", "source_of"]
 
 #: Characters of a name in the domain name system.
 _MAX_NAME: Final = 253
@@ -39,11 +39,6 @@ class HostPort(NamedTuple):
             )
         return cls(host, int(port))
 
-    @property
-    def is_wildcard(self) -> bool:
-        """Whether it stands for every address of this machine, which nobody can dial."""
-        return self.host in ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
-
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
@@ -57,26 +52,6 @@ def _can_be_looked_up(host: str) -> bool:
     except UnicodeError:
         return False
     return True
-
-
-def own_host(wildcard: str) -> str:
-    """The address that this machine would send from; no packet is sent to find out.
-
-    Raises:
-        ConfigError: there is no route, or no descriptor to ask by, so nothing to tell others.
-    """
-    family, anywhere = (
-        (socket.AF_INET6, "2001:db8::1") if ":" in wildcard else (socket.AF_INET, "192.0.2.1")
-    )
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((anywhere, 9))
-            return str(probe.getsockname()[0])
-    except OSError as error:
-        raise ConfigError(
-            f"listening on {wildcard}, but no address to tell others was found ({error}); "
-            "name it with advertise=['HOST:PORT']"
-        ) from error
 
 
 def source_of(host: str) -> bytes:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Container, Iterable
 from typing import NamedTuple
 
 from mosaik.primitives.digest import Digest, PeerId
-from mosaik.primitives.errors import BindError, DialError
+from mosaik.primitives.errors import BindError, DialCause, DialError
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport.contract import CloseReason, Link
 from mosaik.transport.link import BaseLink
@@ -81,7 +81,7 @@ class MemoryHub:
         while True:
             target = self.listening.get(address)
             if target is None:
-                raise DialError(f"nobody listens at {address}")
+                raise DialError(f"nobody listens at {address}", DialCause.REFUSED)
             if self.connected(dialler.peer, target.peer):
                 return target
             await self._healed.wait()
@@ -229,13 +229,20 @@ class MemoryTransport:
             async with asyncio.timeout(timeout):
                 target = await self.hub.reach(self, address)
         except TimeoutError:
-            raise DialError(f"{address} did not answer within {timeout:g} s") from None
+            raise DialError(
+                f"{address} did not answer within {timeout:g} s", DialCause.TIMEOUT
+            ) from None
         if target.network != self.network:
-            raise DialError(f"{address} belongs to another network")
+            raise DialError(f"{address} belongs to another network", DialCause.OTHER_NETWORK)
         if expect is not None and target.peer != expect:
-            raise DialError(f"{target.peer.short} answered at {address}, not {expect.short}")
+            raise DialError(
+                f"{target.peer.short} answered at {address}, not {expect.short}",
+                DialCause.WRONG_PEER,
+            )
         if target.peer in avoid:
-            raise DialError(f"{target.peer.short} answered at {address}, and is known")
+            raise DialError(
+                f"{target.peer.short} answered at {address}, and is known", DialCause.WRONG_PEER
+            )
         serial = next(self.hub.serial).to_bytes(8, "big")
         binding = Digest.hash(b"memory link", serial, self.peer, target.peer, protocol.encode())
         ours = MemoryLink(self, target.peer, protocol, True, binding)

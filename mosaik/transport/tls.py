@@ -33,16 +33,19 @@ from mosaik.primitives.digest import Digest, PeerId
 from mosaik.primitives.errors import (
     BindError,
     ConfigError,
+    DialCause,
     DialError,
     LinkClosed,
     ProtocolViolation,
 )
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.quiet import QuietLog
-from mosaik.transport.address import HostPort, own_host, require_own, source_of
+from mosaik.transport.address import HostPort, require_own, source_of
+from mosaik.transport.announce import OwnAddresses
 from mosaik.transport.certificates import client_context, peer_of, server_context
 from mosaik.transport.connection import Connection
 from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, Link
+from mosaik.transport.dial_errors import combined, connect_error, handshake_error, lookup_error
 from mosaik.transport.frames import DATA, Hello, binding_of
 from mosaik.transport.link import BaseLink
 from mosaik.transport.listener import Listener
@@ -173,6 +176,8 @@ class TlsTransport:
         listen: ``host:port``; port 0 takes a free one.
         advertise: what others shall dial, where that is not the address listened on.
         source: the IP address to dial from; the system chooses when not given.
+        bootstrap: the node's bootstrap addresses. When listening on all interfaces, the routes to them show
+            which addresses to announce.
 
     Raises:
         ConfigError: an address is none.
@@ -186,14 +191,16 @@ class TlsTransport:
         listen: str = "127.0.0.1:0",
         advertise: Sequence[str] = (),
         source: str | None = None,
+        bootstrap: Sequence[str] = (),
     ) -> None:
         self.peer: Final = secret.peer
         self._network = network
         self._listen = HostPort.parse(listen)
         self._source = None if source is None else (_ip(source), 0)
         self._addresses = tuple(str(HostPort.parse(address)) for address in advertise)
-        #: That everybody may dial at whatever address this machine has; 0 if the addresses are given.
-        self._port = 0
+        self._bootstrap = [HostPort.parse(address) for address in bootstrap]
+        #: Set when listening on all interfaces without ``advertise``.
+        self._own: OwnAddresses | None = None
         self._server_context = server_context(secret)
         self._client_context = client_context(secret)
         self._quiet = QuietLog(log)
@@ -206,35 +213,28 @@ class TlsTransport:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Where this node can be dialled, after `start`: where it listens everywhere, by the address that
-        this machine has now."""
-        if self._port:
-            with contextlib.suppress(ConfigError):  # it cannot be told at the moment
-                self._addresses = (str(HostPort(own_host(self._listen.host), self._port)),)
-        return self._addresses
+        """Where this node can be dialled, after `start`. They can change if it listens on all interfaces."""
+        return self._addresses if self._own is None else self._own.current()
 
     async def start(self, accept: Callable[[Link], None]) -> None:
         """Listens; ``accept`` is called with every authenticated link that arrives.
 
         Raises:
             BindError: the address is in use, or not this machine's; or ``source`` is not.
-            ConfigError: listening everywhere, and no address to tell others was found.
         """
         self._accept = accept
         if self._source is not None:
             # Now: later every dial would fail, and the node would merely stay alone.
             require_own(self._source[0])
         listener = await _listening_socket(self._listen)
-        port = int(listener.getsockname()[1])
+        bound, port = listener.getsockname()[:2]
         if not self._addresses:
-            host = self._listen.host
-            try:
-                host = own_host(host) if self._listen.is_wildcard else host
-            except ConfigError:
-                listener.close()
-                raise
-            self._addresses = (str(HostPort(host, port)),)
-            self._port = port if self._listen.is_wildcard else 0
+            if ip_address(bound).is_unspecified:
+                self._own = OwnAddresses(
+                    listener, self._bootstrap, self._source and self._source[0]
+                )
+            else:
+                self._addresses = (str(HostPort(self._listen.host, port)),)
         self._listener = Listener(listener, self._begin, self._not_accepted)
 
     async def close(self) -> None:
@@ -353,14 +353,14 @@ class TlsTransport:
             DialError: nobody, or somebody else, answered in time.
         """
         ends = asyncio.get_running_loop().time() + timeout
-        failures: dict[str, Exception] = {}
+        failures: dict[str, DialError] = {}
         hosts: list[HostPort] = []
         try:
             target = HostPort.parse(address)
             async with asyncio.timeout_at(ends):
                 hosts = [HostPort(host, target.port) for host in await self._lookup.hosts(target)]
         except (ConfigError, OSError, ValueError) as error:  # TimeoutError is an OSError
-            failures[address] = error
+            failures[address] = lookup_error(error)
         for tried, host in enumerate(hosts, 1):
             left = ends - asyncio.get_running_loop().time()
             if left <= 0:
@@ -370,12 +370,8 @@ class TlsTransport:
             try:
                 return await self._reach(host, protocol, expect, avoid, share)
             except (OSError, ValueError, DialError, LinkClosed, ProtocolViolation) as error:
-                failures[str(host)] = error
-        why = "; ".join(
-            f"{host}: {_why(error)}" if len(failures) > 1 else _why(error)
-            for host, error in failures.items()
-        )
-        raise DialError(f"{address} could not be reached for {protocol}: {why}")
+                failures[str(host)] = handshake_error(error)
+        raise combined(address, protocol, failures)
 
     async def _reach(
         self,
@@ -393,12 +389,18 @@ class TlsTransport:
             links.append(link)
             return link
 
+        ends = asyncio.get_running_loop().time() + timeout
+        try:
+            async with asyncio.timeout_at(ends):
+                connected = await _connected_socket(host, self._source)
+        except OSError as error:  # TimeoutError is one
+            raise connect_error(error) from error
         connection = Connection(answered, str(host))
         try:
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout_at(ends):
                 await asyncio.get_running_loop().create_connection(
                     lambda: connection,
-                    sock=await _connected_socket(host, self._source),
+                    sock=connected,
                     ssl=self._client_context,
                     server_hostname="",  # names prove nothing here, so none is sent
                     ssl_handshake_timeout=timeout,
@@ -414,11 +416,13 @@ class TlsTransport:
 
     def _check_who(self, remote: PeerId, expect: PeerId | None, avoid: Container[PeerId]) -> None:
         if remote == self.peer:
-            raise DialError("that is this node itself")
+            raise DialError("that is this node itself", DialCause.SELF)
         if expect is not None and remote != expect:
-            raise DialError(f"{remote.short} answered, not {expect.short}")
+            raise DialError(
+                f"{remote.short} answered, not {expect.short} (wrong peer)", DialCause.WRONG_PEER
+            )
         if remote in avoid:
-            raise DialError(f"{remote.short} answered, and is known")
+            raise DialError(f"{remote.short} answered, and is known", DialCause.WRONG_PEER)
 
     def _answered(self, connection: Connection, body: bytes, ours: Hello) -> TlsLink:
         theirs, remote = _parse(connection, body)
@@ -431,6 +435,8 @@ class TlsTransport:
     def _keep(self, connection: Connection, remote: PeerId) -> None:
         self._connections[connection] = remote
         self._count[remote] += 1
+        if self._own is not None and (local := connection.transport.get_extra_info("sockname")):
+            self._own.linked(local[0], HostPort.parse(connection.peername).host)
 
         def forget(_: asyncio.Future[None]) -> None:
             del self._connections[connection]
@@ -443,14 +449,6 @@ class TlsTransport:
 
 def _refuse(link: Link) -> None:
     link.close(CloseReason.CANCELLED, "not listening")
-
-
-def _why(error: Exception) -> str:
-    return (
-        "no answer in time"
-        if isinstance(error, TimeoutError)
-        else str(error) or type(error).__name__
-    )
 
 
 def _remote(connection: Connection) -> PeerId:

@@ -10,10 +10,10 @@ from typing import cast
 
 import pytest
 
-from mosaik.primitives.errors import ConfigError, DialError
+from mosaik.primitives.errors import DialError
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import TlsTransport, lookup
-from mosaik.transport.address import HostPort, own_host
+from mosaik.transport.address import HostPort
 from tests.transport.echo import NETWORK, Node
 
 
@@ -80,10 +80,16 @@ async def test_whoever_is_far_away_has_time_to_answer(monkeypatch: pytest.Monkey
     await client.close()
 
 
-def test_without_a_descriptor_there_is_nothing_to_tell(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_wildcard_listener_keeps_its_addresses_when_out_of_descriptors(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def none_left(*_: object) -> None:
         raise OSError(errno.EMFILE, "Too many open files")
 
-    monkeypatch.setattr(socket, "socket", none_left)
-    with pytest.raises(ConfigError, match="no address to tell others was found"):
-        own_host("0.0.0.0")
+    transport = TlsTransport(SecretKey.generate(), NETWORK, listen="0.0.0.0:0")
+    await transport.start(lambda link: None)
+    before = transport.addresses
+    with monkeypatch.context() as patch:
+        patch.setattr(socket, "socket", none_left)
+        assert transport.addresses == before
+    await transport.close()

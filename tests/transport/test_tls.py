@@ -437,7 +437,7 @@ async def test_names_that_take_long_keep_nobody_else_waiting(
     monkeypatch.setattr(socket, "getaddrinfo", stalls)
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
     client = TlsTransport(SecretKey.generate(), NETWORK)
-    with pytest.raises(DialError, match="no answer in time"):
+    with pytest.raises(DialError, match="the DNS lookup timed out"):
         await client.dial("slow.example:4433", "echo", timeout=0.05)
     assert asked.is_set()
     async with asyncio.timeout(5):

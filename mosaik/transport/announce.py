@@ -1,0 +1,149 @@
+"""Which addresses a node announces when it listens on all interfaces.
+
+Theory of operation
+-------------------
+A host may have several interfaces, and its peers may be behind any of them, with or without a default route.
+The node therefore announces the addresses that are known to lead to peers:
+
+1. the local address of each link that was established with another host, dialled or accepted. This covers
+   bootstrap peers that are given by name, and the first node, which has no bootstrap addresses;
+2. the address that the kernel would send from to each numeric bootstrap address.
+
+Until there is such an address it announces that of the default route, followed by those of the other
+interfaces, and the loopback address if there is no other. It stops announcing these guesses as soon as it
+can, because a peer pays a timeout for each address that drops its packets.
+
+Nothing here sends a packet or looks up a name.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import socket
+import struct
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from pathlib import Path
+from typing import Final
+
+from mosaik.transport.address import HostPort
+
+__all__ = ["OwnAddresses"]
+
+_Ip = IPv4Address | IPv6Address
+
+#: Addresses that are announced at most; a peer entry holds 16.
+_MAX_ADDRESSES: Final = 8
+#: Documentation addresses (RFC 5737, RFC 3849), to which only a default route leads.
+_ANYWHERE: Final = (IPv4Address("192.0.2.1"), IPv6Address("2001:db8::1"))
+#: From netdevice(7).
+_SIOCGIFFLAGS: Final = 0x8913
+_SIOCGIFADDR: Final = 0x8915
+_IFF_RUNNING: Final = 0x40
+_REQUEST: Final = struct.Struct("16s24x")
+
+
+class OwnAddresses:
+    """The addresses of a socket that listens on ``0.0.0.0`` or ``[::]``.
+
+    Args:
+        listening: the socket.
+        bootstrap: the node's bootstrap addresses.
+        source: the IP address that the node dials from, if one is configured.
+    """
+
+    def __init__(
+        self, listening: socket.socket, bootstrap: Iterable[HostPort], source: str | None
+    ) -> None:
+        self._port: int = listening.getsockname()[1]
+        if listening.family == socket.AF_INET:
+            self._versions: tuple[int, ...] = (4,)
+        elif listening.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
+            self._versions = (6,)
+        else:
+            self._versions = (6, 4)
+        self._source = source
+        self._bootstrap: list[_Ip] = []
+        for address in bootstrap:
+            with suppress(ValueError):  # a name
+                self._bootstrap.append(_ip(address.host))
+        self._linked: list[_Ip] = []
+        loopback = "127.0.0.1" if self._versions == (4,) else "::1"
+        self._loopback = ip_address(loopback if _is_assigned(_ip(loopback)) else "127.0.0.1")
+        self._last = [self._loopback]
+
+    def linked(self, local: str, remote: str) -> None:
+        """Notes the two numeric hosts of a link that was established."""
+        ours = _ip(local)
+        if ours != _ip(remote) and ours not in self._linked and self._usable([ours]):
+            self._linked = [*self._linked, ours][-_MAX_ADDRESSES:]
+
+    def current(self) -> tuple[str, ...]:
+        """What to announce now, best first."""
+        with suppress(OSError):  # no free descriptor to ask with; the last answer stands
+            self._last = self._hosts()[:_MAX_ADDRESSES]
+        return tuple(str(HostPort(str(host), self._port)) for host in self._last)
+
+    def _hosts(self) -> list[_Ip]:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            linked = [host for host in self._linked if _is_assigned(host)]
+            if known := self._usable([*linked, *self._routes(self._bootstrap)]):
+                return known
+            default = sorted(self._routes(_ANYWHERE), key=lambda host: -host.version)
+            return self._usable([*default, *_interfaces(probe)]) or [self._loopback]
+
+    def _routes(self, targets: Iterable[_Ip]) -> Iterator[_Ip]:
+        """The local address of the route to each target that has one."""
+        for target in targets:
+            with suppress(OSError), _datagram_socket(target) as probe:
+                if self._source is not None:
+                    probe.bind((self._source, 0))
+                probe.connect((str(target), 9))
+                yield _ip(probe.getsockname()[0])
+
+    def _usable(self, hosts: Iterable[_Ip]) -> list[_Ip]:
+        """Those that the socket accepts connections on and that another host can dial, once each."""
+        return [
+            host
+            for host in dict.fromkeys(hosts)
+            if host.version in self._versions
+            and not host.is_loopback
+            and not (host.version == 6 and host.is_link_local)  # it needs the dialler's zone
+        ]
+
+
+def _ip(host: str) -> _Ip:
+    address = ip_address(host)
+    # A socket for both versions writes IPv4 addresses as IPv6.
+    return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
+
+
+def _datagram_socket(host: _Ip) -> socket.socket:
+    family = socket.AF_INET if host.version == 4 else socket.AF_INET6
+    return socket.socket(family, socket.SOCK_DGRAM)
+
+
+def _is_assigned(host: _Ip) -> bool:
+    """Whether this machine has the address now."""
+    with suppress(OSError), _datagram_socket(host) as probe:
+        probe.bind((str(host), 0))
+        return True
+    return False
+
+
+def _interfaces(probe: socket.socket) -> Iterator[_Ip]:
+    """The primary IPv4 address and the IPv6 addresses of each interface that is running."""
+    running: set[str] = set()
+    for _, name in socket.if_nameindex():
+        request = _REQUEST.pack(name.encode())
+        with suppress(OSError):  # it is gone, or has no IPv4 address
+            (flags,) = struct.unpack_from("H", fcntl.ioctl(probe, _SIOCGIFFLAGS, request), 16)
+            if flags & _IFF_RUNNING:
+                running.add(name)
+                yield IPv4Address(fcntl.ioctl(probe, _SIOCGIFADDR, request)[20:24])
+    with suppress(FileNotFoundError):  # IPv6 is turned off
+        for line in Path("/proc/thread-self/net/if_inet6").read_text().splitlines():
+            digits, *_, name = line.split()
+            if name in running:
+                yield IPv6Address(int(digits, 16))

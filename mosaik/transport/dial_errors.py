@@ -1,0 +1,78 @@
+"""Turns what went wrong in a dial into a `DialError` that names the cause."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import ssl
+from collections.abc import Mapping
+from typing import Final
+
+from mosaik.primitives.errors import DialCause, DialError, LinkClosed, ProtocolViolation
+from mosaik.transport.contract import CloseReason
+
+__all__ = ["combined", "connect_error", "handshake_error", "lookup_error"]
+
+_UNREACHABLE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EHOSTDOWN)
+
+
+def lookup_error(error: Exception) -> DialError:
+    """The error for an address that could not be parsed or resolved."""
+    if isinstance(error, TimeoutError):
+        return DialError("the DNS lookup timed out", DialCause.DNS)
+    if isinstance(error, socket.gaierror):
+        return DialError(f"the DNS lookup failed ({error.strerror})", DialCause.DNS)
+    return DialError(str(error))
+
+
+def connect_error(error: OSError) -> DialError:
+    """The error for a TCP connection that was not established."""
+    if isinstance(error, TimeoutError):
+        return DialError(
+            "no answer in time (the connection timed out; the host is down, or a firewall drops packets)",
+            DialCause.TIMEOUT,
+        )
+    if isinstance(error, ConnectionRefusedError):
+        return DialError("connection refused (nothing listens on that port)", DialCause.REFUSED)
+    # The event loop's own text is "Connect call failed", whatever the reason was.
+    reason = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
+    if error.errno in _UNREACHABLE:
+        return DialError(f"unreachable ({reason})", DialCause.UNREACHABLE)
+    return DialError(reason)
+
+
+def handshake_error(error: Exception) -> DialError:
+    """The error for a connection that was established and did not become a link."""
+    if isinstance(error, DialError):
+        return error
+    if isinstance(
+        error, TimeoutError | ConnectionAbortedError
+    ):  # the latter is the loop's own timeout
+        return DialError(
+            "no answer in time (the handshake timed out; the process is stalled, or is not a mosaik node)",
+            DialCause.TIMEOUT,
+        )
+    if isinstance(error, LinkClosed) and error.code == CloseReason.DIFFERENT_NETWORK:
+        return DialError(
+            "the node there is of another network (compare the network names)",
+            DialCause.OTHER_NETWORK,
+        )
+    if isinstance(error, ssl.SSLError | ConnectionError | ProtocolViolation):
+        detail = str(error) or "the connection was closed"
+        return DialError(
+            f"the TLS handshake failed ({detail}); is that a mosaik node?", DialCause.TLS
+        )
+    return DialError(str(error) or type(error).__name__)
+
+
+def combined(address: str, protocol: str, failures: Mapping[str, DialError]) -> DialError:
+    """One error for all hosts of an address. Its cause is `DialCause.SELF` only if that of each is."""
+    why = "; ".join(
+        str(error) if host == address else f"{host}: {error}" for host, error in failures.items()
+    )
+    causes = {error.cause for error in failures.values()} or {DialCause.TIMEOUT}
+    cause = min(causes - {DialCause.SELF}, default=DialCause.SELF)
+    return DialError(
+        f"{address} could not be reached for {protocol}: {why or 'no answer in time'}", cause
+    )

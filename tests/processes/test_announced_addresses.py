@@ -1,0 +1,173 @@
+"""Nodes that listen on all interfaces, in network namespaces with several interfaces."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+import subprocess
+import threading
+from collections.abc import AsyncGenerator, Generator
+from concurrent.futures import Future
+from contextlib import ExitStack, asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from mosaik import Network
+from mosaik.primitives.errors import ConfigError
+from mosaik.testing import Hosts
+from mosaik.testing.hosts import Host
+from mosaik.transport import lookup
+from tests.waiting import until
+
+EVERYWHERE = "0.0.0.0:4433"
+
+
+@pytest.fixture
+def hosts() -> Generator[Hosts]:
+    """Three hosts on one switch, without a default route."""
+    with ExitStack() as stack:
+        try:
+            made = stack.enter_context(Hosts(3))
+        except ConfigError as error:
+            pytest.skip(str(error))
+        yield made
+
+
+def ip(host: Host, *commands: str) -> None:
+    script = "\n".join(commands)
+    subprocess.run(["ip", "-n", host.namespace, "-batch", "-"], input=script, text=True, check=True)
+
+
+def add_dead_end(host: Host) -> None:
+    """A second interface that has the default route and leads to no peer."""
+    ip(
+        host,
+        "link add uplink type veth peer name nowhere",
+        "address add 192.168.9.1/24 dev uplink",
+        "link set uplink up",
+        "link set nowhere up",
+        "route add default via 192.168.9.254",
+    )
+
+
+@asynccontextmanager
+async def node(host: Host, listen: str, *bootstrap: str) -> AsyncGenerator[Network]:
+    """A node on a thread that has entered the host's namespace. Read its catalog, not its addresses."""
+    started: Future[Network] = Future()
+    stop: Future[None] = Future()
+
+    async def run() -> None:
+        async with Network("test", listen=listen, bootstrap=bootstrap) as network:
+            started.set_result(network)
+            await asyncio.wrap_future(stop)
+
+    def enter_and_run() -> None:
+        try:
+            with Path("/run/netns", host.namespace).open() as namespace:
+                if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
+                    raise OSError(os.strerror(ctypes.get_errno()))
+            asyncio.run(run())
+        except Exception as error:
+            started.set_exception(error)
+
+    thread = threading.Thread(target=enter_and_run)
+    thread.start()
+    try:
+        yield await asyncio.wrap_future(started)
+    finally:
+        stop.set_result(None)
+        await asyncio.to_thread(thread.join)
+
+
+async def announces(network: Network, to: Network, *addresses: str) -> None:
+    """Waits until a peer's entry of the node holds exactly these addresses."""
+    seen: list[tuple[str, ...]] = [()]
+
+    def holds() -> bool:
+        signed = to.discovery()._registry.get(network.peer)
+        seen[0] = () if signed is None else signed.entry.addresses
+        return seen[0] == addresses
+
+    try:
+        await until(holds)
+    except TimeoutError:
+        pytest.fail(f"announced {seen[0]}, not {addresses}")
+
+
+@pytest.mark.parametrize("listen", [EVERYWHERE, "[::]:4433"])
+@pytest.mark.parametrize("dead_end", [False, True], ids=["no default route", "default elsewhere"])
+async def test_wildcard_nodes_announce_the_addresses_that_reach_each_other(
+    hosts: Hosts, listen: str, dead_end: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first node has no bootstrap address, the second a numeric one, the third a name."""
+
+    def look_up(_: object) -> list[str]:
+        return [hosts[0].address.partition(":")[0]]
+
+    monkeypatch.setattr(lookup, "_look_up", look_up)
+    for host in hosts if dead_end else ():
+        add_dead_end(host)
+    async with (
+        node(hosts[0], listen) as first,
+        node(hosts[1], listen, hosts[0].address) as second,
+        node(hosts[2], listen, "first.example:4433") as third,
+    ):
+        await announces(first, third, hosts[0].address)
+        await announces(second, third, hosts[1].address)
+        await announces(third, second, hosts[2].address)
+        await until(lambda: third.peer in second.discovery().neighbours())
+
+
+async def test_first_node_announces_each_network_that_it_has_peers_on(hosts: Hosts) -> None:
+    ip(
+        hosts[0],
+        f"link add direct type veth peer name direct netns {hosts[2].namespace}",
+        "address add 10.231.78.1/24 dev direct",
+        "link set direct up",
+    )
+    ip(
+        hosts[2],
+        "link set eth0 down",
+        "address add 10.231.78.3/24 dev direct",
+        "link set direct up",
+    )
+    async with (
+        node(hosts[0], EVERYWHERE) as first,
+        node(hosts[1], EVERYWHERE, hosts[0].address) as second,
+    ):
+        await announces(first, second, hosts[0].address)
+        async with node(hosts[2], EVERYWHERE, "10.231.78.1:4433") as third:
+            await announces(first, third, hosts[0].address, "10.231.78.1:4433")
+
+
+async def test_ipv6_nodes_without_default_route_announce_their_addresses(hosts: Hosts) -> None:
+    try:
+        for number in (0, 1):
+            ip(hosts[number], f"address add fd77::{number + 1}/64 dev eth0 nodad")
+    except subprocess.CalledProcessError:
+        pytest.skip("this system has no IPv6")
+    async with (
+        node(hosts[0], "[::]:4433") as first,
+        node(hosts[1], "[::]:4433", "[fd77::1]:4433") as second,
+    ):
+        await announces(first, second, "[fd77::1]:4433")
+        await announces(second, first, "[fd77::2]:4433")
+
+
+async def test_node_without_peers_announces_its_interfaces_or_else_loopback(hosts: Hosts) -> None:
+    add_dead_end(hosts[0])
+    ip(hosts[1], "link set eth0 down")
+    async with node(hosts[0], EVERYWHERE) as two, node(hosts[1], EVERYWHERE) as none:
+        await until(
+            lambda: two.discovery().me().addresses == ("192.168.9.1:4433", hosts[0].address)
+        )
+        assert none.discovery().me().addresses == ("127.0.0.1:4433",)
+
+
+async def test_address_without_a_route_is_logged_as_unreachable(
+    hosts: Hosts, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with node(hosts[0], EVERYWHERE, "10.99.0.1:4433"):
+        await until(lambda: "unreachable (Network is unreachable)" in caplog.text)
