@@ -15,12 +15,14 @@ from mosaik.consensus.effects import (
     ReadReady,
     Refused,
     View,
+    Waiting,
     Write,
 )
 from mosaik.consensus.inputs import (
     Bonded,
     Busy,
     Fetched,
+    Gate,
     Input,
     Leave,
     Persisted,
@@ -47,6 +49,7 @@ __all__ = [
     "Event",
     "Fetch",
     "Fetched",
+    "Gate",
     "Input",
     "Leave",
     "Notice",
@@ -62,6 +65,7 @@ __all__ = [
     "Transfer",
     "Unbonded",
     "View",
+    "Waiting",
     "Write",
     "envelope_codec",
 ]

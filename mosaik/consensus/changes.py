@@ -20,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import msgspec
+from msgspec.structs import replace
 
 from mosaik.consensus import balance, heirs, reads, replication
 from mosaik.consensus.core import Core
@@ -68,6 +69,7 @@ def may_change(core: Core) -> bool:
 
 def propose(core: Core, configuration: Configuration) -> None:
     """Appends a configuration; it is in force from here on."""
+    configuration = replace(configuration, settings=core.settings)
     core.append(EntryKind.CONFIG, [configuration_codec.encode(configuration)])
     replication.refresh_members(core)
 
@@ -199,7 +201,7 @@ def next_voter(core: Core, *, without: Replica | None = None, proof: int = 0) ->
         proof: an entry that whoever takes its place has to hold.
     """
     voters = core.configuration.voters
-    if len(voters) >= core.parameters.max_voters:
+    if len(voters) >= core.settings.max_voters:
         return None
     if not any(balance.stays(core, voter) for voter in voters):
         return None  # the last one chooses its heir
@@ -296,7 +298,7 @@ def _let_go(core: Core, replica: Replica) -> bool:
 
 def _stands_by(core: Core) -> bool:
     """Whether a learner could be a voter as soon as it has answered."""
-    return len(core.configuration.voters) < core.parameters.max_voters and any(
+    return len(core.configuration.voters) < core.settings.max_voters and any(
         member.role is Role.LEARNER and may_vote(core, member)
         for member in core.configuration.members
     )

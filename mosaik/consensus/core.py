@@ -35,7 +35,7 @@ from mosaik.consensus.effects import (
     Refused,
     Write,
 )
-from mosaik.consensus.inputs import Recovered, Submit
+from mosaik.consensus.inputs import Gate, Recovered, Submit
 from mosaik.consensus.landmarks import Landmarks
 from mosaik.consensus.log import Log
 from mosaik.consensus.messages import AnyBody, ClientClass, Envelope, Target
@@ -50,6 +50,7 @@ from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.errors import InternalError
 from mosaik.primitives.membership import (
     Configuration,
+    GroupSettings,
     Member,
     Replica,
     Role,
@@ -185,7 +186,10 @@ class Core:
         self.removals_asked = float("-inf")
 
     def _belong_afresh(self, now: float, *, heard_append: bool) -> None:
-        self.quiet_until = now + self.parameters.bootstrap_delay
+        self.quiet_until = now + self.parameters.own_bootstrap_delay
+        self.gate = Gate()
+        #: The ``bootstrap_expect`` of each peer that was met without a log. It outlasts the bond.
+        self.expectations: dict[bytes, int] = {}
         self.eligible_since: float | None = None
         self.seen_attempts: dict[bytes, float] = {}
         #: Founders known to have accepted our attempt; making a proposal is accepting it.
@@ -214,6 +218,12 @@ class Core:
     def configuration(self) -> Configuration:
         """The newest configuration in the log, committed or not (thesis §4.1)."""
         return self.marks.configuration
+
+    @property
+    def settings(self) -> GroupSettings:
+        """The settings in the log; this replica's own while the log holds none."""
+        p = self.parameters
+        return self.configuration.settings or GroupSettings(p.max_voters, p.forget_lost_history)
 
     @property
     def config_index(self) -> int:

@@ -23,6 +23,7 @@ __all__ = [
     "ReadReady",
     "Refused",
     "View",
+    "Waiting",
     "Write",
 ]
 
@@ -109,6 +110,20 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     detail: str = ""
 
 
+class Waiting(msgspec.Struct, frozen=True):
+    """Where a replica without a log stands with bootstrapping.
+
+    Attributes:
+        met: the replicas that could be initial voters, this one included.
+        expected: the largest ``bootstrap_expect`` among the nodes without a log.
+        may_join: a bonded peer has a log, or has not said yet whether it has one.
+    """
+
+    met: int
+    expected: int
+    may_join: bool
+
+
 class View(msgspec.Struct, frozen=True, kw_only=True):
     """What a replica shows of itself after a step.
 
@@ -129,6 +144,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
         quarantined: this store was rolled back; it takes no part any more.
         catch_up_index: covers all that was committed when it met the leader; 0 until that is known.
         voter: it is a voter of the newest configuration that it knows to be committed.
+        waiting: None once the replica is bound to a history.
     """
 
     term: int
@@ -147,6 +163,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     quarantined: bool = False
     catch_up_index: int = 0
     voter: bool = False
+    waiting: Waiting | None = None
 
 
 class Effects(msgspec.Struct, kw_only=True):

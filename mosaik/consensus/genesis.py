@@ -19,16 +19,22 @@ then says so. ``DEAD`` is a proof, and whoever hears it erases this life at once
 founders can decide, and a crashed minority locks nothing. Why two founded histories never share a
 store is argued in ``docs/membership.md``.
 
-Who proposes, and when, is only a matter of liveness: ranks by peer id stagger the proposals.
+Who proposes, and when, is only a matter of liveness: ranks by reluctance and peer id stagger the proposals.
+The proposer leads term 1, so a reluctant replica also waits out the bootstrap delay of the others.
+
+Three rules keep a replica from bootstrapping beside a group that it should join. It goes by the largest
+``bootstrap_expect`` of the nodes without a log that it has met. It waits while a neighbour has a log or may
+have one. And it obeys the driver's `Gate`, which covers the peers that it has no bond with.
 """
 
 from __future__ import annotations
 
 from mosaik.consensus import election, floors, lives
 from mosaik.consensus.core import Core, Standing
-from mosaik.consensus.effects import Notice
+from mosaik.consensus.effects import Notice, Waiting
+from mosaik.consensus.inputs import Gate
 from mosaik.consensus.landmarks import Landmarks
-from mosaik.consensus.messages import Phase, Propose, ProposeReply, ProposeVerdict
+from mosaik.consensus.messages import Phase, Propose, ProposeReply, ProposeVerdict, Status
 from mosaik.primitives.cursor import Cursor
 from mosaik.primitives.durable import Anchor
 from mosaik.primitives.entry import Damage, EntryKind, seal, unseal
@@ -36,6 +42,7 @@ from mosaik.primitives.errors import CodecError
 from mosaik.primitives.membership import (
     Attempt,
     Configuration,
+    GroupSettings,
     Member,
     Replica,
     Role,
@@ -48,10 +55,13 @@ __all__ = [
     "decide",
     "give_up",
     "lead",
+    "on_gate",
     "on_propose",
     "on_propose_reply",
+    "on_status",
     "propose_to_all",
     "tick",
+    "waiting",
 ]
 
 #: The payload of a ``DISSOLVE`` entry that gives an attempt up, instead of naming another history.
@@ -68,6 +78,42 @@ def tick(core: Core) -> None:
         _push(core)
 
 
+def on_gate(core: Core, gate: Gate) -> None:
+    """Takes the driver's new gate."""
+    if core.gate.isolated and not gate.isolated:
+        # The node that just answered may have only just started, and is about to join its groups.
+        core.quiet_until = max(core.quiet_until, core.now + core.parameters.own_bootstrap_delay)
+    core.gate = gate
+
+
+def on_status(core: Core, sender: Replica, status: Status) -> None:
+    """Remembers the ``bootstrap_expect`` of a peer without a log, until the group is bootstrapped."""
+    if core.established:
+        core.expectations.clear()
+    elif status.phase is Phase.MEMBER:
+        core.expectations.pop(sender.peer, None)
+    else:
+        core.expectations[sender.peer] = status.bootstrap_expect
+
+
+def waiting(core: Core) -> Waiting:
+    """Where a pristine replica stands."""
+    statuses = (neighbour.status for neighbour in core.neighbours.values())
+    may_join = any(each is None or each.phase is not Phase.PRISTINE for each in statuses)
+    return Waiting(len(_pristine_around(core)), _expected(core), may_join)
+
+
+def _expected(core: Core) -> int:
+    """The least number of initial voters that this replica agrees to."""
+    return max([core.parameters.bootstrap_expect, *core.expectations.values()])
+
+
+def _may_bootstrap(core: Core, voters: int) -> bool:
+    """Whether this replica may take part in a bootstrap with this many initial voters."""
+    alone = voters == 1 and core.gate.isolated
+    return voters >= _expected(core) and not alone and not core.gate.closed
+
+
 # -- proposing --------------------------------------------------------------------------------------
 
 
@@ -77,15 +123,24 @@ def _consider(core: Core) -> None:
         core.eligible_since = None
         return
     candidates = _pristine_around(core)
-    if len(candidates) < core.parameters.bootstrap_expect:
+    if not _may_bootstrap(core, len(candidates)):
         core.eligible_since = None
         return
     if core.eligible_since is None:
         core.eligible_since = core.now
-    candidates.sort(key=lambda member: member.replica.peer)
+    candidates.sort(key=lambda member: (member.reluctance, member.replica.peer))
     rank = [member.replica for member in candidates].index(core.me)
-    if core.now >= core.eligible_since + rank * core.parameters.election_timeout:
-        _propose(core, candidates[: core.parameters.max_voters])
+    wait = rank * core.parameters.election_timeout
+    if candidates[0].reluctance < core.parameters.reluctance:
+        wait += core.parameters.own_bootstrap_delay  # the preferred one may have started just now
+    if core.now >= core.eligible_since + wait:
+        _propose(core, candidates[: _initial_settings(core).max_voters])
+
+
+def _initial_settings(core: Core) -> GroupSettings:
+    """The proposer's own settings, with room for every voter that a peer expects."""
+    max_voters = max(core.parameters.max_voters, _expected(core))
+    return GroupSettings(max_voters, core.parameters.forget_lost_history)
 
 
 def _must_wait(core: Core) -> bool:
@@ -132,7 +187,8 @@ def _propose(core: Core, founders: list[Member]) -> None:
     if core.me not in [member.replica for member in founders]:
         # The founders are the lowest ids, itself included: the proposer takes the last place.
         founders = [*founders[:-1], core.member(Role.VOTER)]
-    configuration = Configuration(tuple(sorted(founders, key=lambda member: member.replica)))
+    members = tuple(sorted(founders, key=lambda member: member.replica))
+    configuration = Configuration(members, settings=_initial_settings(core))
     payload = configuration_codec.encode(configuration)
     entry = seal(EntryKind.CONFIG, 1, 1, core.wall_ms, payload, 0)
     nonce = core.rng.randbytes(16)
@@ -209,7 +265,7 @@ def well_formed(core: Core, attempt: Attempt) -> bool:
         and len(voters) == len(configuration.members)
         and len({voter.peer for voter in voters}) == len(voters)
         and attempt.proposer in voters
-        and core.parameters.bootstrap_expect <= len(voters) <= core.parameters.max_voters
+        and len(voters) <= (configuration.settings or core.settings).max_voters
         and attempt.history == named
     )
 
@@ -239,7 +295,11 @@ def on_propose(core: Core, sender: Replica, message: Propose) -> None:
         # The life ends, durably, before the answer leaves (`Core.send` waits for the write).
         lives.end_life(core)
         core.send(sender, ProposeReply(attempt.history, ProposeVerdict.DEAD))
-    elif not core.able or core.parameters.observer:
+    elif (
+        not core.able
+        or core.parameters.observer
+        or not _may_bootstrap(core, len(attempt.founders.voters))
+    ):
         core.send(sender, ProposeReply(attempt.history, ProposeVerdict.BUSY))
     else:
         accept(core, attempt)

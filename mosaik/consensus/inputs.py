@@ -16,6 +16,7 @@ __all__ = [
     "Bonded",
     "Busy",
     "Fetched",
+    "Gate",
     "Input",
     "Leave",
     "Persisted",
@@ -132,4 +133,28 @@ class Leave(msgspec.Struct, frozen=True):
     end_history: bool = False
 
 
-Input = Received | Submit | Persisted | Fetched | Bonded | Unbonded | Busy | Read | Transfer | Leave
+class Gate(msgspec.Struct, frozen=True):
+    """What the driver knows against bootstrapping. It holds until the next `Gate`.
+
+    Attributes:
+        closed: a peer without a bond may run this group; neither propose nor accept a bootstrap.
+        isolated: no bootstrap address has answered; do not bootstrap alone.
+    """
+
+    closed: bool = False
+    isolated: bool = False
+
+
+Input = (
+    Received
+    | Submit
+    | Persisted
+    | Fetched
+    | Bonded
+    | Unbonded
+    | Busy
+    | Read
+    | Transfer
+    | Leave
+    | Gate
+)

@@ -65,7 +65,7 @@ def tick(core: Core) -> None:
     if not core.marks.first_command and not core.suspect:
         core.report(Notice.HISTORY_LOST, f"{shown} held no command; starting over")
         lives.retire(core)
-    elif core.parameters.forget_lost_history:
+    elif core.settings.forget_lost_history:
         core.report(Notice.HISTORY_LOST, f"{shown} is forgotten, as configured")
         lives.retire(core)
     else:

@@ -85,7 +85,7 @@ class Status(Body, frozen=True, tag=1):
     ``founded`` means that the founding is committed, as far as this replica knows. ``asks`` is a nonce that
     the receiver sends back as ``echo``: its status is then newer than the question. ``quarantined`` says
     that the replica takes no part any more. ``damaged`` is the first index of a damaged tail, which ends at
-    ``last``; 0 without one.
+    ``last``; 0 without one. ``bootstrap_expect`` is the replica's own setting.
     """
 
     phase: Phase
@@ -104,6 +104,7 @@ class Status(Body, frozen=True, tag=1):
     echo: int = 0
     quarantined: bool = False
     damaged: Count = 0
+    bootstrap_expect: Count = 1
 
 
 class Propose(Body, frozen=True, tag=2):

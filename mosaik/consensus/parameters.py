@@ -16,13 +16,14 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
         election_timeout: the shortest silence after which a voter stands.
         election_timeout_jitter: a uniform addition to it, drawn anew each time.
         bootstrap_delay: how long a pristine replica listens before it proposes a history.
-        bootstrap_expect: how many must meet before a history begins.
-        max_voters: promotion stops here.
+        bootstrap_expect: how many must meet before a history begins, unless a neighbour asks for more.
+        max_voters: promotion stops here. Used only while the log holds no value; see `Core.settings`.
         dead_voter_timeout: a silence after which a voter gives its place to a learner.
-        reluctance: multiplies this replica's own election timers; 1 is normal.
+        reluctance: multiplies this replica's own election timers and its bootstrap delay; 1 is normal.
         observer: it never becomes a voter.
         volatile: its store does not outlive its process.
-        forget_lost_history: on a lost volatile history, start over instead of blocking.
+        forget_lost_history: on a lost volatile history, start over instead of blocking. Used only while the
+            log holds no value.
         window: unacknowledged AppendEntries messages a follower may have in flight.
         message_bytes: sealed bytes in one AppendEntries, unless one entry is larger.
         write_bytes: sealed bytes in one write, unless one entry is larger. Whoever prepares a write keeps the
@@ -53,3 +54,8 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     def genesis_timeout(self) -> float:
         """How long an attempt or a join may take before it is given up."""
         return max(self.bootstrap_delay, 2 * self.election_timeout)
+
+    @property
+    def own_bootstrap_delay(self) -> float:
+        """The bootstrap delay of this replica: longer if it is reluctant to lead."""
+        return self.bootstrap_delay * self.reluctance

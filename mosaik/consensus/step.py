@@ -43,6 +43,7 @@ from mosaik.consensus.inputs import (
     Bonded,
     Busy,
     Fetched,
+    Gate,
     Input,
     Leave,
     Persisted,
@@ -146,6 +147,7 @@ class Consensus:
             quarantined=core.quarantine,
             catch_up_index=core.catch_up_index,
             voter=readiness.is_committed_voter(core),
+            waiting=genesis.waiting(core) if core.pristine else None,
         )
 
     @property
@@ -213,6 +215,8 @@ def _handle(core: Core, item: Input) -> None:
             leaving.on_transfer(core, item)
         case Leave():
             leaving.on_leave(core, item)
+        case Gate():
+            genesis.on_gate(core, item)
         case _:
             assert_never(item)
 
@@ -276,6 +280,7 @@ def _on_status(core: Core, envelope: Envelope, status: Status) -> None:
     neighbour.replica = envelope.sender
     neighbour.history = envelope.history
     neighbour.echo = status.echo or neighbour.echo
+    genesis.on_status(core, envelope.sender, status)
     if status.asks:
         core.send_peer(envelope.sender.peer, status_of(core, echo=status.asks))
     floors.check(core, envelope.sender, status, envelope.history)

@@ -29,7 +29,19 @@ __all__ = [
     "Seconds",
 ]
 
-_GROUP_ID: Final = b"mosaik group id 1"
+_GROUP_ID: Final = b"mosaik group id 2"
+_FAMILY: Final = b"mosaik group family 1"
+_FAMILY_SIZE: Final = 8
+_IN_GROUP_ID: Final = (
+    "heartbeat_interval",
+    "heartbeat_jitter",
+    "max_missed_heartbeats",
+    "election_timeout",
+    "election_timeout_jitter",
+    "bootstrap_delay",
+    "forward_timeout",
+    "query_timeout",
+)
 
 
 def _whole(name: str, value: object, least: int, most: int) -> int:
@@ -89,8 +101,9 @@ def _preference(value: object) -> LeadershipPreference:
 class ConsensusConfig:
     """The parameters of a group's consensus.
 
-    All but ``leadership`` enter the group's id: nodes that differ in one are in different groups.
-    Times are kept as seconds.
+    The first eight are part of the group id, so every member must use the same values. ``max_voters`` and
+    ``on_lost_history`` are recorded in the log at bootstrap, and every member follows the log. The others
+    may differ between nodes. Times are kept as seconds.
 
     Attributes:
         heartbeat_interval: how often a leader speaks when it has nothing to say, and how often the
@@ -102,9 +115,11 @@ class ConsensusConfig:
         bootstrap_delay: how long a node without history listens before it proposes one.
         forward_timeout: how long a leader may be silent who has commands to answer.
         query_timeout: how long a strong query may take.
-        bootstrap_expect: how many nodes must meet before a history begins.
+        bootstrap_expect: how many nodes must meet before the group bootstraps; nodes without a log go by
+            the largest value among them. None means 1, except that a node which has reached none of its
+            bootstrap addresses does not bootstrap alone.
         max_voters: at most so many members vote; the rest learn.
-        dead_voter_timeout: a voter that is silent for so long gives its place to a learner.
+        dead_voter_timeout: while this node leads, it replaces a voter that is silent for so long.
         on_lost_history: what a group on memory storage does when a majority forgot: ``"block"``
             refuses writes until somebody decides; ``"forget"`` starts a new history, as a cache may.
         leadership: how gladly this node leads.
@@ -118,7 +133,7 @@ class ConsensusConfig:
     bootstrap_delay: float
     forward_timeout: float
     query_timeout: float
-    bootstrap_expect: int
+    bootstrap_expect: int | None
     max_voters: int
     dead_voter_timeout: float
     on_lost_history: Literal["block", "forget"]
@@ -135,7 +150,7 @@ class ConsensusConfig:
         bootstrap_delay: Seconds = 3.0,
         forward_timeout: Seconds = 2.0,
         query_timeout: Seconds = 2.0,
-        bootstrap_expect: int = 1,
+        bootstrap_expect: int | None = None,
         max_voters: int = 5,
         dead_voter_timeout: Seconds = 60.0,
         on_lost_history: Literal["block", "forget"] = "block",
@@ -162,7 +177,7 @@ class ConsensusConfig:
             "bootstrap_delay": seconds("bootstrap_delay", bootstrap_delay),
             "forward_timeout": seconds("forward_timeout", forward_timeout, least=0.001),
             "query_timeout": seconds("query_timeout", query_timeout, least=0.001),
-            "bootstrap_expect": _whole("bootstrap_expect", bootstrap_expect, 1, 1000),
+            "bootstrap_expect": bootstrap_expect,
             "max_voters": _whole("max_voters", max_voters, 1, 1000),
             "dead_voter_timeout": seconds("dead_voter_timeout", dead_voter_timeout, least=0.001),
             "on_lost_history": on_lost_history,
@@ -188,7 +203,8 @@ class ConsensusConfig:
                 f"dead_voter_timeout ({self.dead_voter_timeout} s) must be longer than "
                 f"election_timeout ({self.election_timeout} s)"
             )
-        if self.bootstrap_expect > self.max_voters:
+        expect = self.bootstrap_expect
+        if expect is not None and _whole("bootstrap_expect", expect, 1, 1000) > self.max_voters:
             raise ConfigError(
                 f"bootstrap_expect ({self.bootstrap_expect}) may not exceed max_voters "
                 f"({self.max_voters}): every founder votes"
@@ -235,7 +251,10 @@ class ConsensusConfig:
         return type(self)(**settings)
 
     def deprioritize_leadership(self) -> Self:
-        """This configuration for a node that would rather not lead: its timers are three times as long."""
+        """This configuration for a node that would rather not lead.
+
+        Its election timeout and its bootstrap delay are three times as long. The group id stays the same.
+        """
         return self.with_leadership(Reluctant())
 
     def deprioritize_leadership_by(self, factor: int) -> Self:
@@ -248,10 +267,8 @@ class ConsensusConfig:
 
     @property
     def parts(self) -> dict[str, str]:
-        """Every parameter that members must agree on, as people write it, in a fixed order."""
-        named = {field.name: getattr(self, field.name) for field in fields(self)}
-        del named["leadership"]
-        return {name: _written(value) for name, value in named.items()}
+        """The eight parameters that are part of the group id, as text, in a fixed order."""
+        return {name: _written(getattr(self, name)) for name in _IN_GROUP_ID}
 
     def parameters(self, group: bytes, *, volatile: bool) -> Parameters:
         """What the consensus core is told."""
@@ -262,7 +279,7 @@ class ConsensusConfig:
             election_timeout=self.election_timeout,
             election_timeout_jitter=self.election_timeout_jitter,
             bootstrap_delay=self.bootstrap_delay,
-            bootstrap_expect=self.bootstrap_expect,
+            bootstrap_expect=self.bootstrap_expect or 1,
             max_voters=self.max_voters,
             dead_voter_timeout=self.dead_voter_timeout,
             reluctance=preference.factor if isinstance(preference, Reluctant) else 1,
@@ -352,13 +369,17 @@ def _require_digest(what: str, value: object) -> None:
 class GroupConfig:
     """A group's identity: its id and the named parts that the id is made of.
 
-    The id is ``BLAKE3(tag, fingerprint of the key, then for each part: its name and its value, each
-    preceded by its length as four big-endian bytes)``. The parts are, in this order: every parameter
-    of `ConsensusConfig` but leadership (durations in seconds, rounded to microseconds), ``machine``,
-    and ``ticket.0``, ``ticket.1``, … for the validators in the order in which they were required.
+    The id begins with the first 24 bytes of ``BLAKE3(tag, fingerprint of the key, then for each part: its
+    name and its value, each preceded by its length as four big-endian bytes)``. The parts are, in this
+    order: the first eight parameters of `ConsensusConfig` (durations in seconds, rounded to microseconds),
+    ``machine``, and ``ticket.0``, ``ticket.1``, … for the validators in the order of `require_ticket`.
+
+    The id ends with the *family*: the first 8 bytes of ``BLAKE3(tag, fingerprint of the key, machine)``. By
+    it a node finds the peers that run its machine under its key with other parameters or validators.
 
     Attributes:
         group_id: the id.
+        family: the last 8 bytes of the id.
         key: the group key.
         consensus: the parameters.
         auth: the ticket validators, in order.
@@ -368,7 +389,7 @@ class GroupConfig:
         ConfigError: the machine's signature, or a validator's, is no `Digest`.
     """
 
-    __slots__ = ("auth", "consensus", "group_id", "key", "parts")
+    __slots__ = ("auth", "consensus", "family", "group_id", "key", "parts")
 
     def __init__(
         self,
@@ -386,7 +407,9 @@ class GroupConfig:
         written = [text.encode() for part in self.parts.items() for text in part]
         lengths = [len(text).to_bytes(4, "big") for text in written]
         framed = [piece for pair in zip(lengths, written, strict=True) for piece in pair]
-        self.group_id = Digest.hash(_GROUP_ID, key.fingerprint, *framed)
+        self.family = Digest.hash(_FAMILY, key.fingerprint, machine)[:_FAMILY_SIZE]
+        whole = Digest.hash(_GROUP_ID, key.fingerprint, *framed)
+        self.group_id = Digest.from_bytes(whole[:-_FAMILY_SIZE] + self.family)
 
     def authorize_peer(self, entry: PeerEntry, now: float) -> Expiration:
         """Until when a peer's entry carries, for each validator, a ticket that it accepts.

@@ -34,7 +34,7 @@ class Founding:
     def begin(self, *, volatile: bool) -> None:
         """The group starts on a store that knows no history."""
         consensus = self._config.consensus
-        if consensus.bootstrap_expect > 1:
+        if (consensus.bootstrap_expect or 1) > 1:
             delay = _PATIENCE * consensus.bootstrap_delay + consensus.election_timeout
             loop = asyncio.get_running_loop()
             self._timer = loop.call_later(delay, self._still_waiting, delay)
@@ -49,7 +49,7 @@ class Founding:
     def _still_waiting(self, delay: float) -> None:
         if self._founded():
             return
-        met, expected = len(self._bonds) + 1, self._config.consensus.bootstrap_expect
+        met, expected = len(self._bonds) + 1, self._config.consensus.bootstrap_expect or 1
         log.warning(
             "%s: no history after %.0f s: %d of the %d nodes that bootstrap_expect asks for have met; %s",
             self._config,

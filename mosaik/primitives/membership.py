@@ -14,7 +14,15 @@ import msgspec
 from mosaik.primitives.codec import Codec
 from mosaik.primitives.digest import Digest
 
-__all__ = ["Attempt", "Configuration", "Member", "Replica", "Role", "configuration_codec"]
+__all__ = [
+    "Attempt",
+    "Configuration",
+    "GroupSettings",
+    "Member",
+    "Replica",
+    "Role",
+    "configuration_codec",
+]
 
 
 class Replica(NamedTuple):
@@ -61,16 +69,31 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     joined: int = 0
 
 
+class GroupSettings(msgspec.Struct, frozen=True, array_like=True):
+    """The settings that all members must agree on and that are not part of the group id.
+
+    Attributes:
+        max_voters: the leader promotes no learner beyond this number of voters.
+        forget_lost_history: a volatile group whose majority lost its state starts over instead of blocking.
+    """
+
+    max_voters: Annotated[int, msgspec.Meta(ge=1)]
+    forget_lost_history: bool
+
+
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
     """The members of a history, as one ``CONFIG`` entry of its log names them.
 
     Attributes:
         members: ordered by peer id.
         volatile: the group was bootstrapped by volatile replicas. No configuration change alters it.
+        settings: chosen at bootstrap and carried on by every change. None in a log that an earlier version
+            wrote, and after a new cluster was forced; the leader records its own with the next change.
     """
 
     members: tuple[Member, ...] = ()
     volatile: bool = False
+    settings: GroupSettings | None = None
 
     @property
     def durable(self) -> bool:

@@ -22,6 +22,7 @@ from typing import Any, Final, TypeVar, overload
 
 from msgspec.structs import replace
 
+from mosaik.primitives.digest import short
 from mosaik.primitives.durable import Anchor, HardState, WriteBatch
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.errors import (
@@ -98,6 +99,7 @@ class EngineEnvironment(HeldEngine):
             slot = self._slots.get(identity.group)
             if slot is None:
                 with self._mapped():
+                    self._upgrade(identity)
                     slot = self._open(engine, identity)
                 self._slots[identity.group] = slot
             check_parts(identity, slot.identity, self.url)
@@ -391,6 +393,27 @@ class EngineEnvironment(HeldEngine):
         return engine
 
     # -- opening a log ------------------------------------------------------------------------------
+
+    def _upgrade(self, identity: LogIdentity) -> None:
+        """Moves a log that an earlier version stored under another group id to the present id."""
+        if self._records.find(identity.group) is not None:
+            return
+        former = self._records.former(identity)
+        if former is None:
+            return
+        try:
+            self.move(former, identity)
+        except CorruptEntry as error:
+            # Index 0: entries cannot be repaired from peers under an id that the log does not have yet.
+            raise CorruptEntry(
+                0,
+                f"the log of group {short(former)} cannot be moved to its new group id, because entry "
+                f"{error.index} is corrupt ({error.reason}); let the previous version of mosaik repair it, "
+                "or run `mosaik log reset` to rejoin as a new member",
+                url=self.url,
+            ) from error
+        what = "%s: moved the log of group %s to its new group id %s"
+        _logger.info(what, self.url, short(former), short(identity.group))
 
     def _open(self, engine: Engine, identity: LogIdentity) -> LogSlot:
         record = self._records.find(identity.group) or self._make(engine, identity)

@@ -32,6 +32,7 @@ __all__ = [
     "check_parts",
     "claim",
     "fresh_record",
+    "is_former_identity",
     "is_worthless",
     "plain",
     "read_owner",
@@ -44,6 +45,11 @@ _logger = logging.getLogger(__name__)
 RENEWED: Final = (
     '%s was open with sync="os" when the machine stopped; what it holds cannot be trusted, and it takes a '
     "new store id: this node joins its groups as a new replica"
+)
+
+#: Settings that were part of the group id in stores written by earlier versions.
+_FORMER_PARTS: Final = frozenset(
+    {"bootstrap_expect", "max_voters", "dead_voter_timeout", "on_lost_history"}
 )
 
 
@@ -283,6 +289,18 @@ def check_identity(identity: LogIdentity, record: StoreRecord, url: str) -> None
         )
 
 
+def is_former_identity(stored: LogIdentity, asked: LogIdentity) -> bool:
+    """Whether ``stored`` is the identity that an earlier version gave to the group of ``asked``."""
+    former = stored.parts.keys() >= _FORMER_PARTS
+    return former and stored.key == asked.key and _comparable(stored, asked) == dict(asked.parts)
+
+
+def _comparable(stored: LogIdentity, asked: LogIdentity) -> dict[str, str]:
+    """The stored parts, without those that are no longer part of the group id."""
+    dropped = _FORMER_PARTS - asked.parts.keys()
+    return {name: value for name, value in stored.parts.items() if name not in dropped}
+
+
 def check_parts(asked: LogIdentity, stored: LogIdentity, url: str) -> None:
     """Refuses to take one group for another: the same key with other parts is the old group, changed.
 
@@ -299,7 +317,7 @@ def check_parts(asked: LogIdentity, stored: LogIdentity, url: str) -> None:
         return
     if asked.key != stored.key:
         return
-    part, old, new = _difference(stored.parts, asked.parts)
+    part, old, new = _difference(_comparable(stored, asked), asked.parts)
     if part == "machine":
         raise StorageMismatch(
             f"this store holds the log of group {short(stored.group)} under the same key and for another "

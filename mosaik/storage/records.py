@@ -15,7 +15,7 @@ from mosaik.primitives.entry import Damage, Entry
 from mosaik.primitives.errors import CorruptEntry, StorageFull
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change, Engine
-from mosaik.storage.identity import check_parts
+from mosaik.storage.identity import check_parts, is_former_identity
 from mosaik.storage.log import LogSlot
 from mosaik.storage.record import STORE_KEY, LogRecord, log_record
 from mosaik.storage.recover import (
@@ -185,6 +185,11 @@ class Records:
             # Even if all can be read again: `trust` has to find that.
             lost = f"entry {record.distrusted} was damaged, and the log waits for a leader to supply it"
         return LogSlot(record.identity, state, view=True), mark, trouble, lost, awaited
+
+    def former(self, identity: LogIdentity) -> bytes | None:
+        """The id under which an earlier version stored this group's log; None if it did not."""
+        held = (key for key in self.groups() if is_former_identity(self.identity(key), identity))
+        return next(held, None)
 
     def require_new(self, identity: LogIdentity) -> None:
         """Refuses to make a log that must not stand beside those that are there.

@@ -5,7 +5,8 @@ Theory of operation
 A transcript is a sequence of blocks, each a command line, a line of dashes, and what happened. Nothing
 is delivered, written or timed out unless a command says so:
 
-``node 1 2 3 expect=3``     starts nodes; also ``observer``, ``volatile``, ``message=1`` and ``write=1`` byte
+``node 1 2 3 expect=3``     starts nodes; also ``observer``, ``volatile``, ``reluctant``,
+                            ``message=1`` and ``write=1`` byte
 ``bond all``, ``bond 1 2``  makes bonds; ``unbond 1 2``, and ``unbond 1 2 died``
 ``tick 3.1``                lets time pass; whose deadline comes is stepped, and nothing is delivered
 ``deliver``                 completes writes and delivers messages until all is quiet
@@ -188,7 +189,11 @@ class Transcript(Simulation):
             fields[name]: int(value) for name, equals, value in given if equals
         }
         self.scenario = replace(self.scenario, **changes)
-        plan = NodePlan(observer="observer" in words, volatile="volatile" in words)
+        plan = NodePlan(
+            observer="observer" in words,
+            volatile="volatile" in words,
+            reluctance=3 if "reluctant" in words else 1,
+        )
         for number in numbers:
             peer = bytes([number]) * 32
             store = PlainStore(self._store_id(number))

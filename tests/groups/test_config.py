@@ -47,7 +47,7 @@ def test_the_defaults_are_those_of_the_table() -> None:
     assert (config.election_timeout, config.election_timeout_jitter) == (2.0, 0.5)
     assert config.bootstrap_delay == 3.0
     assert (config.forward_timeout, config.query_timeout) == (2.0, 2.0)
-    assert (config.bootstrap_expect, config.max_voters) == (1, 5)
+    assert (config.bootstrap_expect, config.max_voters) == (None, 5)
     assert config.dead_voter_timeout == 60.0
     assert config.on_lost_history == "block"
 
@@ -73,14 +73,25 @@ def test_durations_are_seconds_or_timedeltas() -> None:
         {"bootstrap_delay": 2},
         {"forward_timeout": 3},
         {"query_timeout": 3},
+    ],
+)
+def test_each_of_eight_parameters_changes_id_but_not_family(change: dict[str, Any]) -> None:
+    changed = group_id(ConsensusConfig(**change))
+    assert changed.short != group_id().short
+    assert changed.endswith(GroupConfig(KEY, ConsensusConfig(), MACHINE).family)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
         {"bootstrap_expect": 3},
         {"max_voters": 3},
         {"dead_voter_timeout": 30},
         {"on_lost_history": "forget"},
     ],
 )
-def test_every_parameter_enters_the_id(change: dict[str, Any]) -> None:
-    assert group_id(ConsensusConfig(**change)) != group_id()
+def test_other_settings_do_not_change_id(change: dict[str, Any]) -> None:
+    assert group_id(ConsensusConfig(**change)) == group_id()
 
 
 def test_leadership_is_a_node_s_own_matter() -> None:
@@ -119,12 +130,14 @@ def test_the_id_is_what_its_documentation_says() -> None:
             written += len(text).to_bytes(4, "big") + text
     assert list(config.parts)[-2:] == ["machine", "ticket.0"]
     assert config.parts["election_timeout"] == "2.0 s"
-    assert config.group_id == Digest.hash(b"mosaik group id 1", KEY.fingerprint, written)
+    whole = Digest.hash(b"mosaik group id 2", KEY.fingerprint, written)
+    family = Digest.hash(b"mosaik group family 1", KEY.fingerprint, MACHINE)
+    assert config.group_id == whole[:24] + family[:8]
     # And pinned, since logs on disks are named by it.
     assert group_id().hex() == PINNED
 
 
-PINNED = "fabb3b65787f57091ee47d4028b6cdcc582fe92869866788bc77e9db6ae98e87"
+PINNED = "d4747a652fe179ff28038968afd6bf4cd31317de5ccac2d94be4901ef8394eff"
 
 
 @pytest.mark.parametrize(

@@ -65,8 +65,8 @@ async def test_a_changed_parameter_never_starts_an_empty_log(backend: str, tmp_p
         async with join(network, backend) as group:
             await group.when().online()
             await group.execute(Counter.Increment(1))
-        async with join(network, backend, config=fast(max_voters=3)) as changed:
-            with pytest.raises(GroupTerminated, match="max_voters") as ended:
+        async with join(network, backend, config=fast(query_timeout=3)) as changed:
+            with pytest.raises(GroupTerminated, match="query_timeout") as ended:
                 await changed.when().online()
         assert isinstance(ended.value.__cause__, StorageMismatch)
 

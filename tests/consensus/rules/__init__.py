@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from tests.consensus.rules import (
     attempts,
+    bootstrapping,
     changes,
     counting,
     following,
@@ -34,6 +35,7 @@ __all__ = [
     "Bug",
     "Rule",
     "attempts",
+    "bootstrapping",
     "changes",
     "counting",
     "following",

@@ -142,14 +142,9 @@ FLAWS: list[tuple[Callable[[Draft], Draft], str, str]] = [
         "attempt.proposer in voters",
     ),
     (
-        by_too_few,
-        "fewer than `bootstrap_expect` found nothing: two sets of founders have to share a store",
-        "core.parameters.bootstrap_expect <= len(voters)",
-    ),
-    (
         by_too_many,
         "no more than `max_voters` found it",
-        "len(voters) <= core.parameters.max_voters",
+        "len(voters) <= (configuration.settings or core.settings).max_voters",
     ),
     (
         of_another_group,
@@ -167,14 +162,7 @@ def _listed(flaw: Callable[[Draft], Draft], sentence: str, part: str) -> None:
         assert not genesis.well_formed(core, flaw(draft).attempt(core))
 
     scene.__name__ = f"no_attempt_{flaw.__name__}"
-    bounds = "core.parameters.bootstrap_expect <= len(voters) <= core.parameters.max_voters"
-    line, wrong = part, "True"
-    if "core.parameters" in part:
-        # Both bounds stand in one comparison: the other one stays.
-        lower, upper = bounds.split(" <= len(voters) <= ")
-        line = bounds
-        wrong = f"len(voters) <= {upper}" if lower in part else f"{lower} <= len(voters)"
-    rule(sentence, bug("it is accepted", (genesis.well_formed, line, wrong)))(scene)
+    rule(sentence, bug("it is accepted", (genesis.well_formed, part, "True")))(scene)
 
 
 for _flaw in FLAWS:
@@ -186,7 +174,7 @@ for _flaw in FLAWS:
     bug("it is not looked at", (genesis.on_propose, "or not well_formed(core, attempt)", "")),
 )
 def nobody_accepts_what_is_not_well_formed() -> None:
-    for flaw in (of_another_group, by_too_few):
+    for flaw in (of_another_group, by_too_many):
         transcript, draft = two_pristine()
         core = core_of(transcript, 1)
         assert not tell(transcript, 2, 1, Propose(flaw(draft).attempt(core)))
@@ -195,6 +183,22 @@ def nobody_accepts_what_is_not_well_formed() -> None:
         answers = tell(transcript, 2, 1, Propose(attempt))
         assert ProposeReply(attempt.history, ProposeVerdict.ACCEPTED) in answers
         assert core.history == attempt.history
+
+
+@rule(
+    "a replica accepts no fewer initial voters than `bootstrap_expect`: two sets have to share a store",
+    bug(
+        "it accepts",
+        (genesis.on_propose, "not _may_bootstrap(core, len(attempt.founders.voters))", "False"),
+    ),
+)
+def replica_is_busy_for_too_few_initial_voters() -> None:
+    transcript, draft = two_pristine()
+    core = core_of(transcript, 1)
+    attempt = by_too_few(draft).attempt(core)
+    answers = tell(transcript, 2, 1, Propose(attempt))
+    assert ProposeReply(attempt.history, ProposeVerdict.BUSY) in answers
+    assert core.pristine
 
 
 @rule(
@@ -274,8 +278,8 @@ def one_attempt_in_a_life() -> None:
         "it accepts",
         (
             genesis.on_propose,
-            "elif not core.able or core.parameters.observer:",
-            "elif not core.able:",
+            "or core.parameters.observer",
+            "",
         ),
     ),
 )

@@ -216,7 +216,7 @@ def a_newcomer_is_not_needed_at_once() -> None:
         "every learner is promoted",
         (
             changes.next_voter,
-            "if len(voters) >= core.parameters.max_voters:",
+            "if len(voters) >= core.settings.max_voters:",
             "if False:",
         ),
     ),

@@ -360,7 +360,7 @@ def a_rebuilt_core_asks_who_is_there() -> None:
     ),
     bug(
         "it is given up as if it were a cache",
-        (lost.tick, "elif core.parameters.forget_lost_history:", "elif True:"),
+        (lost.tick, "elif core.settings.forget_lost_history:", "elif True:"),
     ),
 )
 def a_lost_history_with_commands_is_kept() -> None:
@@ -399,7 +399,7 @@ def nobody_waits_for_one_that_blocks() -> None:
 
 @rule(
     "a lost volatile history is given up where that is configured",
-    bug("it is kept", (lost.tick, "elif core.parameters.forget_lost_history:", "elif False:")),
+    bug("it is kept", (lost.tick, "elif core.settings.forget_lost_history:", "elif False:")),
 )
 def a_lost_cache_is_given_up() -> None:
     transcript = Transcript()
