@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from mosaik.primitives.digest import PeerId as PeerId
     from mosaik.primitives.errors import ApplyError as ApplyError
     from mosaik.primitives.errors import ConfigError as ConfigError
+    from mosaik.primitives.errors import GroupMismatch as GroupMismatch
     from mosaik.primitives.errors import GroupTerminated as GroupTerminated
     from mosaik.primitives.errors import MosaikError as MosaikError
     from mosaik.primitives.errors import NetworkError as NetworkError
@@ -44,6 +45,7 @@ __all__ = [
     "Digest",
     "Group",
     "GroupKey",
+    "GroupMismatch",
     "GroupTerminated",
     "Index",
     "IndexRange",
@@ -78,6 +80,7 @@ _HOMES = {
     "Digest": _DIGEST,
     "Group": _GROUPS,
     "GroupKey": _GROUPS,
+    "GroupMismatch": _ERRORS,
     "GroupTerminated": _ERRORS,
     "Index": _CURSOR,
     "IndexRange": _CURSOR,

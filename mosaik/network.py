@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from mosaik.config import Config, GroupSection
-from mosaik.discovery import Discovery, DiscoveryConfig
+from mosaik.discovery import BootstrapStatus, Discovery, DiscoveryConfig
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY_PROTOCOL
 from mosaik.primitives.digest import Digest, PeerId
 from mosaik.primitives.errors import ConfigError, NetworkError
@@ -383,6 +383,12 @@ class _GroupsNode:
 
     def members(self, group: Digest) -> Iterable[SignedPeerEntry]:
         return self._discovery.catalog().members(group)
+
+    def peers(self) -> Iterable[SignedPeerEntry]:
+        return self._discovery.catalog().signed_peers()
+
+    def bootstrap_status(self) -> BootstrapStatus:
+        return self._discovery.bootstrap_status()
 
     def entry_of(self, peer: PeerId) -> SignedPeerEntry | None:
         return self._discovery.catalog().get_signed(peer)

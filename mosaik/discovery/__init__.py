@@ -6,8 +6,10 @@ from mosaik.discovery.catalog import Catalog
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.discovery import Discovery
 from mosaik.discovery.events import Event, Events, PeerDeparted, PeerDiscovered, PeerUpdated
+from mosaik.discovery.seeker import BootstrapStatus
 
 __all__ = [
+    "BootstrapStatus",
     "Catalog",
     "Discovery",
     "DiscoveryConfig",

@@ -27,7 +27,7 @@ from mosaik.discovery.events import (
 )
 from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.neighbour import Neighbour
-from mosaik.discovery.seeker import Seeker
+from mosaik.discovery.seeker import BootstrapStatus, Seeker
 from mosaik.discovery.wire import PROTOCOL, Departed
 from mosaik.primitives.digest import Digest, PeerId
 from mosaik.primitives.errors import DialCause, DialError, LinkClosed
@@ -124,6 +124,10 @@ class Discovery:
     def neighbours(self) -> tuple[PeerId, ...]:
         """With whom news is exchanged now."""
         return tuple(self._gossip.neighbours)
+
+    def bootstrap_status(self) -> BootstrapStatus:
+        """Whether this node has reached the nodes at its bootstrap addresses."""
+        return self._seeker.status(self._gossip.neighbours)
 
     def events(self) -> Events:
         """News of peers from now on, as an asynchronous iterator."""

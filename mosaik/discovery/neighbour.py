@@ -28,6 +28,7 @@ class Neighbour:
         link: the link to it.
         since: when the link was made, in the loop's time.
         heard: when it last sent something.
+        has_synced: its catalog has arrived in full at least once.
     """
 
     def __init__(self, link: Link, config: DiscoveryConfig) -> None:
@@ -35,6 +36,7 @@ class Neighbour:
         self.link: Final = link
         self.since: Final = self._loop.time()
         self.heard = self.since
+        self.has_synced = False
         self._synced: asyncio.Future[None] | None = None
         self._lost: tuple[int, str] | None = None
         self._may_send = Budget(config, self.since)
@@ -120,6 +122,7 @@ class Neighbour:
 
     def catalog_ended(self) -> None:
         """Its catalog is whole here."""
+        self.has_synced = True
         future, self._synced = self._synced, None
         if future is not None and not future.done():
             future.set_result(None)

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
@@ -20,11 +20,11 @@ from mosaik.discovery.catalog import Catalog
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.neighbour import Neighbour
 from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import ConfigError, DialError
+from mosaik.primitives.errors import ConfigError, DialCause, DialError
 from mosaik.primitives.quiet import QuietLog
 from mosaik.transport.address import HostPort
 
-__all__ = ["Seeker"]
+__all__ = ["BootstrapStatus", "Seeker"]
 
 #: A link that lasted so many seconds wipes out the failures before it.
 _LASTING: Final = 10.0
@@ -36,6 +36,22 @@ log = logging.getLogger("mosaik.discovery")
 
 _Key = PeerId | str
 Connect = Callable[[str, PeerId | None, Container[PeerId]], Awaitable[PeerId]]
+
+
+class BootstrapStatus(NamedTuple):
+    """How far a node has got with its bootstrap addresses.
+
+    Attributes:
+        addresses: those that are not known to be the node's own.
+        reached: one of them has answered, and the node holds the catalog of a present neighbour.
+        dialling: the first dial of one of them is under way, or its answer is being read.
+        peers: the neighbours that answered at one of them.
+    """
+
+    addresses: tuple[str, ...] = ()
+    reached: bool = False
+    dialling: bool = False
+    peers: frozenset[PeerId] = frozenset()
 
 
 class _Target(NamedTuple):
@@ -89,6 +105,8 @@ class Seeker:
         self._bootstrap: Final = tuple(dict.fromkeys(bootstrap))
         self._names: Final = {address for address in self._bootstrap if _is_name(address)}
         self._who: dict[str, PeerId] = {}  # who answered at a bootstrap address
+        #: The bootstrap addresses that have been dialled, and whether this node itself answered last time.
+        self._is_own: dict[str, bool] = {}
         self._failures: dict[_Key, int] = {}
         self._not_before: dict[_Key, float] = {}
         self._dialling: dict[_Target, asyncio.Task[None]] = {}
@@ -116,6 +134,17 @@ class Seeker:
                 task.cancel()
             if tasks:
                 await asyncio.wait(tasks)
+
+    def status(self, neighbours: Mapping[PeerId, Neighbour]) -> BootstrapStatus:
+        """How far the node has got, given its present neighbours."""
+        own = self._own()
+        addresses = tuple(a for a in self._bootstrap if a not in own and not self._is_own.get(a))
+        peers = frozenset(peer for peer in self._who.values() if peer in neighbours)
+        # A bootstrap node may have gone since, or have had no room and referred this node to others.
+        synced = any(neighbours[peer].has_synced for peer in peers or neighbours)
+        reached = bool(self._who) and synced
+        untried = any(address not in self._is_own for address in addresses)
+        return BootstrapStatus(addresses, reached, untried or (bool(peers) and not synced), peers)
 
     def wake(self) -> None:
         """Something changed: look again."""
@@ -192,11 +221,13 @@ class Seeker:
     async def _attempt(self, target: _Target) -> None:
         try:
             for address in target.addresses:
+                is_own = False
                 try:
                     avoid = self._known() if target.others else ()
                     peer = await self._connect(address, target.expect, avoid)
-                except DialError:
-                    continue  # `connect` has logged it
+                except DialError as error:  # `connect` has logged it
+                    # An own address is dialled again, too: a name may come to stand for other nodes.
+                    is_own = error.cause is DialCause.SELF
                 except Exception as error:  # noqa: BLE001 - without a pause it would be dialled for ever
                     self._quiet.warning("dialling %r raised %r; trying on", address, error)
                 else:
@@ -204,6 +235,9 @@ class Seeker:
                         self._who[address] = peer
                     if not target.others:
                         return
+                finally:
+                    if target.key in self._bootstrap:
+                        self._is_own[address] = is_own
             if target.others:
                 self._pause(target.key, self._config.announce_interval)
             else:

@@ -38,16 +38,27 @@ class HandshakeFailed(GroupError):
 
 
 class Handshake:
-    """What one node says and checks on links of one group."""
+    """What one node says and checks on links of one group.
 
-    __slots__ = ("_config", "_me", "_network")
+    Args:
+        other: the peer's group, if the link is for a comparison and not for a bond.
+    """
 
-    def __init__(self, config: GroupConfig, me: PeerId, network: Digest) -> None:
+    __slots__ = ("_config", "_me", "_network", "_other")
+
+    def __init__(
+        self, config: GroupConfig, me: PeerId, network: Digest, other: Digest | None = None
+    ) -> None:
+        self._other = other
         self._config = config
         self._me = me
         self._network = network
 
-    def _proof(self, link: Link, *, by_initiator: bool) -> bytes:
+    def proof(self, link: Link, *, by_initiator: bool) -> bytes:
+        """The proof of the key that one side of this link has to show."""
+        group = self._config.group_id
+        if self._other is not None:
+            group = Digest.hash(b"mosaik comparison 1", *sorted((group, self._other)))
         initiator, acceptor = (self._me, link.remote) if link.initiator else (link.remote, self._me)
         return self._config.key.proof(
             binding=link.binding,
@@ -55,8 +66,17 @@ class Handshake:
             acceptor=acceptor,
             by_initiator=by_initiator,
             network=self._network,
-            group=self._config.group_id,
+            group=group,
         )
+
+    def start(self, link: Link, entry: SignedPeerEntry) -> None:
+        """Sends the initiator's first frame."""
+        own, proof = self._config.group_id, self.proof(link, by_initiator=True)
+        if self._other is None:
+            start = HandshakeStart(self._network, own, proof, entry.raw)
+        else:
+            start = HandshakeStart(self._network, self._other, proof, entry.raw, own)
+        link.send(start_codec.encode(start))
 
     async def initiate(
         self, link: Link, entry: SignedPeerEntry, timeout: float
@@ -72,14 +92,12 @@ class Handshake:
             LinkClosed: it closed the link. TimeoutError: it stalls.
         """
         link.limit_frames(MAX_HANDSHAKE, once=True)
-        proof = self._proof(link, by_initiator=True)
-        start = HandshakeStart(self._network, self._config.group_id, proof, entry.raw)
-        link.send(start_codec.encode(start))
+        self.start(link, entry)
         try:
             end = end_codec.decode(await link.receive(timeout))
         except CodecError as error:
             raise HandshakeFailed(CloseReason.INVALID_HANDSHAKE, str(error)) from error
-        self._check(link, end.proof, by_initiator=False)
+        self.check(link, end.proof, by_initiator=False)
         return self._entry_of(link, end.entry), end.bonds
 
     def verify(self, link: Link, start: HandshakeStart) -> SignedPeerEntry:
@@ -90,7 +108,7 @@ class Handshake:
         """
         if start.network != self._network:
             raise HandshakeFailed(CloseReason.DIFFERENT_NETWORK, "this is another network")
-        self._check(link, start.proof, by_initiator=True)
+        self.check(link, start.proof, by_initiator=True)
         return self._entry_of(link, start.entry)
 
     def answer(self, link: Link, entry: SignedPeerEntry, bonds: list[SignedPeerEntry]) -> None:
@@ -98,12 +116,12 @@ class Handshake:
 
         It gets as many entries of our bonds as fit; of the others it hears from discovery.
         """
-        proof = self._proof(link, by_initiator=False)
+        proof = self.proof(link, by_initiator=False)
         link.send(end_codec.encode(HandshakeEnd(proof, entry.raw, _fitting(entry, bonds))))
 
-    def _check(self, link: Link, proof: bytes, *, by_initiator: bool) -> None:
+    def check(self, link: Link, proof: bytes, *, by_initiator: bool) -> None:
         """Before all else: nothing that costs more is done for somebody without the key."""
-        if not hmac.compare_digest(proof, self._proof(link, by_initiator=by_initiator)):
+        if not hmac.compare_digest(proof, self.proof(link, by_initiator=by_initiator)):
             raise HandshakeFailed(CloseReason.INVALID_PROOF, "the proof of the group key is wrong")
 
     def _entry_of(self, link: Link, raw: bytes) -> SignedPeerEntry:

@@ -25,6 +25,9 @@ Pursuing goes on whatever happens, so a refused link costs a pause and nothing e
 Where the group asks for tickets, both ends judge each other's newest entry (see `admission`), whichever way
 it came: when they bond, with every change of it, and when a judgement ends. A bond whose peer may not bond
 any more ends. Members are judged one in a turn of the loop; strangers when the search has come to them.
+
+A peer that lists another group of this group's family has its turns in the search, too. It is dialled for a
+comparison instead of a bond (see `comparison`).
 """
 
 from __future__ import annotations
@@ -37,14 +40,15 @@ from typing import Final, Protocol
 
 from mosaik.groups.admission import NO_TICKET, Admission
 from mosaik.groups.bond import Bond, BondTable, Ending, Heard
+from mosaik.groups.comparison import Comparisons
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.handshake import Handshake, HandshakeFailed
 from mosaik.groups.lanes import Lane, Lanes
 from mosaik.groups.node import Node
 from mosaik.groups.search import IDLE, Search
 from mosaik.groups.wire import BondFormed, EntryUpdate, HandshakeStart
-from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import CodecError, GroupTerminated, NetworkError
+from mosaik.primitives.digest import Digest, PeerId
+from mosaik.primitives.errors import CodecError, GroupTerminated, LinkClosed, NetworkError
 from mosaik.primitives.peer import PeerVersion, SignedPeerEntry
 from mosaik.primitives.quiet import QuietLog
 from mosaik.transport.contract import CloseReason, Link
@@ -64,6 +68,12 @@ _LONGEST_PAUSE: Final = 2.0
 _LASTING: Final = 10.0
 #: A calendar may be set meanwhile, so nobody waits longer than so many seconds for a ticket to expire.
 _LONGEST_LOOK: Final = 30.0
+#: A peer that closes a link with one of these does not run the group that it lists.
+_NOT_A_MEMBER: Final = (
+    CloseReason.INVALID_PROOF,
+    CloseReason.GROUP_NOT_FOUND,
+    CloseReason.INVALID_PROTOCOL,
+)
 
 
 class Owner(Protocol):
@@ -91,6 +101,9 @@ class Mesh:
         self._config = config
         self._owner = owner
         self._handshake = Handshake(config, node.peer, node.network_id)
+        self.comparisons: Final = Comparisons(node, config, HANDSHAKE_TIMEOUT)
+        #: The entries whose peers answered and did not prove the key.
+        self._disproved: dict[PeerId, SignedPeerEntry | None] = {}
         self._pursuits: dict[PeerId, asyncio.Task[None]] = {}
         #: In the order in which they became known.
         self._known: dict[PeerId, None] = {}
@@ -200,15 +213,29 @@ class Mesh:
     def _strangers(self) -> list[SignedPeerEntry]:
         """Who may have a turn of the search: nobody who was refused, as long as that holds."""
         members = list(self._node.members(self._config.group_id))
-        self._admission.forget_all_but(
-            [*(each.entry.peer for each in members), *(bond.remote for bond in self.bonds)]
-        )
+        others = self.comparisons.pending()
+        listed = {each.entry.peer for each in (*members, *others)}
+        self._admission.forget_all_but([*listed, *(bond.remote for bond in self.bonds)])
+        self._disproved = {peer: was for peer, was in self._disproved.items() if peer in listed}
+        unknown = [entry for entry in members if entry.entry.peer not in self._known]
+        return self._unverified([*unknown, *others])
+
+    def _unverified(self, entries: Iterable[SignedPeerEntry]) -> list[SignedPeerEntry]:
+        """The entries whose peers have no bond and were not refused for their tickets."""
         return [
             entry
-            for entry in members
-            if entry.entry.peer not in self._known
-            and not self.bonds.contains_peer(entry.entry.peer)
+            for entry in entries
+            if not self.bonds.contains_peer(entry.entry.peer)
             and self._admission.found(entry) is not False
+        ]
+
+    def claimants(self) -> list[PeerId]:
+        """The peers that list this group or another of its family, with the claim still unchecked."""
+        listed = [*self._node.members(self._config.group_id), *self.comparisons.pending()]
+        return [
+            entry.entry.peer
+            for entry in self._unverified(listed)
+            if self._disproved.get(entry.entry.peer) != entry
         ]
 
     def _judge_stranger(self, entry: SignedPeerEntry) -> bool:
@@ -266,8 +293,13 @@ class Mesh:
 
     async def _shake(self, peer: PeerId, address: str, lane: Lane) -> bool:
         link: Link | None = None
+        listed = self._node.entry_of(peer)
+        other = self.comparisons.other_group(listed) if listed is not None else None
         try:
             link = await self._node.dial(address, peer, _DIAL_TIMEOUT)
+            if listed is not None and other is not None:
+                await self._compare(link, listed, other)
+                return False
             if self.bonds.contains_peer(peer):
                 link.close(CloseReason.ALREADY_BONDED, "the other link stays")
                 return True
@@ -278,10 +310,13 @@ class Mesh:
         except HandshakeFailed as error:
             _quiet.warning("%s: %s at %r: %s", self._config, peer.short, address, error)
             self.bonds.refused[error.code.name] += 1
+            self._disproved[peer] = listed
             if link is not None:
                 link.close(error.code, str(error))
         except (NetworkError, TimeoutError) as error:
             log.debug("%s: no bond with %s at %r: %s", self._config, peer.short, address, error)
+            if isinstance(error, LinkClosed) and error.code in _NOT_A_MEMBER:
+                self._disproved[peer] = listed
             if link is not None:
                 link.close(CloseReason.TIMEOUT, "the handshake took too long")
             else:
@@ -310,12 +345,21 @@ class Mesh:
             self._shaking.discard(peer)
         return self.bonds.contains_peer(peer)
 
+    async def _compare(self, link: Link, entry: SignedPeerEntry, other: Digest) -> None:
+        # Judged again: a pursuit may have begun for an older entry, which listed this very group.
+        if self._admission.allows(entry):
+            await self.comparisons.initiate(link, other)
+        else:
+            link.close(CloseReason.NOT_ALLOWED, NO_TICKET)
+
     # -- who wants to bond with us ------------------------------------------------------------------
 
     async def accept(self, link: Link, start: HandshakeStart) -> None:
         """A peer dialled us and named this group."""
+        other = None if start.own_group is None else Digest.from_bytes(start.own_group)
+        handshake = self._handshake if other is None else self.comparisons.handshake(other)
         try:
-            entry = self._newest(self._handshake.verify(link, start))
+            entry = self._newest(handshake.verify(link, start))
             if self._admission.found(entry) is None:
                 async with self._judging:
                     # Others have had nine tenths of the time by then.
@@ -324,6 +368,9 @@ class Mesh:
             if link.closed:
                 return
             entry = self._newest(entry)
+            if other is not None:
+                await self.comparisons.answer(link, other, admitted=self._admission.allows(entry))
+                return
             self._make_room(link)
             if not self._admission.allows(entry):
                 raise HandshakeFailed(CloseReason.NOT_ALLOWED, NO_TICKET)

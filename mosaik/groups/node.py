@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Protocol
 
+from mosaik.discovery import BootstrapStatus
 from mosaik.primitives.digest import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import Link
@@ -46,6 +47,14 @@ class Node(Protocol):
 
     def members(self, group: Digest) -> Iterable[SignedPeerEntry]:
         """Entries of other nodes that list this group."""
+        ...
+
+    def peers(self) -> Iterable[SignedPeerEntry]:
+        """Entries of all other nodes that are known."""
+        ...
+
+    def bootstrap_status(self) -> BootstrapStatus:
+        """Whether the node has reached its bootstrap addresses."""
         ...
 
     def entry_of(self, peer: PeerId) -> SignedPeerEntry | None:

@@ -34,6 +34,7 @@ from mosaik.consensus import (
     Event,
     Fetch,
     Fetched,
+    Gate,
     Input,
     Leave,
     Notice,
@@ -53,6 +54,7 @@ from mosaik.groups.attachment import Attachment, Disk
 from mosaik.groups.bond import Arriving, Bond, Bonds, Ending, Heard
 from mosaik.groups.commands import Commands
 from mosaik.groups.config import GroupConfig
+from mosaik.groups.founding import BootstrapGuard
 from mosaik.groups.ingress import Ingress
 from mosaik.groups.loans import Loans
 from mosaik.groups.outcome import Pending
@@ -147,6 +149,9 @@ class Replica:
         self._asked: set[Pending[Done | Refused]] = set()
         #: The one that the core before this one belonged to.
         self._history = b""
+        self.guard: BootstrapGuard | None = None
+        """Decides whether the replica may bootstrap while it has no log."""
+        self._gate = Gate()
         self.view: View | None = None
         """What consensus showed after the last step; None while there is none."""
 
@@ -160,6 +165,7 @@ class Replica:
             self.pipeline.lose_all("the store was opened again without the history it was given in")
             self.reads.refuse_all("the store was opened again without its history")
         self._core = core
+        self._gate = Gate()
         self._log = Attachment(
             self._name,
             disk,
@@ -310,11 +316,20 @@ class Replica:
         core, opened = self._core, self._log
         # A turn that only hands commands to another node has nothing to ask consensus.
         if core is not None and opened is not None and (self._inbox or now >= self._core_due):
-            inputs = self._take_inbox()
+            inputs = self._with_gate(self._take_inbox())
             effects = core.step(inputs, now, time.time_ns() // 1_000_000)
             self._core_due = effects.deadline
             self._carry_out(core, opened, effects, began)
+            if self.guard is not None:
+                self.guard.stepped(core.view)
         self._arm(min(self._core_due, self.pipeline.deadline, self.reads.deadline))
+
+    def _with_gate(self, inputs: list[Input]) -> list[Input]:
+        """Puts a changed gate first, so that a replica without a log never acts on an old one."""
+        if self.guard is None or self.view is None or self.view.history:
+            return inputs
+        before, self._gate = self._gate, self.guard.gate()
+        return inputs if self._gate == before else [self._gate, *inputs]
 
     def _take_inbox(self) -> list[Input]:
         """What this turn handles: all that is there, unless it is so much that it would stall."""

@@ -31,7 +31,7 @@ from typing import Any, Final
 from mosaik.consensus import LAST_VOTER, Consensus, Done, Leave, Refused, Transfer
 from mosaik.groups.bond import BondTable
 from mosaik.groups.config import GroupConfig
-from mosaik.groups.founding import Founding
+from mosaik.groups.founding import BootstrapGuard
 from mosaik.groups.lanes import Lanes
 from mosaik.groups.mending import mend
 from mosaik.groups.mesh import Mesh
@@ -144,7 +144,7 @@ class RunningGroup:
             left=self._departed,
         )
         self.mesh = Mesh(node, config, self.bonds, self.replica, lanes)
-        self._founding = Founding(config, self.bonds, self._has_history)
+        self._guard = self.replica.guard = BootstrapGuard(node, config, self.mesh)
         name = f"mosaik group {config.group_id.short}"
         self.task = self._loop.create_task(self._run(after), name=name)
 
@@ -156,6 +156,7 @@ class RunningGroup:
         try:
             # Nobody knows what the machine holds: the same one may have run before, or was filled by hand.
             self.replica.start_over()
+            self._meet()
             await self._live()
         except MosaikError as error:
             # Where in the application's own code it began is for who reads the log.
@@ -208,7 +209,6 @@ class RunningGroup:
         """Whether somebody gave a damaged entry back; that of one index is asked for once."""
         if not index or index in self._mended:
             return False  # it is no entry; or the disk does not keep what is written to it
-        self._meet()
         if not await mend(self, index):
             return False
         self._mended.add(index)
@@ -220,11 +220,11 @@ class RunningGroup:
         return self._stop
 
     def _meet(self) -> None:
-        """Begins to bond with members, once."""
-        if not self._met:
-            self._met = True
-            self.node.add_group(self.config.group_id)
-            self.mesh.start()
+        """Announces the group and begins to bond. This comes before the store is opened, which can take
+        long: a new peer must not conclude meanwhile that the group does not exist."""
+        self._met = True
+        self.node.add_group(self.config.group_id)
+        self.mesh.start()
 
     async def _serve_once(self) -> None:
         """Returns when the group is to stop.
@@ -257,8 +257,7 @@ class RunningGroup:
             if not self._served:
                 self._served = True
                 if not core.view.history:
-                    self._founding.begin(volatile=opened.volatile)
-                self._meet()
+                    self._guard.begin(volatile=opened.volatile)
             error = await self._until_broken(opened)
             if error is not None:
                 raise error
@@ -333,12 +332,8 @@ class RunningGroup:
         if not self._broken.done():
             self._broken.set_result(None)
 
-    def _has_history(self) -> bool:
-        return self.replica.view is not None and bool(self.replica.view.history)
-
     async def _shut_down(self) -> None:
         self.over = True
-        self._founding.end()
         self.replica.stop(self.terminated)
         if self._met:
             self.node.remove_group(self.config.group_id)

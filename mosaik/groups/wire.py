@@ -16,6 +16,7 @@ __all__ = [
     "PROTOCOL",
     "BondFormed",
     "BondMessage",
+    "Comparison",
     "Departure",
     "EntryUpdate",
     "Forward",
@@ -30,6 +31,7 @@ __all__ = [
     "Pong",
     "Raft",
     "bond_codec",
+    "comparison_codec",
     "end_codec",
     "start_codec",
 ]
@@ -44,6 +46,8 @@ MAX_HANDSHAKE: Final = 1024 * 1024
 
 _Id = Annotated[bytes, Meta(min_length=32, max_length=32)]
 _Entry = Annotated[bytes, Meta(max_length=128 * 1024)]
+#: Ends up in log lines, so it is printable ASCII.
+_Text = Annotated[str, Meta(max_length=64, pattern=r"\A[ -~]*\Z")]
 _Entries = Annotated[tuple[_Entry, ...], Meta(max_length=256)]
 
 
@@ -54,12 +58,14 @@ class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
         network, group: what it wants to bond in.
         proof: that it knows the group key, see `GroupKey.proof`.
         entry: its own signed entry.
+        own_group: set if it runs another group of the family, and asks for a `Comparison` instead of a bond.
     """
 
     network: _Id
     group: _Id
     proof: _Id
     entry: _Entry
+    own_group: _Id | None = None
 
 
 class HandshakeEnd(msgspec.Struct, frozen=True, array_like=True):
@@ -68,6 +74,18 @@ class HandshakeEnd(msgspec.Struct, frozen=True, array_like=True):
     proof: _Id
     entry: _Entry
     bonds: _Entries = ()
+
+
+class Comparison(msgspec.Struct, frozen=True, array_like=True):
+    """What the sender's group id is made of; see `mosaik.groups.comparison`.
+
+    Attributes:
+        proof: that the acceptor knows the group key; empty from the initiator, which has proven it before.
+        components: None if the receiver lacks a ticket that the sender requires.
+    """
+
+    proof: Annotated[bytes, Meta(max_length=32)]
+    components: Annotated[dict[_Text, _Text], Meta(max_length=256)] | None
 
 
 class _Message(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
@@ -165,4 +183,5 @@ BondMessage = (
 
 bond_codec: Codec[BondMessage] = Codec(BondMessage, limit=_MAX_MESSAGE)
 start_codec: Codec[HandshakeStart] = Codec(HandshakeStart, limit=MAX_HANDSHAKE)
+comparison_codec: Codec[Comparison] = Codec(Comparison, limit=MAX_HANDSHAKE)
 end_codec: Codec[HandshakeEnd] = Codec(HandshakeEnd, limit=MAX_HANDSHAKE)

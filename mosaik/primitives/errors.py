@@ -37,6 +37,7 @@
     │   │   └── QueryOffline          not answered; may be asked again
     │   ├── ApplyError                the state machine's handler raised
     │   ├── JoinConflict              this group is running here with other parts
+    │   ├── GroupMismatch             a peer has other parameters or validators; carries ``differences``
     │   ├── LastVoter                 leaving would end the history
     │   ├── HistoryLost               a majority of a volatile group forgot, or this store was rolled back
     │   └── GroupTerminated           the group has ended; ``__cause__`` says why
@@ -47,7 +48,7 @@ A message names what happened, where, and the cure. Nothing here is raised for c
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Any
 
@@ -62,6 +63,7 @@ __all__ = [
     "DialError",
     "FrameTooLarge",
     "GroupError",
+    "GroupMismatch",
     "GroupTerminated",
     "HistoryLost",
     "IdentityError",
@@ -340,6 +342,23 @@ class ApplyError(GroupError):
 
 class JoinConflict(GroupError):
     """The group is already running on this node with another store or another state machine."""
+
+
+class GroupMismatch(GroupError):
+    """This node has no log, and a peer runs its machine under its key with other parameters or validators.
+
+    Attributes:
+        peer: the peer's id.
+        differences: for each differing component of the group id, the value on this node and on the peer.
+            Empty if the peer withheld its values because this node lacks a ticket that it requires.
+    """
+
+    def __init__(
+        self, message: str, *, peer: bytes, differences: Mapping[str, tuple[str, str]] | None = None
+    ) -> None:
+        super().__init__(message)
+        self.peer = peer
+        self.differences = dict(differences or {})
 
 
 class LastVoter(GroupError):

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from mosaik.discovery import BootstrapStatus
 from mosaik.groups import ConsensusConfig, GroupKey, Groups
 from mosaik.primitives.cursor import Cursor, IndexRange
 from mosaik.primitives.digest import Digest, PeerId
@@ -107,6 +108,12 @@ class FakeNode:
             for entry in self.world.entries.values()
             if group in entry.entry.groups and entry.entry.peer != self.peer
         ]
+
+    def peers(self) -> Iterable[SignedPeerEntry]:
+        return [entry for peer, entry in self.world.entries.items() if peer != self.peer]
+
+    def bootstrap_status(self) -> BootstrapStatus:
+        return BootstrapStatus()
 
     def entry_of(self, peer: PeerId) -> SignedPeerEntry | None:
         return self.world.entries.get(peer)

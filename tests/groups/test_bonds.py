@@ -133,7 +133,7 @@ async def test_the_planted_bug_that_checks_no_proof_lets_anybody_in(
     def accept_all(*args: Any, **more: Any) -> None:
         """The bug."""
 
-    monkeypatch.setattr(Handshake, "_check", accept_all)
+    monkeypatch.setattr(Handshake, "check", accept_all)
     node = await world.node()
     async with join(node) as group:
         await group.when().online()

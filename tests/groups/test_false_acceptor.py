@@ -151,7 +151,7 @@ async def test_the_planted_bug_that_does_not_check_the_acceptor_bonds_with_anybo
     def accept_all(*args: Any, **more: Any) -> None:
         """The bug."""
 
-    monkeypatch.setattr(Handshake, "_check", accept_all)
+    monkeypatch.setattr(Handshake, "check", accept_all)
     honest, false = await world.node(), await world.node()
     FalseAcceptor(false, lambda node, link: said(node, link, GroupKey.generate(), node))
     async with join(honest) as group:

@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from mosaik.discovery import Discovery
+from mosaik.discovery import BootstrapStatus, Discovery
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY
 from mosaik.groups import Group, Groups
 from mosaik.groups.wire import PROTOCOL as BONDS
@@ -74,6 +74,12 @@ class _Here:
 
     def members(self, group: Digest) -> Iterable[SignedPeerEntry]:
         return self._discovery.catalog().members(group)
+
+    def peers(self) -> Iterable[SignedPeerEntry]:
+        return self._discovery.catalog().signed_peers()
+
+    def bootstrap_status(self) -> BootstrapStatus:
+        return self._discovery.bootstrap_status()
 
     def entry_of(self, peer: PeerId) -> SignedPeerEntry | None:
         return self._discovery.catalog().get_signed(peer)

@@ -27,7 +27,7 @@ from zlib import crc32
 
 import msgspec
 
-from mosaik.consensus import Consensus, Effects, Input, Notice, View
+from mosaik.consensus import Consensus, Effects, Gate, Input, Notice, View
 from mosaik.consensus.parameters import Parameters
 from mosaik.discovery import DiscoveryConfig
 from mosaik.groups import ConsensusConfig, GroupKey
@@ -82,6 +82,9 @@ class _ObservedCore(Consensus):
 
     def step(self, inputs: Sequence[Input], now: float, wall_ms: int) -> Effects:
         node = self._node
+        if node.simulation.apart:
+            # This phase is about groups that bootstrap separately, which the gate would mostly prevent.
+            inputs = [item for item in inputs if not isinstance(item, Gate)]
         effects = super().step(inputs, now, wall_ms)
         if node.core is self:
             self._shown = node.simulation.stepped(node, effects, self._shown)
