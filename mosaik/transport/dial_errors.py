@@ -66,13 +66,25 @@ def handshake_error(error: Exception) -> DialError:
     return DialError(str(error) or type(error).__name__)
 
 
+def _only_self(failures: Mapping[str, DialError]) -> bool:
+    """Whether this node itself answered at every IPv4 host, or at every IPv6 host.
+
+    A name such as ``localhost`` has a host in each family, and a node listens in one of them.
+    """
+    return any(
+        {error.cause for host, error in failures.items() if host.startswith("[") is v6}
+        == {DialCause.SELF}
+        for v6 in (False, True)
+    )
+
+
 def combined(address: str, protocol: str, failures: Mapping[str, DialError]) -> DialError:
-    """One error for all hosts of an address. Its cause is `DialCause.SELF` only if that of each is."""
+    """One error for all hosts of an address. Its cause is `DialCause.SELF` only if no other node is meant."""
     why = "; ".join(
         str(error) if host == address else f"{host}: {error}" for host, error in failures.items()
     )
     causes = {error.cause for error in failures.values()} or {DialCause.TIMEOUT}
-    cause = min(causes - {DialCause.SELF}, default=DialCause.SELF)
+    cause = DialCause.SELF if _only_self(failures) else min(causes - {DialCause.SELF})
     return DialError(
         f"{address} could not be reached for {protocol}: {why or 'no answer in time'}", cause
     )

@@ -306,14 +306,16 @@ async def test_a_durable_store_is_refused_to_a_node_that_comes_back_as_another(
         assert isinstance(ended.value.__cause__, ConfigError)
 
 
-@pytest.mark.parametrize("part", ["peer", "group", "max_voters"])
+@pytest.mark.parametrize("part", ["peer", "group", "query_timeout"])
 async def test_a_log_that_was_opened_for_somebody_else_is_refused(
     node: FakeNode, part: str
 ) -> None:
     """Another's log would answer this group's queries, and lose its own commands to it."""
     peer = os.urandom(32) if part == "peer" else node.peer
-    key = KEY.fingerprint if part == "max_voters" else os.urandom(32)
-    identity = LogIdentity(group=os.urandom(32), peer=peer, key=key, parts={"max_voters": "3"})
+    key = KEY.fingerprint if part == "query_timeout" else os.urandom(32)
+    identity = LogIdentity(
+        group=os.urandom(32), peer=peer, key=key, parts={"query_timeout": "3.0 s"}
+    )
     store = open_storage("memory", peer=peer)
     stage = node.groups.with_key(KEY).with_state_machine(Counter())
     async with stage.with_log_storage(store.log(identity)).join() as refused:

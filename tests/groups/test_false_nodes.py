@@ -16,6 +16,8 @@ from mosaik.network import Network
 from mosaik.transport import Link
 from tests.waiting import until
 
+pytestmark = pytest.mark.usefixtures("short_claim_timeout")
+
 KEY = GroupKey.generate()
 FAST = ConsensusConfig(heartbeat_interval=0.1, election_timeout=0.4, bootstrap_delay=0.1)
 

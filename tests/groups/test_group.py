@@ -329,18 +329,17 @@ async def test_a_machine_is_the_state_of_one_replica(world: World) -> None:
         await group.when().online()
 
 
-@pytest.mark.parametrize("difference", ["key", "config", "machine"])
+@pytest.mark.parametrize("difference", ["key", "machine"])
 async def test_what_differs_does_not_bond(world: World, difference: str) -> None:
     one, two = await world.node(), await world.node()
     mine = join(one)
     key = GroupKey.generate() if difference == "key" else KEY
     machine: Any = NoOp() if difference == "machine" else Counter()
-    config = fast(forward_timeout=9) if difference == "config" else FAST
     other = (
         two.groups.with_key(key)
         .with_state_machine(machine)
         .with_log_storage(FakeStore())
-        .with_consensus_config(config)
+        .with_consensus_config(fast(forward_timeout=9))
         .join()
     )
     assert mine.id != other.id

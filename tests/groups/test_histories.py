@@ -16,6 +16,8 @@ from tests.groups.test_group import close_all, join, settle
 from tests.groups.test_storage_faults import Fault
 from tests.waiting import until
 
+pytestmark = pytest.mark.usefixtures("short_claim_timeout")
+
 
 @pytest_asyncio.fixture
 async def world() -> AsyncIterator[World]:

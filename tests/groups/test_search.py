@@ -18,6 +18,8 @@ from tests.groups.fakes import FakeNode, World
 from tests.groups.test_bonds import GROUP, AnyGroup, bonded, join
 from tests.waiting import until
 
+pytestmark = pytest.mark.usefixtures("short_claim_timeout")
+
 #: An address where somebody takes connections and says nothing.
 SILENCE = "memory: silence"
 

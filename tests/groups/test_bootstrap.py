@@ -1,0 +1,331 @@
+"""A node without a log never bootstraps a second group beside the one that it was meant to join."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import threading
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+from mosaik import GroupMismatch, GroupTerminated, Network
+from mosaik.config import Config
+from mosaik.groups import ConsensusConfig, Group, GroupConfig, GroupKey, Observer
+from mosaik.groups.comparison import Comparisons
+from mosaik.groups.handshake import Handshake
+from mosaik.groups.wire import PROTOCOL, Comparison, comparison_codec
+from mosaik.machines import Counter, NoOp
+from mosaik.primitives.errors import DialCause, DialError, LinkClosed
+from mosaik.primitives.peer import SecretKey
+from mosaik.tickets import Ticket
+from mosaik.transport import CloseReason, Link, MemoryHub
+from mosaik.transport.dial_errors import combined
+from tests.groups.fakes import KEY, FakeStore, fast
+from tests.groups.test_config import KIND, Validator
+from tests.waiting import leave_time, until
+
+AnyGroup = Group[Any, Any, Any]
+#: Several times the bootstrap delay of `fast`.
+LONG_ENOUGH = 0.4
+
+
+class Nodes:
+    """Real networks with real discovery, over the memory transport."""
+
+    def __init__(self, stack: AsyncExitStack) -> None:
+        self.hub = MemoryHub()
+        self._stack = stack
+
+    async def start(self, *bootstrap: Network | str, ticket: bytes = b"", **more: Any) -> Network:
+        addresses = [each if isinstance(each, str) else each.addresses[0] for each in bootstrap]
+        more = {"identity": SecretKey.generate(), "transport": self.hub.bind, **more}
+        network = await self._stack.enter_async_context(
+            Network("test", bootstrap=addresses, **more)
+        )
+        if ticket:
+            network.discovery().add_ticket(Ticket(KIND, ticket))
+        return network
+
+    def join(
+        self,
+        network: Network,
+        config: ConsensusConfig | None = None,
+        *,
+        requires: bytes = b"",
+        store: Any = "memory",
+        machine: Any = None,
+    ) -> AnyGroup:
+        stage = network.groups().with_key(KEY).with_consensus_config(config or fast())
+        if requires:
+            stage = stage.require_ticket(Validator(requires))
+        group: AnyGroup = (
+            stage.with_state_machine(machine or Counter()).with_log_storage(store).join()
+        )
+        self._stack.push_async_callback(group.close)
+        return group
+
+    async def running(self, config: ConsensusConfig | None = None, **more: Any) -> AnyGroup:
+        """A group of one node that has counted to 7; the node is `first`."""
+        self.first = await self.start(ticket=more.get("requires", b""))
+        group = self.join(self.first, config, **more)
+        await group.when().online()
+        await group.execute(Counter.Increment(7))
+        return group
+
+
+@pytest_asyncio.fixture
+async def nodes() -> AsyncIterator[Nodes]:
+    async with AsyncExitStack() as stack:
+        yield Nodes(stack)
+
+
+def has_log(group: AnyGroup) -> bool:
+    view = group._replica.view
+    return view is not None and bool(view.history)
+
+
+async def refusal(group: AnyGroup) -> GroupMismatch:
+    with pytest.raises(GroupTerminated) as ended:
+        await group.when().online()
+    assert isinstance(ended.value.__cause__, GroupMismatch)
+    return ended.value.__cause__
+
+
+# -- settings outside the group id ------------------------------------------------------------------
+
+
+async def test_node_with_other_local_settings_joins_and_logs_each_difference_once(
+    nodes: Nodes, caplog: pytest.LogCaptureFixture
+) -> None:
+    await nodes.running(fast(max_voters=1, on_lost_history="forget", dead_voter_timeout=9))
+    late = nodes.join(await nodes.start(nodes.first), fast(bootstrap_expect=3))
+    await late.when().online()
+    assert (await late.execute(Counter.Increment(1))).result == 8
+    assert caplog.text.count("max_voters is 5 on this node and 1 in the group's log") == 1
+    assert caplog.text.count("on_lost_history is 'block' on this node and 'forget'") == 1
+
+
+async def test_nodes_without_log_wait_for_largest_bootstrap_expect(
+    nodes: Nodes, caplog: pytest.LogCaptureFixture
+) -> None:
+    first = await nodes.start()
+    groups = [nodes.join(first, fast(bootstrap_expect=3)), nodes.join(await nodes.start(first))]
+    await until(lambda: "2 of the 3 nodes that a peer's bootstrap_expect" in caplog.text)
+    assert not any(map(has_log, groups))
+    groups.append(nodes.join(await nodes.start(first)))
+    await asyncio.gather(*(group.when().voter() for group in groups))
+
+
+# -- other parameters or validators -----------------------------------------------------------------
+
+
+@pytest.mark.parametrize("expect", [None, 1])
+async def test_other_parameters_fail_join_and_running_node_logs_once(
+    nodes: Nodes, expect: int | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    running = await nodes.running()
+    # Without a delay, the bootstrap would come before the first dial is answered.
+    other = fast(bootstrap_delay=0, max_missed_heartbeats=3, bootstrap_expect=expect)
+    for _ in range(2):
+        error = await refusal(nodes.join(await nodes.start(nodes.first), other))
+        assert error.peer == nodes.first.peer
+        assert error.differences == {
+            "max_missed_heartbeats": ("3", "10"),
+            "bootstrap_delay": ("0.0 s", "0.1 s"),
+        }
+    assert "max_missed_heartbeats is 3 here and 10 there" in str(error)
+    assert (await running.execute(Counter.Increment(1))).result == 8
+    assert caplog.text.count("max_missed_heartbeats is 10 here and 3 there") == 1
+
+
+async def test_two_nodes_without_log_and_other_parameters_both_fail(nodes: Nodes) -> None:
+    first = await nodes.start()
+    one = nodes.join(first, fast(bootstrap_expect=2))
+    two = nodes.join(await nodes.start(first), fast(query_timeout=5))
+    assert (await refusal(one)).differences == {"query_timeout": ("1.0 s", "5.0 s")}
+    assert (await refusal(two)).differences == {"query_timeout": ("5.0 s", "1.0 s")}
+
+
+async def test_nodes_with_logs_go_on_and_new_node_joins_its_own_group(
+    nodes: Nodes, caplog: pytest.LogCaptureFixture
+) -> None:
+    ours = await nodes.running()
+    home = nodes.first
+    theirs = await nodes.running(fast(query_timeout=5))
+    late = nodes.join(await nodes.start(nodes.first, home))
+    await late.when().online()
+    await until(lambda: "query_timeout is 5.0 s here" in caplog.text)
+    assert (await late.execute(Counter.Increment(1))).result == 8
+    assert (await ours.execute(Counter.Increment(1))).result == 9
+    assert (await theirs.execute(Counter.Increment(1))).result == 8
+
+
+async def test_other_validator_is_named_when_both_hold_the_tickets(nodes: Nodes) -> None:
+    await nodes.running(requires=b"v")
+    error = await refusal(nodes.join(await nodes.start(nodes.first, ticket=b"v")))
+    assert error.differences == {"ticket.0": ("not set", Validator(b"v").signature.hex())}
+
+
+async def test_node_without_required_ticket_fails_and_learns_no_components(nodes: Nodes) -> None:
+    await nodes.running(fast(query_timeout=5), requires=b"v")
+    error = await refusal(nodes.join(await nodes.start(nodes.first)))
+    assert error.differences == {}
+    assert "requires a ticket" in str(error)
+
+
+async def test_key_holder_without_required_ticket_cannot_stop_bootstrap(nodes: Nodes) -> None:
+    await nodes.running()
+    guarded = nodes.join(await nodes.start(nodes.first, ticket=b"v"), requires=b"v")
+    await guarded.when().online()
+    assert (await guarded.execute(Counter.Increment(1))).result == 1
+
+
+async def test_same_key_with_other_machine_bootstraps_independently(nodes: Nodes) -> None:
+    await nodes.running()
+    other = nodes.join(await nodes.start(nodes.first), fast(query_timeout=5), machine=NoOp())
+    await other.when().online()
+
+
+async def test_peer_without_key_cannot_stop_bootstrap_or_read_components(nodes: Nodes) -> None:
+    """It lists a group of the family, and answers with the components of a real one."""
+    ours = GroupConfig(KEY, fast(), Counter().signature())
+    claimed = GroupConfig(KEY, fast(query_timeout=5), Counter().signature())
+    stranger = await nodes.start()
+    dialled: list[Link] = []
+
+    def answer(link: Link) -> None:
+        dialled.append(link)
+        link.send(comparison_codec.encode(Comparison(bytes(32), dict(claimed.parts))))
+
+    stranger.register(PROTOCOL, answer)
+    stranger.discovery().add_groups(claimed.group_id)
+    network = await nodes.start(stranger)
+    await nodes.join(network).when().online()
+    assert b"heartbeat" not in await dialled[0].receive(5)
+    with pytest.raises(LinkClosed):
+        await dialled[0].receive(5)
+
+    link = await stranger.transport.dial(network.addresses[0], PROTOCOL)
+    claimed.key = GroupKey.generate()
+    handshake = Handshake(claimed, stranger.peer, stranger.network_id, ours.group_id)
+    handshake.start(link, stranger.discovery().catalog().local())
+    with pytest.raises(LinkClosed) as closed:
+        await link.receive(5)
+    assert closed.value.code == CloseReason.INVALID_PROOF
+
+
+@pytest.mark.usefixtures("short_claim_timeout")
+async def test_slow_comparison_with_bootstrap_node_is_awaited(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def slowly(*arguments: Any, **more: Any) -> None:
+        await leave_time(LONG_ENOUGH)
+        await answer(*arguments, **more)
+
+    answer = Comparisons.answer
+    monkeypatch.setattr(Comparisons, "answer", slowly)
+    await nodes.running()
+    await refusal(nodes.join(await nodes.start(nodes.first), fast(query_timeout=5)))
+
+
+# -- peers that list the group ----------------------------------------------------------------------
+
+
+async def test_new_node_waits_for_peer_that_is_opening_its_store(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, opened = FakeStore(), threading.Event()
+    await (await nodes.running(store=store)).close()
+    log = store.log
+    monkeypatch.setattr(store, "log", lambda *given: opened.wait(20) and log(*given))  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType]  # passed on as they are
+    nodes.join(nodes.first, store=store)
+    late = nodes.join(await nodes.start(nodes.first))
+    await leave_time(LONG_ENOUGH)
+    bootstrapped = has_log(late)
+    opened.set()
+    assert not bootstrapped
+    await late.when().online()
+    assert await late.query(Counter.Value(), "strong") == 7
+
+
+async def test_new_node_waits_for_unreachable_member_in_catalog(nodes: Nodes) -> None:
+    await nodes.running()
+    relay = await nodes.start(nodes.first)
+    await until(lambda: nodes.first.peer in relay.discovery().catalog())
+    secret = SecretKey.generate()
+    nodes.hub.separate(secret.peer, nodes.first.peer)
+    late = nodes.join(await nodes.start(relay, identity=secret))
+    await leave_time(LONG_ENOUGH)
+    assert not has_log(late)
+    nodes.hub.heal()
+    await late.when().online()
+    assert await late.query(Counter.Value(), "strong") == 7
+
+
+@pytest.mark.usefixtures("short_claim_timeout")
+async def test_node_refused_by_bootstrap_node_waits_for_its_ticket(
+    nodes: Nodes, caplog: pytest.LogCaptureFixture
+) -> None:
+    await nodes.running(requires=b"v")
+    network = await nodes.start(nodes.first)
+    late = nodes.join(network, requires=b"v")
+    await until(lambda: "this node has a valid ticket" in caplog.text or has_log(late))
+    assert not has_log(late)
+    network.discovery().add_ticket(Ticket(KIND, b"v"))
+    await late.when().online()
+    assert await late.query(Counter.Value(), "strong") == 7
+
+
+# -- bootstrap addresses ----------------------------------------------------------------------------
+
+
+async def test_node_waits_for_unanswered_bootstrap_address_and_then_joins(
+    nodes: Nodes, caplog: pytest.LogCaptureFixture
+) -> None:
+    await nodes.running()
+    address = nodes.first.addresses[0]
+    listener = nodes.hub.listening.pop(address)
+    late = nodes.join(await nodes.start(address))
+    await leave_time(LONG_ENOUGH)
+    await until(lambda: "waiting for an answer" in caplog.text or has_log(late))
+    assert not has_log(late)
+    assert caplog.text.count(f"waiting for an answer from a bootstrap address ({address})") == 1
+    nodes.hub.listening[address] = listener
+    await late.when().online()
+    assert await late.query(Counter.Value(), "strong") == 7
+
+
+@pytest.mark.parametrize("source", ["code", "environment"])
+async def test_explicit_bootstrap_expect_of_one_bootstraps_alone(nodes: Nodes, source: str) -> None:
+    environ = {"MOSAIK_CONSENSUS__BOOTSTRAP_EXPECT": "1", "MOSAIK_CONSENSUS__BOOTSTRAP_DELAY": "0"}
+    network = await nodes.start("nowhere", config=Config.load(environ=environ))
+    stage = network.groups().with_key(KEY)
+    if source == "code":
+        stage = stage.with_consensus_config(fast(bootstrap_expect=1).deprioritize_leadership())
+    async with stage.join() as group:
+        await group.when().online()
+
+
+def test_copied_config_keeps_bootstrap_expect_unset() -> None:
+    assert fast().with_leadership(Observer()).deprioritize_leadership().bootstrap_expect is None
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "0.0.0.0"])
+async def test_own_address_alone_does_not_count_as_other_node(nodes: Nodes, host: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    network = await nodes.start(f"{host}:{port}", listen=f"127.0.0.1:{port}", transport=None)
+    await nodes.join(network).when().online()
+
+
+@pytest.mark.parametrize(("other", "own"), [("[::1]:1", True), ("10.0.0.2:1", False)])
+def test_name_is_own_only_if_no_other_host_of_that_family_failed(other: str, own: bool) -> None:
+    failures = {
+        "10.0.0.1:1": DialError("", DialCause.SELF),
+        other: DialError("", DialCause.REFUSED),
+    }
+    assert (combined("name:1", PROTOCOL, failures).cause is DialCause.SELF) is own
