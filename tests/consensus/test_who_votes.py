@@ -20,7 +20,7 @@ from mosaik.consensus.core import Core
 from mosaik.consensus.neighbour import Neighbour
 from mosaik.consensus.parameters import Parameters
 from mosaik.consensus.progress import Progress, Removal
-from mosaik.primitives.membership import Configuration, Member, Replica, Role
+from mosaik.primitives.membership import Configuration, GroupSettings, Member, Replica, Role
 from tests.consensus.rules.registry import Bug, bug
 
 NOW = 1000.0
@@ -90,6 +90,7 @@ class Leader:
             me=me,
             now=NOW,
             parameters=IN_MEMORY if members[0].volatile else ON_DISK,
+            settings=GroupSettings(ON_DISK.max_voters, ON_DISK.forget_lost_history),
             configuration=Configuration(tuple(listed)),
             is_leader=True,
             is_voter=members[0].votes,
