@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -118,7 +119,8 @@ class Etcd:
             while True:
                 child = await asyncio.create_subprocess_exec(
                     *command,
-                    env={"ETCDCTL_API": "3", "PATH": "/usr/bin:/usr/local/bin"},
+                    # The user's own ETCDCTL_ settings would conflict with the flags.
+                    env={"ETCDCTL_API": "3", "PATH": os.environ.get("PATH", os.defpath)},
                     stdout=asyncio.subprocess.PIPE,
                     stderr=asyncio.subprocess.DEVNULL,
                 )
