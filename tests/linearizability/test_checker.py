@@ -264,6 +264,32 @@ def test_what_would_take_for_ever_is_undecided_unless_another_key_fails(
     assert failure.key == "other"
 
 
+class CountingSum(Sum):
+    steps = 0
+
+    def step(self, state: int, input: Any, output: Any) -> Any:
+        self.steps += 1
+        assert self.steps < 100_000, "a hard key was searched before an easier one was refuted"
+        return super().step(state, input, output)
+
+
+@pytest.mark.parametrize("writes", [0, 2_000])
+def test_checker_refutes_an_easy_key_between_hard_ones_quickly(writes: int) -> None:
+    def hard(key: str) -> list[Operation]:
+        lost = [op(Write(2**n), UNKNOWN, n, None, key) for n in range(40)]
+        return [*lost, op(Read(), -1, 50, 51, key)]
+
+    easy = [op(Write(1), None, 2 * n, 2 * n + 1, "easy") for n in range(writes)]
+    easy.append(op(Read(), -1, 2 * writes, 2 * writes + 1, "easy"))
+    (failure,) = check_linearizable([*hard("before"), *easy, *hard("after")], CountingSum())
+    assert failure.key == "easy"
+
+
+def test_checker_stops_at_the_first_refuted_key() -> None:
+    (failure,) = check_linearizable([op(Read(), 7, 0, 1, key) for key in "abc"], Sum())
+    assert failure.key == "a"
+
+
 def test_comparing_with_what_was_reached_counts_as_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Many sets of payments come to the same sum, and each new one is compared with all of them."""
     monkeypatch.setattr(checker, "_STEPS", 200_000)
@@ -330,8 +356,8 @@ def test_planted_bugs_disagree_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
         assert not disagrees(history)
     linked, check, is_new = checker._linked, checker._check, checker._Memory.is_new
 
-    def dropping(key: Any, given_: Any, model: Any) -> Any:
-        return check(key, [each for each in given_ if each.ended is not None], model)
+    def dropping(key: Any, given_: Any, model: Any, budget: int) -> Any:
+        return check(key, [each for each in given_ if each.ended is not None], model, budget)
 
     with monkeypatch.context() as patch:
         patch.setattr(checker, "_check", dropping)

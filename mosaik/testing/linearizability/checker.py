@@ -25,12 +25,16 @@ acknowledged and lost could else hide behind one that ran at the same time.
 Still it is a search among exponentially many orders, and some histories would take it for ever: payments of
 many amounts whose outcome is unknown, and a balance that none of their sums explains. So it gives up after
 some steps, and says so.
+
+One such key must not delay the refutation of another. The keys therefore take turns: each undecided key gets
+a small budget of steps, then ten times as many, and so on. The check stops at the first refuted key. A search
+starts again in each round, which repeats a ninth of the steps and keeps one key's search in memory at a time.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
@@ -51,6 +55,9 @@ __all__ = [
 _SHOWN = 5
 #: So many steps of a model the search for an order of one key's operations may take: half a minute's.
 _STEPS = 10_000_000
+#: The budget of a key in the first round, and its factor from one round to the next.
+_FIRST_STEPS = 1_000
+_GROWTH = 10
 #: So many comparisons of what was reached take as long as a step.
 _COMPARISONS = 8
 #: What answers where nobody says what does: the machine that `mosaik.testing.Cluster` runs.
@@ -93,12 +100,15 @@ class NotLinearizable(AssertionError):
     """A history has no order.
 
     Attributes:
-        failures: one for each key whose operations have none.
+        failures: the failure of the key that was refuted first.
     """
 
     def __init__(self, failures: Sequence[Failure]) -> None:
         super().__init__("\n\n".join(map(str, failures)))
         self.failures = failures
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.failures,), self.__dict__
 
 
 class Undecided(AssertionError):
@@ -132,7 +142,7 @@ def check_linearizable(
     *,
     progress: Callable[[int], None] | None = None,
 ) -> list[Failure]:
-    """The keys whose operations have no order; none when the history is linearizable.
+    """Returns the failure of the first key that is refuted; an empty list if the history is linearizable.
 
     Takes time in proportion to the operations while few run at once, and in the worst case exponentially many
     steps of those that do.
@@ -153,20 +163,33 @@ def check_linearizable(
         if operation.ended is None:
             operation = operation._replace(output=UNKNOWN)  # noqa: PLW2901  # whatever stands there was not said
         parts[operation.key].append(operation)
-    failures: list[Failure] = []
-    undecided: Undecided | None = None
-    for key, operations in parts.items():
-        try:
-            failure = _check(key, operations, model)
-        except Undecided as error:  # another key may still show that something is wrong
-            failure, undecided = None, error
-        if failure is not None:
-            failures.append(failure)
-        if progress is not None:
-            progress(len(operations))
-    if undecided is not None and not failures:
-        raise undecided
-    return failures
+    for budget in _budgets():
+        for key, operations in list(parts.items()):
+            try:
+                failure = _check(key, operations, model, budget)
+            except _OutOfSteps:
+                continue
+            del parts[key]
+            if progress is not None:
+                progress(len(operations))
+            if failure is not None:
+                return [failure]
+    if parts:
+        raise _undecided(*next(iter(parts.items())))
+    return []
+
+
+def _budgets() -> Iterator[int]:
+    """The steps that each undecided key may take, round by round."""
+    budget = _FIRST_STEPS
+    while budget < _STEPS:
+        yield budget
+        budget *= _GROWTH
+    yield _STEPS
+
+
+class _OutOfSteps(Exception):
+    """The search of one key has used up its budget for this round."""
 
 
 class _Event:
@@ -282,7 +305,9 @@ class _Taken(NamedTuple):
         return bool(model.step(self.state, operation.input, operation.output) != after)
 
 
-def _check(key: Hashable, operations: Sequence[Operation], model: Model[Any]) -> Failure | None:
+def _check(
+    key: Hashable, operations: Sequence[Operation], model: Model[Any], budget: int
+) -> Failure | None:
     head = _linked([each for each in operations if each.ended is not None])
     endless = sorted(
         (each for each in operations if each.ended is None), key=lambda each: each.call
@@ -301,8 +326,8 @@ def _check(key: Hashable, operations: Sequence[Operation], model: Model[Any]) ->
 
     while left and event is not None:
         steps += 1
-        if steps + memory.compared // _COMPARISONS > _STEPS:
-            raise _undecided(key, operations, len(endless))
+        if steps + memory.compared // _COMPARISONS > budget:
+            raise _OutOfSteps
         operation = _operation_of(event)
         if event.bit:
             free = done & event.after == event.after
@@ -376,7 +401,8 @@ def _unanswered(state: Any, operation: Operation, model: Model[Any]) -> Any:
     return after
 
 
-def _undecided(key: Hashable, operations: Sequence[Operation], endless: int) -> Undecided:
+def _undecided(key: Hashable, operations: Sequence[Operation]) -> Undecided:
+    endless = sum(each.ended is None for each in operations)
     why = (
         f"{endless} of them have an unknown outcome: record fewer of these"
         if endless
