@@ -193,6 +193,7 @@ class Network:
             tickets = running.tickets
             asked = [tickets.validator] if tickets and tickets.validator else []
             running.groups = Groups(_GroupsNode(self, running, self._handlers), asked)
+            running.discovery.validators = running.groups.validators
         return running.groups
 
     def renew_tickets(self, reread: Callable[[], Config] | None = None) -> None:

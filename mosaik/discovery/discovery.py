@@ -7,7 +7,7 @@ import logging
 import random
 import time
 import weakref
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -30,9 +30,11 @@ from mosaik.discovery.neighbour import Neighbour
 from mosaik.discovery.seeker import BootstrapStatus, Seeker
 from mosaik.discovery.wire import PROTOCOL, Departed
 from mosaik.primitives.digest import Digest, PeerId
-from mosaik.primitives.errors import DialCause, DialError, LinkClosed
+from mosaik.primitives.errors import CodecError, DialCause, DialError, LinkClosed
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.ticket import Ticket
+from mosaik.tickets.refresh import OwnTickets
+from mosaik.tickets.validator import TicketValidator
 from mosaik.transport.contract import CloseReason, Link, Transport
 
 __all__ = ["Discovery"]
@@ -75,6 +77,8 @@ class Discovery:
         config: DiscoveryConfig | None = None,
         now_ms: Callable[[], int] = _wall_clock_ms,
     ) -> None:
+        #: Returns the validators of the node's running groups, which tell what tickets are still needed.
+        self.validators: Callable[[], Sequence[TicketValidator]] = tuple
         self._secret = secret
         self._transport = transport
         self._config: Final = config or DiscoveryConfig()
@@ -173,12 +177,32 @@ class Discovery:
         self._revise_set("tags", self.me().tags.difference(tags))
 
     def add_ticket(self, ticket: Ticket) -> bool:
-        """Shows a ticket to all others, who judge by it; whether it was not shown before.
+        """Adds a ticket to this node's entry, where peers judge it. Call it again to refresh a ticket.
+
+        Expired JSON Web Tokens are dropped. If the entry is full, tickets that no group needs any more are
+        dropped too; see `mosaik.tickets.refresh`.
+
+        Returns:
+            False if the entry held the ticket already.
 
         Raises:
-            CodecError: the entry holds as much as it may.
+            CodecError: the entry is full and no ticket can be dropped. The entry is unchanged.
         """
-        return self._show({*self.me().tickets, ticket})
+        me = self.me()
+        if ticket in me.tickets:
+            return False
+        own = OwnTickets(me, ticket, self.validators(), self._now_ms() / 1000)
+        kept, spare = {*me.tickets, ticket}.difference(own.expired()), own.spare()
+        while True:
+            try:
+                return self._show(kept)
+            except CodecError as error:
+                if not spare:
+                    raise type(error)(
+                        f"no room for {ticket!r}: {error}. replace_ticket() replaces all tickets of a "
+                        "class, remove_ticket() removes one"
+                    ) from error
+                kept.discard(spare.pop(0))
 
     def remove_ticket(self, id_: bytes) -> bool:
         """Shows the ticket of this id no more; whether it was shown."""

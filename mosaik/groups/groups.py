@@ -110,6 +110,10 @@ class Groups:
             _require_same(running, config, machine, storage)
         return Group(running)
 
+    def validators(self) -> list[TicketValidator]:
+        """Returns the ticket validators of all groups that run on this node."""
+        return [each for running in self._active.values() for each in running.config.auth]
+
     def _ended(self, running: RunningGroup) -> None:
         if self._active.get(running.config.group_id) is running:
             del self._active[running.config.group_id]

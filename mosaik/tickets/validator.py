@@ -21,6 +21,7 @@ __all__ = [
     "ChangingValidator",
     "TicketValidator",
     "class_of",
+    "judge",
     "same_keys",
     "signature_of",
     "ticket_expiration",
@@ -166,7 +167,7 @@ def ticket_expiration(validator: TicketValidator, entry: PeerEntry, now: float) 
     refused: list[InvalidTicket] = []
     for ticket in tickets:
         try:
-            accepted.append(_judge(validator, ticket.data, entry, now))
+            accepted.append(judge(validator, ticket.data, entry, now))
         except InvalidTicket as error:
             refused.append(error)
     if accepted:
@@ -177,7 +178,12 @@ def ticket_expiration(validator: TicketValidator, entry: PeerEntry, now: float) 
     raise InvalidTicket(_joined(refused), retry_at=min(retries, default=None))
 
 
-def _judge(validator: TicketValidator, data: bytes, entry: PeerEntry, now: float) -> Expiration:
+def judge(validator: TicketValidator, data: bytes, entry: PeerEntry, now: float) -> Expiration:
+    """Returns until when a validator accepts one ticket.
+
+    Raises:
+        InvalidTicket: the validator refuses the ticket, or fails.
+    """
     try:
         expiration: Any = validator.validate(data, entry, now)
     except InvalidTicket:

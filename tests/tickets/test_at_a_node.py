@@ -15,6 +15,7 @@ from mosaik.primitives.errors import ConfigError
 from mosaik.primitives.peer import PeerEntry, SecretKey
 from mosaik.primitives.ticket import MAX_TICKET_SIZE
 from mosaik.tickets import Expiration, Jwt, Ticket, TicketValidator
+from mosaik.tickets.validator import class_of, signature_of
 from tests.tickets.attacks import ATTACKS, Attack
 from tests.tickets.forge import HS, NOW, PEER, claims, forged
 from tests.waiting import until
@@ -38,11 +39,11 @@ class Credulous:
 
     @property
     def class_(self) -> Digest:
-        return self._named.class_
+        return class_of(self._named)
 
     @property
     def signature(self) -> Digest:
-        return self._named.signature
+        return signature_of(self._named)
 
     def validate(self, data: bytes, entry: PeerEntry, now: float) -> Expiration:
         return Expiration.never()

@@ -1,0 +1,128 @@
+"""`add_ticket` refreshes a ticket any number of times, and keeps the tickets that groups depend on."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from mosaik import ConfigError, ConsensusConfig, Digest, Group, GroupKey, Network
+from mosaik.primitives.errors import CodecError
+from mosaik.primitives.peer import MAX_TICKETS_OF_CLASS, PeerEntry
+from mosaik.tickets import Expiration, InvalidTicket, Jwt, Ticket, TicketValidator, valid_until
+from tests.tickets.forge import HS, forged
+from tests.waiting import until
+
+FAST = ConsensusConfig(heartbeat_interval=0.1, election_timeout=0.4, bootstrap_delay=0.1)
+KEY = GroupKey.from_secret("refresh")
+PASS = Digest("pass")
+MANY = 5 * MAX_TICKETS_OF_CLASS
+
+
+class Passes:
+    """Accepts ``door:expiry:padding``. Its class and signature are methods."""
+
+    def __init__(self, door: str) -> None:
+        self.door = door
+
+    def class_(self) -> Digest:
+        return PASS
+
+    def signature(self) -> Digest:
+        return Digest(self.door)
+
+    def validate(self, data: bytes, entry: PeerEntry, now: float) -> Expiration:
+        door, expiry, _ = data.decode().split(":")
+        if door != self.door:
+            raise InvalidTicket("another door")
+        return Expiration.at(float(expiry))
+
+
+def pass_for(door: str, seconds: float, padding: int = 0) -> Ticket:
+    return Ticket(PASS, f"{door}:{time.time() + seconds}:{'x' * padding}".encode())
+
+
+def token(node: Network, seconds: int, **claims: Any) -> Ticket:
+    said = {"sub": node.peer.hex(), "exp": int(time.time()) + seconds, **claims}
+    return Ticket(Jwt.class_, forged(HS, said))
+
+
+def join(node: Network, validator: TicketValidator, key: GroupKey = KEY) -> Group[Any, Any, Any]:
+    return node.groups().with_key(key).require_ticket(validator).with_consensus_config(FAST).join()
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[Network]:
+    async with Network("refresh") as network:
+        yield network
+
+
+async def test_add_ticket_drops_expired_tokens(node: Network) -> None:
+    for number in range(MANY):
+        node.discovery().add_ticket(token(node, -10, nonce=number))
+    fresh = token(node, 600)
+    assert node.discovery().add_ticket(fresh)
+    assert node.discovery().me().tickets == (fresh,)
+
+
+async def test_add_ticket_keeps_an_expired_token_within_a_groups_leeway(node: Network) -> None:
+    late = token(node, -10, iss="a")
+    async with join(node, Jwt.with_key(HS).allow_issuer("a").leeway(600)):
+        node.discovery().add_ticket(late)
+        node.discovery().add_ticket(token(node, 600, iss="b"))
+        assert late in node.discovery().me().tickets
+
+
+async def test_refreshing_unexpired_tokens_keeps_a_token_of_another_purpose(node: Network) -> None:
+    other = token(node, 300, aud="billing")
+    node.discovery().add_ticket(other)
+    for number in range(MANY):
+        fresh = token(node, 600 + number // 10, aud="orders", jti=str(number))
+        assert node.discovery().add_ticket(fresh)
+        assert {other, fresh} <= set(node.discovery().me().tickets)
+
+
+async def test_tokens_valid_only_later_do_not_displace_the_current_one(node: Network) -> None:
+    current = token(node, 600)
+    node.discovery().add_ticket(current)
+    for number in range(1, MAX_TICKETS_OF_CLASS):
+        node.discovery().add_ticket(token(node, 9000 + number, nbf=int(time.time()) + 300))
+    with pytest.raises(CodecError, match="replace_ticket"):
+        node.discovery().add_ticket(token(node, 9999, nbf=int(time.time()) + 300))
+    assert current in node.discovery().me().tickets
+
+
+@pytest.mark.parametrize(("seconds", "padding"), [(600, 0), (-600, 0), (600, 15_000)])
+async def test_refreshing_opaque_tickets_keeps_the_ticket_of_another_group(
+    node: Network, seconds: int, padding: int
+) -> None:
+    front, back = Passes("front"), Passes("back")
+    async with join(node, front), join(node, back, GroupKey.generate()):
+        node.discovery().add_ticket(pass_for("back", 300))
+        for number in range(MANY):
+            assert node.discovery().add_ticket(pass_for("front", seconds + number, padding))
+        node.discovery().add_ticket(pass_for("front", 900))
+        valid_until([front, back], node.discovery().me(), time.time())
+
+
+async def test_validator_with_methods_bonds_like_one_with_attributes(node: Network) -> None:
+    class Attributes:
+        class_, signature, validate = PASS, Digest("front"), Passes("front").validate
+
+    assert GroupKey.from_validator(Passes("front")) == GroupKey.from_validator(Attributes())
+    async with Network("refresh") as peer:
+        await peer.discovery().dial(*node.addresses)
+        for each in (node, peer):
+            each.discovery().add_ticket(pass_for("front", 600))
+        async with join(node, Passes("front")) as group, join(peer, Attributes()):
+            await until(lambda: group.bonds().contains_peer(peer.peer))
+
+
+@pytest.mark.parametrize("member", ["class_", "signature"])
+async def test_validator_method_that_returns_text_is_refused(node: Network, member: str) -> None:
+    validator = Passes("front")
+    setattr(validator, member, lambda: "text")
+    with pytest.raises(ConfigError, match=f"Passes's {member} must be a Digest"):
+        node.groups().with_key(KEY).require_ticket(validator)
