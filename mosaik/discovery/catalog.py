@@ -62,6 +62,9 @@ class Catalog:
         self._local = local
         self._entries = MappingProxyType(entries)
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self._local, dict(self._entries))
+
     def local(self) -> SignedPeerEntry:
         """The node's own entry."""
         return self._local

@@ -8,7 +8,7 @@ import os
 import re
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, NoReturn, Protocol, Self, runtime_checkable
+from typing import Final, Protocol, Self, runtime_checkable
 
 from mosaik.primitives.digest import DIGEST_SIZE, Digest, PeerId
 from mosaik.primitives.errors import ConfigError
@@ -39,8 +39,8 @@ class Signed(Protocol):
 class GroupKey:
     """A 32-byte secret. Whoever knows it may bond with the group's members.
 
-    It never shows itself: not in ``repr`` or ``str``, and it refuses to be pickled. `reveal` is the
-    one way out, and `from_secret` takes what it gave.
+    ``repr`` and ``str`` never show the secret. `reveal` returns it, and `from_secret` takes that text. A
+    pickle contains the secret, so that a key can be passed to a worker process; protect it like the key.
     """
 
     __slots__ = ("_secret", "fingerprint")
@@ -188,11 +188,5 @@ class GroupKey:
     def __repr__(self) -> str:
         return f"GroupKey(fingerprint={self.fingerprint.short})"
 
-    def __copy__(self) -> Self:
-        return self
-
-    def __deepcopy__(self, memo: dict[int, Any]) -> Self:
-        return self
-
-    def __reduce__(self) -> NoReturn:
-        raise TypeError("a GroupKey is not pickled; send reveal() and use GroupKey.from_secret()")
+    def __reduce__(self) -> tuple[type[Self], tuple[bytes]]:
+        return type(self), (self._secret,)

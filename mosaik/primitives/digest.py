@@ -7,6 +7,7 @@ digits is taken verbatim, so that an id that was printed can be typed back in; e
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from typing import Final, Self
 
 from blake3 import blake3
@@ -84,6 +85,10 @@ class Digest(bytes):
     def short(self) -> str:
         """The first five bytes in hex, for people."""
         return short(self)
+
+    def __reduce__(self) -> tuple[Callable[[bytes], Self], tuple[bytes]]:
+        # By default pickle and copy call the constructor, which would hash the bytes again.
+        return type(self).from_bytes, (bytes(self),)
 
     def __str__(self) -> str:
         return self.hex()

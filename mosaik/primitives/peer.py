@@ -260,6 +260,9 @@ class SignedPeerEntry:
         self.entry: Final = entry
         self.raw: Final = raw
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.entry, self.raw)
+
     @classmethod
     def decode(cls, raw: bytes) -> SignedPeerEntry:
         """The entry in these bytes, its signature checked.

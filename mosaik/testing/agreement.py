@@ -36,6 +36,9 @@ class ReplicasDiffer(AssertionError):
         self.index = index
         self.parts = parts
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.index, self.parts, str(self)), self.__dict__
+
 
 async def assert_replicas_agree(nodes: Cluster | Iterable[ClusterNode]) -> int:
     """Waits until every running node has applied what any of them ever had, and compares their trails.

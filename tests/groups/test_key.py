@@ -31,8 +31,7 @@ def test_it_never_shows_itself() -> None:
         assert secret not in shown
         assert secret[:8] not in shown
     assert key.fingerprint.hex() != secret
-    with pytest.raises(TypeError, match="reveal"):
-        pickle.dumps(key)
+    assert pickle.loads(pickle.dumps(key)).reveal() == secret
     assert copy.copy(key) == copy.deepcopy(key) == key
 
 

@@ -65,3 +65,6 @@ class Violation(AssertionError):
         super().__init__(f"{which.value}: {detail}")
         self.property = which
         self.detail = detail
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.property, self.detail), self.__dict__
