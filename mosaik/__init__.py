@@ -102,7 +102,13 @@ _HOMES = {
 def __getattr__(name: str) -> Any:
     if name not in _HOMES:
         raise AttributeError(f"module 'mosaik' has no attribute {name!r}")
-    value = getattr(import_module(_HOMES[name]), name)
+    try:
+        value = getattr(import_module(_HOMES[name]), name)
+    except AttributeError as error:
+        # `from mosaik import X` would discard an AttributeError and report only that X does not exist.
+        raise ImportError(
+            f"mosaik.{name} cannot be imported: {error}; `pip check` shows whether a dependency is too old"
+        ) from error
     globals()[name] = value
     return value
 

@@ -86,3 +86,12 @@ def test_the_version_is_the_distributions() -> None:
     from importlib.metadata import version
 
     assert mosaik.__version__ == version("mosaik-raft")
+
+
+def test_lazy_import_reports_the_error_of_an_old_dependency() -> None:
+    program = "import msgspec.inspect as old; del old.FrozenDictType; from mosaik import Network"
+    done = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, check=False
+    )
+    assert "FrozenDictType" in done.stderr.splitlines()[-1]
+    assert "pip check" in done.stderr.splitlines()[-1]

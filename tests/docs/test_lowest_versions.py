@@ -1,0 +1,62 @@
+"""The lower bounds in pyproject.toml are true: the README's program runs on exactly those versions."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parent.parent.parent
+PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
+
+
+def lowest_versions() -> list[str]:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    extras = [each for extra in project["optional-dependencies"].values() for each in extra]
+    declared = {each for each in project["dependencies"] + extras if not each.startswith("mosaik")}
+    assert all(re.fullmatch(r"[\w\[\]-]+>=[\d.]+", each) for each in declared), declared
+    return sorted(each.replace(">=", "==") for each in declared)
+
+
+def run(*command: str | Path, cwd: Path = ROOT) -> str:
+    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(280)
+def test_readme_program_runs_on_the_lowest_declared_versions(tmp_path: Path) -> None:
+    probe = (
+        *PIP,
+        "download",
+        "--no-deps",
+        "--retries=0",
+        "--timeout=10",
+        "-d",
+        tmp_path,
+        "aiofiles",
+    )
+    if subprocess.run(probe, capture_output=True, check=False).returncode:
+        pytest.skip("the package index is unreachable")
+    python = tmp_path / "venv" / "bin" / "python"
+    run(sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv")
+    run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", tmp_path)
+    (wheel,) = tmp_path.glob("mosaik_raft*.whl")
+    run(*PIP, "--python", python, "install", "--no-compile", wheel, *lowest_versions())
+
+    blocks = re.findall(
+        r"^```python\n(.*?)^```", (ROOT / "README.md").read_text(), re.DOTALL | re.MULTILINE
+    )
+    assert '"sqlite"' in blocks[0]
+    for backend in ("sqlite", "lmdb", "rocksdb"):
+        directory = tmp_path / backend
+        directory.mkdir()
+        (directory / "tally.py").write_text(blocks[0].replace('"sqlite"', f'"{backend}"'))
+        assert "found 0" in run(python, "tally.py", cwd=directory)
+        assert "found 1" in run(python, "tally.py", cwd=directory)
+    assert "postgresql" in run(python, "-m", "mosaik", "storage", "list", cwd=tmp_path)
