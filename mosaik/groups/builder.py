@@ -25,11 +25,11 @@ from mosaik.groups.key import GroupKey
 from mosaik.groups.opening import StorageChoice
 from mosaik.machines.machine import StateMachine
 from mosaik.machines.noop import NoOp
-from mosaik.primitives.codec import Codec
+from mosaik.primitives.declared import require_encodable, require_round_trip
 from mosaik.primitives.errors import CodecError, ConfigError
 from mosaik.storage.contract import GroupLog, StorageEnvironment
 from mosaik.storage.protocol import Storage
-from mosaik.tickets.validator import TicketValidator, signature_of
+from mosaik.tickets.validator import TicketValidator, class_of, signature_of
 
 __all__ = ["Joiner", "KeyStage", "MachineStage", "StorageStage"]
 
@@ -105,6 +105,7 @@ class _Stage:
                 "require_ticket takes a validator with class_, signature and validate(), "
                 f"not {validator!r}"
             )
+        class_of(validator)  # a wrong class would otherwise only refuse every peer
         signature = signature_of(validator)
         stage = copy(self)
         stage._auth = (*(each for each in self._auth if signature_of(each) != signature), validator)
@@ -174,19 +175,21 @@ class _Joinable(_Stage, Generic[C, Q, R]):
         not used.
 
         Raises:
-            CodecError: the machine's command, query or result type cannot be encoded.
+            CodecError: the machine's command, query or result type cannot be encoded, or its commands
+                would not arrive equal.
             ConfigError: the store is durable and the node's identity is not.
             JoinConflict: the group runs here with another machine, another storage, or other keys of a
                 ticket's issuer.
         """
         machine = self._machine
-        for what, of in (
-            ("command", machine.command_type),
-            ("query", machine.query_type),
-            ("result", machine.result_type),
+        # Queries and results stay in the process that made them, so they arrive as they are.
+        for what, of, require in (
+            ("command", machine.command_type, require_round_trip),
+            ("query", machine.query_type, require_encodable),
+            ("result", machine.result_type, require_encodable),
         ):
             try:
-                Codec[Any](of)
+                require(of)
             except CodecError as error:
                 raise CodecError(f"the {what} type of {type(machine).__name__}: {error}") from error
         return self._joiner.join(self._config(machine), machine, self._storage)

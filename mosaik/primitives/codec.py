@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from dataclasses import is_dataclass
 from typing import Any, Generic, TypeVar
 
 import msgspec
 from msgspec import inspect
 
+from mosaik.primitives.arrival import equal, loss
 from mosaik.primitives.digest import Digest
 from mosaik.primitives.errors import CodecError, FrameTooLarge
 from mosaik.primitives.in_order import has_an_order, in_order
@@ -36,9 +36,9 @@ def _from_plain(of: type, value: Any) -> Any:
     raise NotImplementedError(f"Decoding objects of type {of.__name__} is unsupported")
 
 
-def _unknown(of: Any) -> Iterator[type[Any]]:
+def _unknown(of: inspect.Type) -> Iterator[type[Any]]:
     """The types within a type that neither msgspec nor the two hooks above know."""
-    todo: list[Any] = [inspect.type_info(of)]
+    todo: list[Any] = [of]
     seen: set[int] = set()  # a type may stand in itself
     while todo:
         node = todo.pop()
@@ -64,7 +64,7 @@ class Codec(Generic[T]):
         CodecError: when made for a type that cannot be encoded, or that such a one stands in.
     """
 
-    __slots__ = ("_decoder", "_encoder", "_ordered", "_sorting", "limit", "of")
+    __slots__ = ("_decoder", "_encoder", "_info", "_ordered", "_sorting", "limit", "of")
 
     def __init__(self, of: Any, *, limit: int = 16 * 1024 * 1024) -> None:
         self.of = of
@@ -74,8 +74,9 @@ class Codec(Generic[T]):
                 of, dec_hook=_from_plain
             )
             # msgspec takes any class on trust, and fails at its first value.
-            unknown = next(_unknown(of), None)
-        except TypeError as error:
+            self._info = inspect.type_info(of)
+            unknown = next(_unknown(self._info), None)
+        except (TypeError, NameError) as error:
             raise CodecError(f"{of!r} cannot be encoded: {error}") from error
         if unknown is not None:
             raise CodecError(
@@ -134,10 +135,9 @@ class Codec(Generic[T]):
         return encoded
 
     def prove(self, values: Iterable[T], encoded: Iterable[bytes]) -> None:
-        """Makes sure that the bytes of many values can be decoded, and into objects of the same classes.
+        """Checks that the bytes of many values can be decoded, and that the values lose nothing by it.
 
-        msgspec's encoder takes whatever it is given, and of an object it writes the fields alone: one of
-        another class would arrive without its kind, and without what only it has.
+        msgspec's encoder does not look at the declared type; see `mosaik.primitives.arrival`.
 
         Raises:
             CodecError: that is not so of one of them.
@@ -145,11 +145,13 @@ class Codec(Generic[T]):
         decode = self._decoder.decode
         try:
             for value, each in zip(values, encoded, strict=True):
-                arrived = type(decode(each))
-                if arrived is not type(value) and _has_fields(value):
-                    raise TypeError(
-                        f"a {type(value).__name__} would arrive as a {arrived.__name__}"
-                    )
+                arrived = decode(each)
+                if type(arrived) is type(value) and equal(value, arrived):
+                    continue
+                problem = loss(value, arrived, self._info)
+                # The caller may have changed the value since it was encoded.
+                if problem and self._encoder.encode(value) == each:
+                    raise TypeError(problem)
         except Exception as error:  # as of `decode`
             raise CodecError(f"one value is not a {self.of!r}: {error}") from error
 
@@ -166,11 +168,3 @@ class Codec(Generic[T]):
             return self._decoder.decode(encoded)
         except Exception as error:  # a type's own `__post_init__` may raise anything
             raise CodecError(f"not a valid {self.of!r}: {error}") from error
-
-
-def _has_fields(value: object) -> bool:
-    """Whether it is an object of a class that msgspec writes field by field."""
-    kind = type(value)
-    return (
-        isinstance(value, msgspec.Struct) or is_dataclass(kind) or hasattr(kind, "__attrs_attrs__")
-    )

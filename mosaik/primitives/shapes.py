@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, get_origin
 
 from msgspec import inspect
 
-__all__ = ["has_an_end", "parts", "unhashable"]
+from mosaik.primitives.digest import Digest
+
+__all__ = ["class_of", "has_an_end", "parts", "unhashable"]
 
 _FIELDS: Final = (
     inspect.StructType,
@@ -86,19 +88,26 @@ def unhashable(of: Any) -> str:
         TypeError: msgspec knows no such type.
     """
     for part in parts(of):
+        made_of: type[Any] | None = getattr(part, "cls", None)
+        if isinstance(part, inspect.CustomType) and issubclass(made_of or object, Digest):
+            continue
         if isinstance(part, _NEVER) or not _by_value(part):
-            made_of: type[Any] | None = getattr(part, "cls", None)
             return made_of.__name__ if made_of is not None else type(part).__name__
     return ""
+
+
+def class_of(part: inspect.StructType | inspect.DataclassType | inspect.NamedTupleType) -> Any:
+    """The class of a type with fields, without the type arguments that a generic one has."""
+    return get_origin(part.cls) or part.cls
 
 
 def _by_value(part: inspect.Type) -> bool:
     """Whether a class of fields is hashed by its fields, which nobody can change."""
     if isinstance(part, inspect.StructType):
-        config = part.cls.__struct_config__
+        config = class_of(part).__struct_config__
         return config.frozen and config.eq
     if isinstance(part, inspect.DataclassType):
-        made_of: Any = part.cls
+        made_of = class_of(part)
         if dataclasses.is_dataclass(made_of):
             made: Any = getattr(made_of, "__dataclass_params__")  # noqa: B009 - unknown to type checkers
             return bool(made.frozen and made.eq)

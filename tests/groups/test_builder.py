@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -156,6 +156,12 @@ async def test_builder_step_leaves_its_stage_unchanged(node: FakeNode) -> None:
         assert tuned._config(Counter()).consensus == FAST
 
 
+async def test_join_refuses_a_command_type_that_would_not_arrive_equal(node: FakeNode) -> None:
+    lossy = type("Lossy", (Counter,), {"command_type": dict[str, Sequence[int]]})()
+    with pytest.raises(CodecError, match=r"command type of Lossy: at \[value\]: a Sequence"):
+        node.groups.with_key(KEY).with_state_machine(lossy).join()
+
+
 async def test_a_command_type_that_cannot_be_encoded_is_refused_at_join(node: FakeNode) -> None:
     class Odd(Counter):
         @property
@@ -181,7 +187,9 @@ async def test_a_type_that_passes_no_wire_is_refused_at_join(node: FakeNode, wha
         pass
 
     setattr(Odd, f"{what}_type", dict[str, tuple[Tree, ...]])
-    with pytest.raises(CodecError, match=rf"the {what} type of Odd: pathlib\.Path .* carry it as"):
+    with pytest.raises(
+        CodecError, match=rf"the {what} type of Odd: at \S+\.place: pathlib\.Path .* carry it as"
+    ):
         node.groups.with_key(KEY).with_state_machine(Odd()).join()
 
 
