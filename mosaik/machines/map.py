@@ -9,8 +9,10 @@ import msgspec
 
 from mosaik.machines.machine import ApplyContext, StateMachine
 from mosaik.primitives.codec import Codec
+from mosaik.primitives.declared import require_round_trip
 from mosaik.primitives.digest import Digest
 from mosaik.primitives.errors import CodecError, ConfigError
+from mosaik.primitives.fingerprint import describe_shape
 from mosaik.primitives.shapes import unhashable
 
 __all__ = ["Map", "MapCommand", "MapQuery"]
@@ -100,6 +102,9 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
 
     The result type is ``Any`` since each command and query answers something else; each says what.
 
+    The signature depends only on how keys and values are encoded. Renaming a class, editing a docstring or
+    reordering a union keeps it; adding a field or changing a field's encoded name or type makes another one.
+
     Args:
         key: the type of the keys. All its values must be hashable, by what is in them: tuples of text are,
             lists are not, nor are structs that are not frozen, nor is ``Any``. A key that cannot be hashed
@@ -107,7 +112,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
         value: the type of the values.
 
     Raises:
-        ConfigError: msgspec cannot encode one of them, or keys would not be hashable.
+        ConfigError: one of them cannot be encoded or would not arrive equal, or keys would not be hashable.
     """
 
     Insert = _Insert
@@ -123,7 +128,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
         self._value: Any = value
         self._items: dict[K, V] = {}
         try:
-            shapes = [msgspec.json.schema(each) for each in (self._key, self._value)]
+            require_round_trip(_of(dict, self._key, self._value))
             wrong = unhashable(self._key)
             # Whoever asks and changes what he got would change this replica, and no other. All values came
             # out of their encoding, so they are copied through it: in a fifth of the time of `deepcopy`.
@@ -131,14 +136,13 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
             self._keys: Codec[Any] = Codec(self._key, limit=sys.maxsize)
             self._one: Codec[Any] = Codec(self._value, limit=sys.maxsize)
             self._all: Codec[Any] = Codec(_of(dict, self._key, self._value), limit=sys.maxsize)
-        except TypeError as error:
+        except (CodecError, TypeError) as error:
             raise ConfigError(f"Map({key!r}, {value!r}): {error}") from error
         if wrong:
             raise ConfigError(
                 f"Map({key!r}, {value!r}): keys of that type are not hashable, or not all of them: {wrong}"
             )
-        # A schema names a type's shape and not its module, which differs between a script and its import.
-        self._signature = _SIGNATURE.derive(msgspec.json.encode(shapes, order="sorted"))
+        self._signature = _SIGNATURE.derive(describe_shape(_of(dict, self._key, self._value)))
 
     @property
     def command_type(self) -> Any:
