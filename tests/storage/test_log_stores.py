@@ -1,0 +1,132 @@
+"""The built-in store classes: the same stores as their URLs, and real implementations of `Storage`."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik.primitives.errors import ConfigError, StorageError, StorageLocked, StorageMismatch
+from mosaik.storage import (
+    Batch,
+    InMemoryLogStore,
+    LmdbLogStore,
+    RocksDbLogStore,
+    SqliteLogStore,
+    Storage,
+    list_backends,
+    open_storage,
+)
+from mosaik.storage.adapter import WINDOW
+from tests.storage.support import PEER, entries, identity
+from tests.storage.user_stores import CountingLmdb
+
+CLASSES: dict[str, Callable[[Path], Storage[Any]]] = {
+    "memory": lambda _: InMemoryLogStore(),
+    "sqlite": SqliteLogStore,
+    "lmdb": LmdbLogStore,
+    "rocksdb": RocksDbLogStore,
+}
+
+
+def make(scheme: str, path: Path) -> Storage[Any]:
+    backend = next(each for each in list_backends() if each.scheme == scheme)
+    if not backend.importable:
+        pytest.skip(backend.problem)
+    return CLASSES[scheme](path)
+
+
+def append(where: str | Storage[Any], count: int) -> int:
+    with closing(open_storage(where, peer=PEER)) as environment:
+        log = environment.log(identity())
+        log.append(entries(count, log.tail))
+        assert log.get_range(1, 99) == entries(log.tail.index)
+        return log.tail.index
+
+
+@pytest.mark.parametrize("scheme", ["sqlite", "lmdb", "rocksdb"])
+def test_class_and_url_open_the_same_store(scheme: str, tmp_path: Path) -> None:
+    path = tmp_path / "a b?" / "raft"
+    store = make(scheme, path)
+    assert list(tmp_path.iterdir()) == []
+    assert append(store, 2) == 2
+    assert append(f"{scheme}://{tmp_path}/a%20b%3F/raft", 2) == 4
+    assert append(store, 2) == 6
+
+
+@pytest.mark.parametrize("scheme", CLASSES)
+def test_methods_behave_like_a_dictionary(scheme: str, tmp_path: Path) -> None:
+    store, rng = make(scheme, tmp_path / "raft"), random.Random(1)
+    indexes = [*range(12), *range(WINDOW - 4, WINDOW + 8)]
+    model: dict[int, bytes] = {}
+    assert isinstance(store, Storage)
+    store.open()
+    with closing(store):
+        assert store.state() is None
+        for step in range(60):
+            ranges = [sorted(rng.choices(indexes, k=2)) for _ in range(rng.randrange(4))]
+            added = [(index, rng.randbytes(3)) for index in rng.sample(indexes, 10)]
+            store.write(
+                Batch(delete=[(a, b) for a, b in ranges], entries=added, state=b"%d" % step)
+            )
+            model = {i: d for i, d in model.items() if not any(a <= i <= b for a, b in ranges)}
+            model.update(added)
+            first, last = sorted(rng.choices(indexes, k=2))
+            assert dict(store.read(first, last)) == {
+                i: d for i, d in model.items() if first <= i <= last
+            }
+            assert dict(store.read(0, 2 * WINDOW)) == model
+        if store.durable:
+            store.close()
+            store.open()
+        assert (store.state(), dict(store.read(0, 2 * WINDOW))) == (b"59", model)
+
+
+def test_overridden_method_is_called(tmp_path: Path) -> None:
+    make("lmdb", tmp_path)
+    store = CountingLmdb(tmp_path / "raft")
+    assert (append(store, 2), append(store, 2)) == (2, 4)
+    assert store.writes > 0
+
+
+def test_each_layout_refuses_the_other_and_stays_intact(tmp_path: Path) -> None:
+    plain, subclassed = make("lmdb", tmp_path / "a"), CountingLmdb(tmp_path / "b")
+    append(plain, 2)
+    append(subclassed, 2)
+    with pytest.raises(StorageMismatch, match="another layout"):
+        append(CountingLmdb(tmp_path / "a"), 1)
+    with pytest.raises(StorageError):
+        append(LmdbLogStore(tmp_path / "b"), 1)
+    assert (append(plain, 1), append(subclassed, 1)) == (3, 3)
+
+
+def test_open_takes_the_lock_of_the_url(tmp_path: Path) -> None:
+    store = make("lmdb", tmp_path)
+    with closing(open_storage(store, peer=PEER)), pytest.raises(StorageLocked):
+        store.open()
+
+
+def test_constructor_resolves_the_path_and_passes_options(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    store = LmdbLogStore("raft", sync="os", map_size="1MiB")
+    assert store.url.text() == f"lmdb://{tmp_path}/raft?sync=os&map_size=1048576"
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        {"path": ""},
+        {"path": "lmdb:///a"},
+        {"path": "a", "sync": "no"},
+        {"path": "a", "map_size": "x"},
+    ],
+)
+def test_constructor_refuses_invalid_arguments(arguments: dict[str, Any]) -> None:
+    with pytest.raises(ConfigError):
+        LmdbLogStore(**arguments)

@@ -1,0 +1,455 @@
+"""An application's `Storage` under the adapter: mistakes, faults, sharing, URLs and the conformance kit."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import threading
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from examples.journal import Journal
+from mosaik.primitives.durable import Anchor, WriteBatch
+from mosaik.primitives.errors import (
+    ConfigError,
+    CorruptEntry,
+    StorageFull,
+    StorageLocked,
+    StorageMismatch,
+    StoragePoisoned,
+    StorageUnavailable,
+)
+from mosaik.storage import (
+    Batch,
+    Capability,
+    Mendable,
+    Storage,
+    StorageEnvironment,
+    adapter,
+    list_backends,
+    open_existing,
+    open_storage,
+)
+from mosaik.storage.closed import engine_of
+from mosaik.testing.storage import Outcome, Rule, Subject, rules, try_rule
+from tests.storage.foreign import ROOT
+from tests.storage.support import OTHER, PEER, entries, identity
+from tests.storage.user_stores import DictStore
+
+
+def opened(store: Any, data_dir: Path | None = None) -> closing[StorageEnvironment]:
+    return closing(open_storage(store, peer=PEER, data_dir=data_dir))
+
+
+def fill(store: Any, count: int, data_dir: Path | None = None) -> None:
+    with opened(store, data_dir) as environment:
+        log = environment.log(identity())
+        log.append(entries(count, log.tail))
+
+
+# -- mistakes in the class --------------------------------------------------------------------------
+
+
+class Incomplete:
+    def open(self) -> None: ...
+    async def write(self, batch: Batch) -> None: ...
+    def read(self, index: int) -> None: ...
+
+
+def test_incomplete_store_is_refused_with_every_problem() -> None:
+    with pytest.raises(ConfigError) as caught:
+        opened(Incomplete())
+    message = str(caught.value)
+    assert "Incomplete does not implement Storage: it lacks the methods state(), close()" in message
+    assert "write must be a plain def" in message
+    assert "read cannot be called as read(first, last)" in message
+    assert "durable = True" in message
+
+
+def test_incomplete_subclass_of_storage_cannot_be_constructed() -> None:
+    half = type("Half", (Storage,), {"open": Incomplete.open})
+    with pytest.raises(TypeError, match=r"close.*read.*state.*write"):
+        half()
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "message"),
+    [
+        ("durable", "yes", "durable = True"),
+        ("capabilities", {"fast"}, "a set of kill-safe"),
+        ("capabilities", {Capability.POWER_SAFE}, "must include kill-safe"),
+        ("path", 7, "must name the store's file"),
+    ],
+)
+def test_invalid_attribute_is_refused(name: str, value: object, message: str) -> None:
+    store = DictStore()
+    setattr(store, name, value)
+    with pytest.raises(ConfigError, match=message):
+        opened(store)
+    assert store.calls == []
+
+
+class NeverCommits(Journal):
+    def write(self, batch: Batch) -> None:
+        self.db.executemany("DELETE FROM entries WHERE id BETWEEN ? AND ?", batch.delete)
+        self.db.executemany("REPLACE INTO entries VALUES (?, ?)", batch.entries)
+        self.db.execute("REPLACE INTO state VALUES (0, ?)", (batch.state,))
+
+
+class ExcludesLast(Journal):
+    def read(self, first: int, last: int) -> Iterable[tuple[int, bytes]]:
+        return super().read(first, last - 1)
+
+
+class NeverDeletes(Journal):
+    def write(self, batch: Batch) -> None:
+        super().write(replace(batch, delete=()))
+
+
+class DeletesLast(Journal):
+    def write(self, batch: Batch) -> None:
+        super().write(replace(batch, delete=()))
+        super().write(replace(batch, entries=()))
+
+
+class ForgetsState(Journal):
+    def state(self) -> bytes | None:
+        return None
+
+
+class ReturnsRow(Journal):
+    def state(self) -> Any:
+        return self.db.execute("SELECT data FROM state").fetchone()
+
+
+class ConnectsEarly(Journal):
+    def __init__(self, path: str) -> None:
+        super().__init__(path)
+        super().open()
+
+    def open(self) -> None: ...
+    def close(self) -> None: ...
+
+
+@pytest.mark.parametrize(
+    ("cls", "message"),
+    [
+        (NeverCommits, "must commit"),
+        (ExcludesLast, "both included"),
+        (NeverDeletes, "must first delete"),
+        (DeletesLast, "must return the entries written"),
+        (ForgetsState, "must return the state"),
+        (ReturnsRow, "must return bytes or None, but gave a tuple"),
+        (ConnectsEarly, r"Connect in open\(\)"),
+    ],
+)
+def test_wrong_store_is_refused_before_it_holds_a_log(
+    cls: type[Journal], message: str, tmp_path: Path
+) -> None:
+    store = cls(str(tmp_path / "journal"))
+    with pytest.raises(StorageUnavailable, match=message):
+        opened(store)
+    if cls is ConnectsEarly:
+        store.db.close()
+    assert not [each for each in threading.enumerate() if cls.__name__ in each.name]
+
+
+# -- faults -----------------------------------------------------------------------------------------
+
+
+def test_write_that_raises_poisons_and_closes_the_store() -> None:
+    store = DictStore()
+    with opened(store) as environment:
+        log = environment.log(identity())
+        store.failures.append(OSError("lost"))
+        with pytest.raises(StoragePoisoned):
+            log.append(entries(2))
+        assert store.calls[-1] == "close"
+        with opened(store) as again:
+            assert again.log(identity()).tail.index == 0
+
+
+def test_write_that_raises_storage_full_can_be_retried() -> None:
+    store = DictStore()
+    with opened(store) as environment:
+        log = environment.log(identity())
+        store.failures.append(StorageFull("quota"))
+        with pytest.raises(StorageFull):
+            log.append(entries(2))
+        log.append(entries(2))
+        assert log.get_range(1, 2) == entries(2)
+
+
+@pytest.mark.parametrize("lost", [True, False], ids=["missing", "changed"])
+def test_corrupt_entry_is_reported_and_can_be_repaired(lost: bool, tmp_path: Path) -> None:
+    store = DictStore()
+    fill(store, 9, tmp_path)
+    store.entries[4] = store.entries[4][:-1] + b"!"
+    if lost:
+        del store.entries[4]
+    with opened(store, tmp_path) as environment:
+        log = environment.log(identity())
+        with pytest.raises(CorruptEntry) as caught:
+            log.get_range(1, 9)
+        assert caught.value.index == 4
+        assert isinstance(environment, Mendable)
+        assert environment.mend(identity(), entries(9)[3:6])
+        assert log.get_range(1, 9) == entries(9)
+
+
+def test_lost_last_entries_are_refused(tmp_path: Path) -> None:
+    store = DictStore()
+    fill(store, 9, tmp_path)
+    del store.entries[8], store.entries[9]
+    with opened(store, tmp_path) as environment, pytest.raises(CorruptEntry) as caught:
+        environment.log(identity())
+    assert caught.value.index == 8
+
+
+def test_lost_last_entry_is_suspect_without_a_watermark() -> None:
+    store = DictStore()
+    fill(store, 9)
+    del store.entries[9]
+    with opened(store) as environment:
+        suspect = environment.log(identity()).suspect
+    assert suspect is not None
+    assert (suspect.start, suspect.end) == (9, 9)
+
+
+@pytest.mark.parametrize("record", [None, b"not what was written"])
+def test_lost_or_corrupt_state_record_is_refused(record: bytes | None) -> None:
+    store = DictStore()
+    fill(store, 3)
+    store.record = record
+    with pytest.raises(CorruptEntry, match="state"):
+        opened(store)
+    assert (store.record, store.calls[-1]) == (record, "close")
+
+
+def test_rolled_back_store_without_a_path_is_refused(tmp_path: Path) -> None:
+    store = DictStore()
+    fill(store, 3, tmp_path)
+    backup = dict(store.entries), store.record
+    fill(store, 3, tmp_path)
+    store.entries, store.record = backup
+    with pytest.raises(CorruptEntry, match="restored from a backup"):
+        opened(store, tmp_path)
+
+
+def test_deleted_file_is_refused_by_its_watermark(tmp_path: Path) -> None:
+    store = Journal(str(tmp_path / "journal"))
+    fill(store, 3)
+    (tmp_path / "journal").unlink()
+    with pytest.raises(CorruptEntry, match="the store is empty"):
+        opened(store)
+
+
+def test_other_node_is_refused_and_writes_nothing() -> None:
+    store = DictStore()
+    fill(store, 3)
+    before = store.record
+    with pytest.raises(StorageMismatch, match="belongs to node"):
+        open_storage(store, peer=OTHER)
+    assert (store.record, store.calls[-1]) == (before, "close")
+
+
+def test_check_notices_a_second_writer_of_a_store_without_a_path() -> None:
+    store, other = DictStore(), DictStore()
+    fill(store, 3)
+    other.record, other.entries = store.record, store.entries
+    with opened(store) as environment:
+        engine_of(environment).check()
+        fill(other, 1)
+        store.record = other.record
+        with pytest.raises(StorageLocked, match="another process"):
+            engine_of(environment).check()
+
+
+# -- sharing and indexes ----------------------------------------------------------------------------
+
+
+def test_instance_is_shared_by_one_node_and_closed_by_its_last_user() -> None:
+    store = DictStore()
+    fill(store, 1)
+    store.calls.clear()
+    with opened(store):
+        with opened(store), pytest.raises(StorageLocked, match="in this process"):
+            open_storage(store, peer=OTHER)
+        assert store.calls == ["open"]
+    assert store.calls == ["open", "close"]
+
+
+def test_second_instance_with_the_same_path_is_locked_out(tmp_path: Path) -> None:
+    with opened(Journal(str(tmp_path / "j"))), pytest.raises(StorageLocked):
+        opened(Journal(str(tmp_path / "j")))
+
+
+def test_store_holds_exactly_the_live_entries_under_their_log_indexes() -> None:
+    store = DictStore()
+    with opened(store) as environment:
+        log = environment.log(identity())
+        log.append(entries(20))
+        log.write(WriteBatch(truncate_from=16, prune_to=5))
+        assert store.entries == {each.index: each.sealed for each in entries(20)[5:15]}
+        log.reset_to(Anchor(1, 1 << 60, 0))
+        log.append(entries(1, log.tail, time_ms=0))
+        assert [0 <= index < adapter.WINDOW for index in store.entries] == [True]
+        log.retire()
+    assert store.entries == {}
+
+
+def test_read_with_a_limit_fetches_little_more_than_the_limit() -> None:
+    fetched: list[int] = []
+
+    class Watched(DictStore):
+        def read(self, first: int, last: int) -> Iterator[tuple[int, bytes]]:
+            fetched.append(last - first + 1)
+            return super().read(first, last)
+
+    with opened(Watched()) as environment:
+        log = environment.log(identity())
+        log.append(entries(100, size=100_000))
+        fetched.clear()
+        assert len(log.get_range(1, 100, limit=250_000)) == 3
+    assert sum(fetched) <= 5
+
+
+def test_log_beyond_the_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(adapter, "MAX_GROUPS", 2)
+    with opened(DictStore()) as environment:
+        first, _ = environment.log(identity("a")), environment.log(identity("b"))
+        with pytest.raises(StorageFull, match="at most 2 logs"):
+            environment.log(identity("c"))
+        first.append(entries(1))
+
+
+# -- entry points and URLs --------------------------------------------------------------------------
+
+
+class Configured(Journal):
+    made: list[tuple[object, ...]] = []  # noqa: RUF012  # the test reads it from the class
+
+    def __init__(self, where: str, timeout: float = 1.0, *, token: str = "") -> None:
+        self.made.append((where, timeout, token))
+        super().__init__(where if where.startswith("/") else ":memory:")
+        self.durable = where.startswith("/")
+
+
+@pytest.fixture
+def entry_points(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    info = tmp_path / "site" / "journal-1.0.dist-info"
+    info.mkdir(parents=True)
+    (info / "METADATA").write_text("Metadata-Version: 2.1\nName: journal\nVersion: 1.0\n")
+    (info / "entry_points.txt").write_text(
+        "[mosaik.storage]\njournal = examples.journal:Journal\n"
+        f"configured = {__name__}:Configured\nincomplete = {__name__}:Incomplete\n"
+    )
+    monkeypatch.syspath_prepend(str(info.parent))  # pyright: ignore[reportUnknownMemberType]
+
+
+@pytest.mark.usefixtures("entry_points")
+def test_instance_and_urls_open_the_same_store(tmp_path: Path) -> None:
+    store = Journal(str(tmp_path / "journal"))
+    with opened(store) as environment:
+        described = environment.describe().url
+    assert described == f"python://{tmp_path}/journal?class=examples.journal:Journal"
+    for where in (store, described, f"journal://{tmp_path}/journal", "journal"):
+        fill(where, 2, tmp_path)
+    with closing(open_existing(described)) as environment:
+        assert environment.log(identity()).get_range(1, 99) == entries(8)
+
+
+@pytest.mark.usefixtures("entry_points")
+def test_url_options_are_constructor_arguments(tmp_path: Path) -> None:
+    with opened(f"configured://{tmp_path}/j?timeout=2.5"):
+        assert Configured.made[-1] == (f"{tmp_path}/j", 2.5, "")
+    with opened("configured://ann:secret@host/db?token=t") as environment:
+        assert Configured.made[-1] == ("configured://ann:secret@host/db", 1.0, "t")
+        assert "secret" not in environment.describe().url + environment.key
+    with pytest.raises(ConfigError, match="did you mean timeout"):
+        opened(f"configured://{tmp_path}/j?timout=2")
+
+
+@pytest.mark.usefixtures("entry_points")
+def test_list_shows_the_declaration_of_a_class_or_its_problem() -> None:
+    backends = {each.scheme: each for each in list_backends()}
+    assert set(backends["journal"].declares) == set(Capability)
+    assert "lacks the methods state(), close()" in backends["incomplete"].problem
+
+
+@pytest.mark.parametrize(
+    ("name", "message"),
+    [
+        ("no_such_module:Store", "PYTHONPATH"),
+        ("os:getcwd", "not a class"),
+        ("subprocess:Popen", "lacks the methods"),
+    ],
+)
+def test_python_url_refuses_what_is_no_store(name: str, message: str, tmp_path: Path) -> None:
+    with pytest.raises((ConfigError, StorageUnavailable), match=message):
+        opened(f"python://{tmp_path}/j?class={name}")
+
+
+def test_tools_create_nothing_where_there_is_no_store(tmp_path: Path) -> None:
+    with pytest.raises(StorageUnavailable, match="there is no store"):
+        open_existing(f"python://{tmp_path}/j?class=examples.journal:Journal")
+    assert list(tmp_path.iterdir()) == []
+
+
+# -- the conformance kit ----------------------------------------------------------------------------
+
+JOURNAL = Subject.of(Journal)
+QUICK = {"BATCH-01", "GROUP-01", "GROUP-03", "GROUP-04", "LOG-07", "LOG-09", "LOG-10", "LOG-13"}
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        pytest.param(each, id=each.id, marks=() if each.id in QUICK else pytest.mark.slow)
+        for each in rules()
+    ],
+)
+def test_documented_store_keeps_the_rule(rule: Rule) -> None:
+    result = try_rule(rule, JOURNAL)
+    if result.outcome is Outcome.NOT_ATTESTED:
+        pytest.skip(result.detail)
+    assert result.outcome in {Outcome.KEPT, Outcome.NOT_APPLICABLE}, result.detail
+
+
+class NeverSyncs(Journal):
+    def open(self) -> None:
+        super().open()
+        self.db.execute("PRAGMA synchronous = OFF")
+
+
+@pytest.mark.slow
+def test_kit_finds_a_store_that_does_not_sync() -> None:
+    result = try_rule(
+        next(each for each in rules() if each.id == "POWER-01"), Subject.of(NeverSyncs)
+    )
+    if result.outcome is Outcome.NOT_ATTESTED:
+        pytest.skip(result.detail)
+    assert result.outcome is Outcome.BROKEN
+    assert "sync" in result.detail
+    assert "import" not in result.detail
+
+
+@pytest.mark.slow
+def test_check_command_takes_a_class_from_the_working_directory() -> None:
+    command = ["storage", "check", "journal:Journal", "--only", "IDENT-01", "--json"]
+    done = subprocess.run(
+        [Path(sys.executable).with_name("mosaik"), *command],
+        cwd=ROOT / "examples",
+        capture_output=True,
+        check=True,
+    )
+    kept = [
+        each["rule"] for each in json.loads(done.stdout)["results"] if each["outcome"] == "kept"
+    ]
+    assert kept == ["IDENT-01"]

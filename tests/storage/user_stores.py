@@ -1,0 +1,73 @@
+"""Stores as applications write them, for the tests of `Storage`."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+
+from mosaik.storage import Batch, LmdbLogStore
+
+
+class DictStore:
+    """A store without a path, like one on a server. It fails when it is called out of turn.
+
+    Attributes:
+        calls: the names of the `open` and `close` calls so far.
+        failures: exceptions that the next calls of `write` raise.
+    """
+
+    durable = True
+
+    def __init__(self) -> None:
+        self.entries: dict[int, bytes] = {}
+        self.record: bytes | None = None
+        self.calls: list[str] = []
+        self.failures: list[Exception] = []
+        self._thread: threading.Thread | None = None
+
+    def open(self) -> None:
+        assert self._thread is None, "opened twice"
+        self._thread = threading.current_thread()
+        self.calls.append("open")
+
+    def state(self) -> bytes | None:
+        self._require_thread()
+        return self.record
+
+    def read(self, first: int, last: int) -> Iterator[tuple[int, bytes]]:
+        self._require_thread()
+        for index in range(last, first - 1, -1):
+            if index in self.entries:
+                yield index, self.entries[index]
+
+    def write(self, batch: Batch) -> None:
+        self._require_thread()
+        if self.failures:
+            raise self.failures.pop(0)
+        for first, last in batch.delete:
+            for index in range(first, last + 1):
+                self.entries.pop(index, None)
+        self.entries.update(batch.entries)
+        self.record = batch.state
+
+    def close(self) -> None:
+        self._require_thread()
+        self._thread = None
+        self.calls.append("close")
+
+    def __len__(self) -> int:
+        """An empty store is false, as containers are."""
+        return len(self.entries)
+
+    def _require_thread(self) -> None:
+        assert threading.current_thread() is self._thread is not threading.main_thread()
+
+
+class CountingLmdb(LmdbLogStore):
+    """A built-in store with an overridden method, so that mosaik uses its `Storage` methods."""
+
+    writes = 0
+
+    def write(self, batch: Batch) -> None:
+        self.writes += 1
+        super().write(batch)
