@@ -11,11 +11,13 @@ USER_STAMP := $(VENV)/.user-$(KEY)
 DEV_STAMP := $(VENV)/.dev-$(KEY)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test check fix bench cards soak clean
+.PHONY: help demo test test-slow test-all check fix bench cards soak clean
 
 help:
 	@echo "make demo              three real nodes, a leader killed ten times, nothing lost"
-	@echo "make test              every test, in parts, with the time of each"
+	@echo "make test              every feature once, within five minutes"
+	@echo "make test-slow         the other tests: many seeds, mutants, crash states"
+	@echo "make test-all          both"
 	@echo "make check             format, lint, types, imports, docs; changes nothing"
 	@echo "make fix               format and mend what ruff can mend"
 	@echo "make bench             storage, group and peers side by side"
@@ -27,9 +29,15 @@ help:
 demo: $(USER_STAMP)
 	@$(BIN)/mosaik demo $(ARGS)
 
-# Some parts only: make test ARGS="unit storage"
+# ARGS go to pytest: make test ARGS="tests/storage -x"
 test: $(DEV_STAMP)
-	@$(BIN)/python tests/run_parts.py $(ARGS)
+	@$(BIN)/python -m tests.run fast $(ARGS)
+
+test-slow: $(DEV_STAMP)
+	@$(BIN)/python -m tests.run slow $(ARGS)
+
+test-all: $(DEV_STAMP)
+	@$(BIN)/python -m tests.run all $(ARGS)
 
 # Every check runs, so that one failure does not hide the next.
 check: $(DEV_STAMP)
@@ -39,7 +47,7 @@ check: $(DEV_STAMP)
 	check $(BIN)/mypy; \
 	check $(BIN)/basedpyright --pythonpath $(BIN)/python; \
 	check $(BIN)/lint-imports --no-cache; \
-	check $(BIN)/python -m pytest -q tests/docs tests/test_tidy.py; \
+	check $(BIN)/python -m pytest -q -m "not slow" tests/docs tests/test_tidy.py; \
 	exit $$status
 
 fix: $(DEV_STAMP)

@@ -5,11 +5,14 @@ from __future__ import annotations
 import ast
 import re
 import subprocess
+import sys
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-from tests.run_parts import PARTS, files_of
+import pytest
+
+from tests.run import SELECTIONS
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -134,16 +137,17 @@ def test_the_library_sleeps_only_for_a_reason() -> None:
     assert sleeps == []
 
 
-def test_every_test_belongs_to_one_part() -> None:
-    owners: dict[Path, list[str]] = {
-        path: [] for path in tracked("tests/**/test_*.py", "tests/test_*.py")
-    }
-    for part in PARTS:
-        for place in files_of(part):
-            for path in owners:
-                if path == place or path.is_relative_to(place):
-                    owners[path].append(part.name)
-    assert not {name(path): parts for path, parts in owners.items() if len(parts) != 1}
+@pytest.mark.slow
+def test_fast_and_slow_selections_together_hold_every_test_once() -> None:
+    def collect(markers: str) -> list[str]:
+        command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", markers]
+        listed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
+        return [line for line in listed.stdout.splitlines() if "::" in line]
+
+    fast, slow = collect(SELECTIONS["fast"]), collect(SELECTIONS["slow"])
+    assert sorted(fast + slow) == sorted(collect(""))
+    files = {name(path) for path in tracked("tests/**/test_*.py", "tests/test_*.py")}
+    assert {test.partition("::")[0] for test in fast + slow} == files
 
 
 def test_every_doc_is_reached_from_the_index() -> None:

@@ -78,6 +78,7 @@ def test_the_backends_are_listed() -> None:
     assert "mosaik storage check" in table
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
@@ -129,6 +130,7 @@ def test_a_node_that_cannot_run_says_why_in_one_line(
     assert "Traceback" not in done.stderr
 
 
+@pytest.mark.slow
 def test_a_demo_over_the_files_of_another_is_refused(tmp_path: Path) -> None:
     (tmp_path / "something").touch()
     done = run("demo", "--directory", str(tmp_path))
@@ -136,6 +138,7 @@ def test_a_demo_over_the_files_of_another_is_refused(tmp_path: Path) -> None:
     assert "is not empty" in done.stderr
 
 
+@pytest.mark.slow
 def test_a_demo_on_a_store_that_nobody_offers_starts_nothing() -> None:
     done = run("demo", "--backend", "sqlit")
     assert done.returncode == 1
@@ -143,6 +146,7 @@ def test_a_demo_on_a_store_that_nobody_offers_starts_nothing() -> None:
     assert "did you mean sqlite?" in line or "no storage backend is called 'sqlit'" in line
 
 
+@pytest.mark.slow
 def test_a_demo_on_a_store_that_forgets_is_refused() -> None:
     done = run("demo", "--backend", "memory")
     assert done.returncode == 1

@@ -72,6 +72,7 @@ def content(url: str) -> tuple[LogHead, list[bytes]]:
         return read_head(IDENTITY, log), [each.sealed for each in log.get_range(0, 9999)]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("one", "other"), list(permutations(BACKENDS, 2)))
 @pytest.mark.usefixtures("file_plugin")
 def test_there_and_back_nothing_has_changed(

@@ -51,6 +51,7 @@ def test_what_none_of_them_has_is_named(tmp_path: Path, capsys: pytest.CaptureFi
     assert make_plan([short]).chosen == short, "as the refused plan says"
 
 
+@pytest.mark.slow
 def test_a_gap_of_many_rows_is_filled(tmp_path: Path) -> None:
     """More of the other log is read until it is long enough."""
     one, other = (survivor(tmp_path, each, voters=FOUR, count=4000) for each in (1, 2))

@@ -46,6 +46,7 @@ def test_one_seed_says_what_happened(run: Run) -> None:
     assert f"{outcome.counts['acknowledged']}\n" in out
 
 
+@pytest.mark.slow
 def test_one_seed_for_machines_and_with_its_trace(run: Run) -> None:
     status, out, _ = run("--seed", "3", "--json")
     found = json.loads(out)
@@ -56,6 +57,7 @@ def test_one_seed_for_machines_and_with_its_trace(run: Run) -> None:
     assert f"hash {found['hash']}" in out.splitlines()[-1 - len(found["counts"]) - 1]
 
 
+@pytest.mark.slow
 def test_many_seeds_in_two_processes_and_in_one(run: Run) -> None:
     reports: list[dict[str, Any]] = []
     for workers in ("1", "2"):
@@ -72,6 +74,7 @@ def test_many_seeds_in_two_processes_and_in_one(run: Run) -> None:
     assert "elections" in out
 
 
+@pytest.mark.slow
 def test_what_is_broken_is_shrunk_and_can_be_seen_again(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -127,6 +130,7 @@ def left_behind() -> set[Path]:
     return {path for path in found if not Path("/proc", path.name.split("-")[2]).exists()}
 
 
+@pytest.mark.slow
 def test_who_is_interrupted_ends_without_the_seeds_under_way() -> None:
     """Twice, as impatient people do it; the terminal sends it to the workers, too."""
     command = [sys.executable, "-m", "mosaik", "simulate", "--seeds", "500", "--workers", "2"]
@@ -205,6 +209,7 @@ def test_what_is_for_one_seed_needs_one(run: Run, arguments: tuple[str, ...], cu
     assert cure in err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", ["3", "6", "9"])
 def test_a_correct_group_passes_however_many_found_it(run: Run, nodes: str) -> None:
     """Each founder votes, also where the seed draws a group of fewer voters."""

@@ -70,6 +70,7 @@ def play(seed: int) -> None:
     assert leader.commit > before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", range(4))
 def test_whoever_dies_meanwhile_the_disks_decide(part: int) -> None:
     for seed in range(part * 30, part * 30 + 30):

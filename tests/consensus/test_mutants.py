@@ -18,6 +18,7 @@ def hunt(mutant: Mutant) -> tuple[int, Violation] | None:
     return None
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_planted_bug_is_found(mutant: Mutant) -> None:
     with pytest.MonkeyPatch.context() as patch:

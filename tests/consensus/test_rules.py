@@ -15,6 +15,7 @@ def test_a_rule_holds(rule: Rule) -> None:
     rule.scene()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rule", "bug"), PLANTED, ids=[f"{rule.name}: {bug.name}" for rule, bug in PLANTED]
 )

@@ -37,6 +37,7 @@ BUDGET = float(os.environ.get("MOSAIK_SIM_SECONDS", "26"))
 PARTS = 4
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(BUDGET + 60)
 @pytest.mark.parametrize("part", range(PARTS))
 def test_no_seed_breaks_a_rule(part: int, record_property: Callable[[str, object], None]) -> None:
@@ -61,12 +62,14 @@ SPECIAL = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("scenario", SPECIAL.values(), ids=SPECIAL)
 def test_no_special_scenario_breaks_a_rule(scenario: Scenario) -> None:
     for seed in range(12):
         Simulation(seed, scenario).run()
 
 
+@pytest.mark.slow
 def test_a_seed_gives_one_trace_whatever_the_hash_seed() -> None:
     def hashes(hash_seed: str) -> str:
         command = [sys.executable, "-m", "tests.consensus.simulation", "--hashes"]

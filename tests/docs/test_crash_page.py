@@ -51,6 +51,7 @@ def write(directory: Path) -> Path:
     return directory / "bank.py"
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(110)
 def test_every_test_of_the_page_passes(tmp_path: Path) -> None:
     write(tmp_path)
@@ -59,6 +60,7 @@ def test_every_test_of_the_page_passes(tmp_path: Path) -> None:
     assert "4 passed" in done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(110)
 def test_a_machine_that_is_not_deterministic_is_told_where_the_replicas_parted(
     tmp_path: Path,
@@ -77,6 +79,7 @@ def test_a_machine_that_is_not_deterministic_is_told_where_the_replicas_parted(
     assert len(shown) > 1, "the states are shown, and differ"
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(110)
 def test_a_wrong_balance_has_a_note_where_the_replicas_parted(tmp_path: Path) -> None:
     """The page's own assertion fails first: it comes before the comparison."""

@@ -82,6 +82,7 @@ def value(process: subprocess.Popen[str]) -> int:
     raise AssertionError("it ended")
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(90)
 def test_three_go_on_when_one_dies(tmp_path: Path) -> None:
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]

@@ -23,6 +23,7 @@ def demo(*arguments: str, text: str = "") -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow_variants
 @pytest.mark.timeout(110)
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
 def test_nothing_is_lost(backend: str) -> None:
@@ -39,6 +40,7 @@ def test_nothing_is_lost(backend: str) -> None:
     assert len(report["failover"]) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(110)
 def test_lines_from_standard_input(tmp_path: Path) -> None:
     text = "".join(f"line {number}\n" for number in range(300))
@@ -50,6 +52,7 @@ def test_lines_from_standard_input(tmp_path: Path) -> None:
     assert (tmp_path / "demo" / "node-1").is_dir()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "why"),
     [

@@ -20,6 +20,7 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(240)
 def test_what_arrives_is_a_value_or_an_error_of_ours() -> None:
     """Five seconds of processor time for all; ``make soak PART=fuzz`` has half an hour."""
@@ -96,6 +97,7 @@ sys.exit(not campaign.fuzz("planted", 5, 1, None))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["guided", "at random"])
 def test_a_planted_bug_is_found_and_said_how_to_repeat(how: str) -> None:
     done = run("-c", PLANTED, how)

@@ -66,6 +66,7 @@ async def test_what_was_applied_is_in_it_though_the_store_was_opened_again(
     await close_all(groups)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarted", [False, True])
 async def test_who_hears_no_leader_makes_none(
     world: World, tmp_path: Path, restarted: bool
@@ -85,6 +86,7 @@ async def test_who_hears_no_leader_makes_none(
     await close_all(groups)
 
 
+@pytest.mark.slow
 async def test_a_leader_who_has_committed_nothing_makes_none(world: World, tmp_path: Path) -> None:
     """An only voter leads at once after a restart. On a full disk its term's first entry is not written."""
     store = FakeStore()

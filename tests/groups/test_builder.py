@@ -217,6 +217,7 @@ BAD = [
 ]
 
 
+@pytest.mark.slow
 def test_a_type_checker_accepts_the_right_order_and_nothing_else(tmp_path: Path) -> None:
     pytest.importorskip("mypy")
     paths: list[Path] = []

@@ -111,6 +111,7 @@ async def test_two_of_three_get_back_what_rotted(world: World, tmp_path: Path) -
     assert logs[0] == logs[1] == logs[2]
 
 
+@pytest.mark.slow
 async def test_it_waits_for_others_who_lack_something_too(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -129,6 +130,7 @@ async def test_it_waits_for_others_who_lack_something_too(
     await asyncio.gather(sites[0].close(first), sites[1].close(second))
 
 
+@pytest.mark.slow
 async def test_who_goes_on_without_an_entry_still_lends_what_lies_behind_it(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -38,6 +38,7 @@ def join_many(nodes: list[FakeNode], count: int, config: ConsensusConfig) -> lis
     ]
 
 
+@pytest.mark.slow
 async def test_many_groups_do_not_push_each_other_out(world: World) -> None:
     """A node lets few links of one peer stand half open."""
     nodes = [await world.node() for _ in range(2)]

@@ -96,6 +96,7 @@ async def test_who_waits_in_a_session_is_told_that_the_history_is_lost(world: Wo
     await close_all([first, *again])
 
 
+@pytest.mark.slow
 async def test_who_waits_in_a_session_is_told_that_the_store_was_rolled_back(world: World) -> None:
     nodes, stores = [await world.node() for _ in range(3)], [FakeStore() for _ in range(3)]
     config = fast(bootstrap_expect=3)

@@ -35,6 +35,7 @@ def _slowly(connection: Connection) -> None:
         connection._loop.call_later(wait, connection._flush)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("by_leader", "commands"),
     [(True, [LONG]), (False, [LONG]), (False, [LONG[: 64 * 1024]] * 128)],

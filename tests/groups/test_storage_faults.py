@@ -225,6 +225,7 @@ async def test_a_leader_without_room_lets_another_lead(world: World) -> None:
     await close_all(groups)
 
 
+@pytest.mark.slow
 async def test_a_store_that_is_away_is_tried_for_as_long_as_it_takes(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -308,6 +309,7 @@ async def test_a_leader_whose_disk_hangs_lets_another_lead(
     await close_all(groups)
 
 
+@pytest.mark.slow
 async def test_a_leader_without_room_takes_nothing_from_others_either(world: World) -> None:
     """Nobody else can lead here. What it took would be applied when there is room, with each repetition."""
     store = FakeStore()

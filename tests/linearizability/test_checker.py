@@ -205,12 +205,14 @@ def test_it_agrees_with_the_definition(history: list[Operation]) -> None:
     assert (check_linearizable(history, Register()) == []) == oracle(history)
 
 
+@pytest.mark.slow
 @settings(max_examples=600, deadline=None)
 @given(st.lists(operations(endless=3), max_size=6))
 def test_it_agrees_where_many_outcomes_are_unknown(history: list[Operation]) -> None:
     assert (check_linearizable(history, Register()) == []) == oracle(history)
 
 
+@pytest.mark.slow
 @settings(max_examples=600, deadline=None)
 @given(st.lists(operations(endless=2), max_size=6), st.permutations([1, 2, 3, 4, None, None]))
 def test_it_agrees_where_places_in_the_log_are_known(

@@ -30,6 +30,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
         yield cluster
 
 
+@pytest.mark.slow
 async def test_a_command_given_to_one_node_is_read_from_every_other(cluster: Cluster) -> None:
     await cluster.online()
     for number, node in enumerate(cluster.nodes):
@@ -52,6 +53,7 @@ async def test_a_killed_leader_is_replaced_and_comes_back_with_everything(cluste
     assert (await leader.status())["committed"] >= index
 
 
+@pytest.mark.slow
 async def test_a_frozen_leader_is_replaced_and_follows_when_it_thaws(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await leader.execute(Map.Insert("colour", "red"))
@@ -63,6 +65,7 @@ async def test_a_frozen_leader_is_replaced_and_follows_when_it_thaws(cluster: Cl
     assert await leader.query(Map.Get("colour")) == "blue"
 
 
+@pytest.mark.slow
 async def test_all_killed_at_once_come_back_with_equal_logs(cluster: Cluster) -> None:
     leader = await cluster.leader()
     for number in range(20):
@@ -82,11 +85,13 @@ async def test_all_killed_at_once_come_back_with_equal_logs(cluster: Cluster) ->
     assert keys == [f"key-{number}" for number in range(20)]
 
 
+@pytest.mark.slow
 async def test_a_clean_stop_has_exit_status_zero(cluster: Cluster) -> None:
     await cluster.online()
     assert [await node.process.stop() for node in cluster.nodes] == [0, 0, 0]
 
 
+@pytest.mark.slow
 async def test_a_port_in_use_is_named(tmp_path: Path) -> None:
     async with Cluster(tmp_path / "one", nodes=1, consensus=FAST) as first:
         second = Cluster(tmp_path / "two", nodes=1, consensus=FAST)
@@ -95,6 +100,7 @@ async def test_a_port_in_use_is_named(tmp_path: Path) -> None:
             await second.start()
 
 
+@pytest.mark.slow
 async def test_a_data_directory_in_use_is_named(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=1, consensus=FAST):
         second = Cluster(tmp_path, nodes=1, consensus=FAST)
@@ -102,6 +108,7 @@ async def test_a_data_directory_in_use_is_named(tmp_path: Path) -> None:
             await second.start()
 
 
+@pytest.mark.slow
 async def test_nodes_die_with_the_process_that_started_them(tmp_path: Path) -> None:
     program = (
         "import asyncio, sys\n"
@@ -130,6 +137,7 @@ async def test_nodes_die_with_the_process_that_started_them(tmp_path: Path) -> N
                     assert await reader.read() == b""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("storage", ["sqlite", "lmdb", "rocksdb"])
 async def test_a_changed_parameter_over_an_existing_log_is_named(
     tmp_path: Path, storage: str
@@ -153,6 +161,7 @@ async def test_a_changed_parameter_over_an_existing_log_is_named(
         assert await cluster.nodes[0].query(Map.Get("colour")) == "red"
 
 
+@pytest.mark.slow
 async def test_a_group_may_have_more_nodes_than_it_has_voters_by_default(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=6, storage="memory", consensus=FAST) as cluster:
         leader = await cluster.leader()
@@ -170,6 +179,7 @@ def touchy_map() -> TouchyMap:
     return TouchyMap(str, str)
 
 
+@pytest.mark.slow
 async def test_a_query_that_raises_ends_nobody_but_its_caller(tmp_path: Path) -> None:
     machine = f"{__name__}:touchy_map"
     async with Cluster(tmp_path, nodes=1, machine=machine, consensus=FAST) as cluster:

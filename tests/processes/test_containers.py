@@ -64,6 +64,7 @@ def hosts(engine: DockerClient, tmp_path: Path) -> Generator[Sequence[Container]
         yield made
 
 
+@pytest.mark.slow
 async def test_a_cluster_in_containers_is_one_like_any_other(
     tmp_path: Path, hosts: Sequence[Container]
 ) -> None:
@@ -90,6 +91,7 @@ async def test_a_cluster_in_containers_is_one_like_any_other(
     assert_nothing_lost(recorder.acknowledged, await cluster.logs(Map(str, str).command_type))
 
 
+@pytest.mark.slow
 async def test_a_node_that_is_killed_while_it_starts_can_start_again(
     engine: DockerClient, tmp_path: Path
 ) -> None:

@@ -7,6 +7,8 @@ import ssl
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 from mosaik.groups.wire import PROTOCOL
 from mosaik.machines import Map
 from mosaik.primitives.digest import Digest
@@ -57,6 +59,7 @@ async def ended(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
         writer.transport.abort()
 
 
+@pytest.mark.slow
 async def test_a_thousand_half_open_connections_cost_a_bounded_lot(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=1, consensus=FAST) as cluster:
         await cluster.online()

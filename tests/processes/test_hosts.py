@@ -50,6 +50,7 @@ def test_what_a_killed_process_left_is_deleted(hosts: Hosts) -> None:
     assert there == [False, True], "this process lives, and keeps its own"
 
 
+@pytest.mark.slow
 async def test_a_leader_whose_wire_is_pulled_acknowledges_nothing(
     tmp_path: Path, hosts: Hosts
 ) -> None:

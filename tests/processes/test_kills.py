@@ -16,6 +16,7 @@ from tests.processes import kills
 KILLS = {"sqlite": 7, "lmdb": 7, "rocksdb": 6}
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("backend", KILLS)
 async def test_nothing_is_lost_and_every_history_has_an_order(backend: str, tmp_path: Path) -> None:
     row = next(each for each in list_backends() if each.scheme == backend)
@@ -28,6 +29,7 @@ async def test_nothing_is_lost_and_every_history_has_an_order(backend: str, tmp_
     assert found["acknowledged"] >= 20 * KILLS[backend]
 
 
+@pytest.mark.slow
 async def test_the_planted_bug_that_reads_weakly_is_found(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -42,6 +44,7 @@ async def test_the_planted_bug_that_reads_weakly_is_found(
         await kills.run("lmdb", 2, seed=2, directory=tmp_path)
 
 
+@pytest.mark.slow
 async def test_a_node_that_ended_by_itself_does_not_pass_for_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

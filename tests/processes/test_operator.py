@@ -43,6 +43,7 @@ async def keep_writing(node: ClusterNode, written: list[int]) -> None:
         written.append(index)
 
 
+@pytest.mark.slow
 async def test_a_node_is_asked_and_backed_up_while_it_works(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=1, storage="sqlite", consensus=FAST) as cluster:
         (node,) = cluster.nodes

@@ -22,6 +22,7 @@ FAST = {
 }
 
 
+@pytest.mark.slow
 async def test_one_of_three_goes_on_and_the_others_join_it(tmp_path: Path) -> None:
     row = next(each for each in list_backends() if each.scheme == "sqlite")
     if not row.importable:

@@ -16,6 +16,8 @@ from mosaik.storage import list_backends
 from mosaik.testing import Cluster
 from tests.waiting import turns
 
+pytestmark = [pytest.mark.slow, pytest.mark.alone]
+
 #: Seconds that each fdatasync takes, and that an event loop may stand still.
 SYNC = 0.2
 STALL = 0.010

@@ -37,7 +37,7 @@ MILLION = 1_000_000
 #: A node that joins late is sent so many entries.
 BEHIND = 200_000
 #: The best of several rounds tells, and each has a limit of its own.
-pytestmark = pytest.mark.timeout(ROUNDS * 60)
+pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(ROUNDS * 60)]
 
 
 @pytest.fixture(params=["sqlite", "lmdb", "rocksdb"])

@@ -123,6 +123,7 @@ async def test_outsiders_never_get_in(club: Club) -> None:
     await club.serves()
 
 
+@pytest.mark.slow
 async def test_a_ticket_is_renewed_and_expires_and_its_key_is_put_out_of_use(club: Club) -> None:
     club.give(club.guest, GUESTS, 3)
     await club.until_guest(there=True)

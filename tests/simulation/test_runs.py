@@ -52,6 +52,7 @@ def test_a_fault_that_does_nothing_does_not_count() -> None:
     assert counts["fault: newcomer"] == 1
 
 
+@pytest.mark.slow
 def test_replicas_read_what_has_left_their_memory() -> None:
     drawn = replace(scenario_of(1), tail_entries=24)
     assert run_seed(1, drawn).counts["fetches"]
@@ -84,6 +85,7 @@ def test_what_is_raised_in_a_seed_is_that_seeds_failure() -> None:
     assert outcome.seed == 2
 
 
+@pytest.mark.slow
 def test_a_seed_gives_one_trace_whatever_the_hash_seed() -> None:
     def hashes(hash_seed: str) -> list[str]:
         program = (
@@ -104,6 +106,7 @@ def test_a_seed_gives_one_trace_whatever_the_hash_seed() -> None:
     assert len(set(first)) == 4, "different seeds, different traces"
 
 
+@pytest.mark.slow
 def test_a_trace_does_not_change_what_happens() -> None:
     trace = io.StringIO()
     assert run_seed(2, trace=trace).hash == run_seed(2).hash
@@ -162,6 +165,7 @@ def test_a_failing_seed_is_shown_again_and_shrunk() -> None:
     assert shrink(failing.seed, least.scenario) is None, "without the bug it does not fail"
 
 
+@pytest.mark.slow
 def test_a_run_that_only_misses_its_goals_is_not_shrunk_to_one_that_must() -> None:
     """With no faults left it could never have enough of them."""
     failing = replace(scenario_of(0), seconds=3.0, commands=10**6)
@@ -171,6 +175,7 @@ def test_a_run_that_only_misses_its_goals_is_not_shrunk_to_one_that_must() -> No
     assert "commands and" in least.outcome.violation
 
 
+@pytest.mark.slow
 def test_what_fails_while_a_run_goes_on_for_its_goals_is_shrunk(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -212,6 +217,7 @@ def test_a_rule_that_breaks_while_a_batch_is_written_ends_the_run() -> None:
             assert "One Vote per Term: planted" in run_seed(2).violation
 
 
+@pytest.mark.slow
 def test_damage_is_found_by_whoever_reads_it() -> None:
     """Opening scans nothing: a replica meets a flipped bit when it applies the entry, or sends it."""
     flipping = replace(scenario_of(1), faults={"flipped bit": 3.0}, tail_entries=24, volatile=0)
@@ -221,6 +227,7 @@ def test_damage_is_found_by_whoever_reads_it() -> None:
     assert not any(node.disk.tampered for node in simulation.nodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "faults"),
     [
@@ -235,6 +242,7 @@ def test_clocks_are_set_right_in_the_end(seed: int, faults: dict[str, float]) ->
     assert not run_seed(seed, drawn).violation
 
 
+@pytest.mark.slow
 def test_a_group_that_holds_together_by_its_leader_alone_is_noticed() -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Group, "bonds", Mock(return_value=Bonds()))
@@ -253,6 +261,7 @@ def test_a_node_that_takes_no_command_yet_is_asked_again(error: type[MosaikError
     assert not probes, "so that the next look asks it again"
 
 
+@pytest.mark.slow
 def test_a_group_that_stays_dead_is_noticed() -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(election, "start_pre_vote", Core.reset_election_timer)
@@ -261,6 +270,7 @@ def test_a_group_that_stays_dead_is_noticed() -> None:
     assert not run_seed(5, drawn).violation
 
 
+@pytest.mark.slow
 def test_where_no_leader_changes_a_history_shows_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     # Of two nodes none can be missed, so that no leader has to go at the end; nor do both lose entries then.
     monkeypatch.setattr(settle, "_SCATTERED", 0.0)
@@ -272,6 +282,7 @@ def test_where_no_leader_changes_a_history_shows_nothing(monkeypatch: pytest.Mon
         simulation.require_telling()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_the_history_of_a_seed_shows_something(seed: int) -> None:
     """The clients' history is checked in each run; here it is shown that there is something to check."""
@@ -282,6 +293,7 @@ def test_the_history_of_a_seed_shows_something(seed: int) -> None:
     assert sum(each.ended is None for each in operations) >= 5, "outcomes that nobody knows"
 
 
+@pytest.mark.slow
 def test_too_much_is_destroyed_also_where_the_storm_leaves_too_few_voters() -> None:
     """In this seed two voters are left, and neither leads for long enough to promote a third."""
     trace = io.StringIO()
@@ -291,6 +303,7 @@ def test_too_much_is_destroyed_also_where_the_storm_leaves_too_few_voters() -> N
     assert before.count("the world heals") > 1, "this seed did not have to wait: it shows nothing"
 
 
+@pytest.mark.slow
 def test_spoilt_stores_are_given_up_until_it_is_settled_who_is_struck() -> None:
     """Before, a third voter may need a new store; afterwards it may hold the last copy."""
     careful: list[bool] = []

@@ -49,6 +49,7 @@ class Counted(Watched):
             raise AssertionError(f"only with busier(scenario_of({self.seed})): {found}") from found
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(280)
 @pytest.mark.parametrize("part", range(PARTS))
 def test_no_seed_breaks_a_rule(
@@ -67,6 +68,7 @@ def test_no_seed_breaks_a_rule(
     assert [name for name in happen if not summary.counts[name]] == []
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(240)
 def test_what_nothing_could_survive_is_refused_and_never_answered_wrongly() -> None:
     summary = Summary({}, replay_command)

@@ -96,6 +96,7 @@ def a_damaged_log_is_refused(killed: Path, directory: Path, damage: Damage) -> N
         environment.log(identity())
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_a_damaged_log_is_refused(killed: Path, damage: Damage, tmp_path: Path) -> None:
     a_damaged_log_is_refused(killed, tmp_path, damage)

@@ -164,6 +164,7 @@ def cuts_one_too_few(change: Change) -> Change:
     return replace(change, delete_from=change.delete_from + 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plant", [forgets_to_prune, forgets_the_meta, cuts_one_too_few])
 def test_a_planted_difference_is_seen(plant: Plant) -> None:
     """On a table in memory, which does in a second what the engines do in a minute."""

@@ -66,6 +66,7 @@ def the_same_process_opens_it_again(backend: str, scratch: Path, bug: str = "") 
     assert said == ["opening", f"opened {end}", "same"]
 
 
+@pytest.mark.slow_variants
 def test_the_same_process_opens_it_again(durable_backend: str, tmp_path: Path) -> None:
     the_same_process_opens_it_again(durable_backend, tmp_path)
 

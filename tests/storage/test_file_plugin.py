@@ -51,6 +51,7 @@ def test_every_rule_is_kept(rule: Rule) -> None:
     require_kept(rule, STORE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", HARDER, ids=[rule.id for rule in HARDER])
 def test_a_new_file_for_every_commit_breaks_no_rule(rule: Rule) -> None:
     require_kept(rule, ANEW)

@@ -200,6 +200,7 @@ def caught(result: Result, says: str) -> bool:
     return result.outcome is Outcome.BROKEN and says in result.detail
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("mutant", CAUGHT_BY)
 def test_the_mutant_is_caught(mutant: str) -> None:
     id_, says = CAUGHT_BY[mutant]
@@ -225,6 +226,7 @@ def test_other_rules_catch_it_too(mutant: str, id_: str, says: str) -> None:
     assert any(caught(result, says) for result in results)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("id_", sorted({id_ for id_, _ in CAUGHT_BY.values()}))
 def test_the_sound_store_is_not(id_: str) -> None:
     requires(id_)
@@ -289,6 +291,7 @@ def test_without_a_tracer_half_a_commit_is_met_by_chance() -> None:
     assert any(caught(result, "and the store gives: different: a:") for result in results)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_tracer")
 def test_without_a_tracer_a_store_can_still_be_kill_safe() -> None:
     card = check(subject(SOUND), only=rules(Mark.KILL_SAFE))

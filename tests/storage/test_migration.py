@@ -248,6 +248,7 @@ def loaded(directory: Path, before: str = "") -> str:
     return done.stdout.strip()
 
 
+@pytest.mark.slow
 def test_alembic_is_loaded_for_a_migration_only(tmp_path: Path, upgrade: Upgrade) -> None:
     assert loaded(tmp_path) == "['sqlalchemy']"  # a new one
     assert loaded(tmp_path) == "['sqlalchemy']"  # a current one

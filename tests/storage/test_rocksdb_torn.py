@@ -59,6 +59,7 @@ def erase(log: Path, first: int, last: int) -> None:
         file.write(bytes(last - first))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("writing", [5, 200])
 @pytest.mark.parametrize("missing", ["the first", "one inside", "all but the first", "all"])
 def test_a_last_write_with_gaps_is_cut_off(tmp_path: Path, writing: int, missing: str) -> None:

@@ -55,6 +55,7 @@ def voters(subject: ServerSubject, tmp_path: Path) -> list[Voter]:
     return made
 
 
+@pytest.mark.slow_variants
 def test_all_that_is_left_is_served_again(
     voters: list[Voter], tmp_path: Path, capsys: Capsys
 ) -> None:
@@ -78,6 +79,7 @@ def test_all_that_is_left_is_served_again(
         assert [each.starts() for _ in range(2)] == [left, left]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remembers", [True, False])
 def test_a_node_without_which_the_group_goes_on_joins_anew(
     voters: list[Voter], capsys: Capsys, remembers: bool

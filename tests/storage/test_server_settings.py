@@ -60,6 +60,7 @@ def ask(environment: Any, statement: str) -> Any:
     return engine_of(environment)._connection.exec_driver_sql(statement).scalar()
 
 
+@pytest.mark.slow
 def test_what_is_set_for_everybody_is_overruled(mine: ServerSubject, tmp_path: Path) -> None:
     environment = open_storage(mine.url(tmp_path), peer=PEER)
     if mine.kind.name == "postgres":
@@ -75,6 +76,7 @@ def test_what_is_set_for_everybody_is_overruled(mine: ServerSubject, tmp_path: P
     environment.close()
 
 
+@pytest.mark.slow
 def test_a_killed_server_has_what_it_acknowledged(own: Own) -> None:
     subject = ServerSubject(own.kind, own.url, own)
     try:
@@ -104,6 +106,7 @@ def stopped(own: Own, environment: Any) -> Generator[None]:
         os.kill(pid, signal.SIGCONT)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(30)
 def test_a_server_that_does_not_answer_is_given_up(
     own: Own, mine: ServerSubject, tmp_path: Path

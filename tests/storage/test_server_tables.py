@@ -50,6 +50,7 @@ def test_an_application_that_uses_alembic_keeps_its_table(
 TABLES = ["mosaik_rows", "mosaik_meta", "mosaik_stores", "mosaik_version"]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("made", range(1, 5))
 def test_tables_that_were_being_made_when_the_process_was_killed_are_made(
     fresh: ServerSubject, tmp_path: Path, made: int

@@ -141,6 +141,7 @@ def test_a_server_of_an_earlier_time_is_refused_every_time(node: Node) -> None:
     assert node.writes() == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("meanwhile", [0, 1])
 def test_the_newest_server_is_welcome_after_an_older_one(node: Node, meanwhile: int) -> None:
     """For a moment the URL led to a standby that lagged; and then a tool may have written, too."""
@@ -205,6 +206,7 @@ def test_whoever_else_opened_it_is_believed(node: Node) -> None:
         node.last()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remembers", [True, False])
 def test_a_tool_that_looks_makes_nothing_be_forgotten(node: Node, remembers: bool) -> None:
     for _ in range(3):
@@ -216,6 +218,7 @@ def test_a_tool_that_looks_makes_nothing_be_forgotten(node: Node, remembers: boo
             node.last()
 
 
+@pytest.mark.slow
 def test_a_tool_that_looks_does_not_make_an_old_backup_new(node: Node) -> None:
     node.writes()
     node.backs_up()
@@ -310,6 +313,7 @@ def test_a_server_that_was_replaced_is_refused_when_it_comes_back(node: Node) ->
         node.last()
 
 
+@pytest.mark.slow
 def test_an_old_store_is_welcome_once_each_of_its_logs_was_begun_anew(node: Node) -> None:
     """By a tool that does not see what the node remembers. That is kept, for the old store may come back."""
     groups = [identity(name, peer=PEER) for name in ("one", "two")]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.storage.stores import require
 from tests.storage.strace import needs_strace, sync_of, traced
 
@@ -26,6 +28,7 @@ def stall(backend: str, directory: Path, where: str = "thread", bug: str = "") -
     return float(stalled)
 
 
+@pytest.mark.slow
 def test_a_slow_sync_keeps_the_event_loop_running(durable_backend: str, tmp_path: Path) -> None:
     # A busy machine stalls everybody now and then; whoever holds the interpreter does so every time.
     longest = [stall(durable_backend, tmp_path / "0")]
@@ -35,11 +38,13 @@ def test_a_slow_sync_keeps_the_event_loop_running(durable_backend: str, tmp_path
     assert min(longest) <= STALL, longest
 
 
+@pytest.mark.slow
 def test_a_commit_on_the_loop_itself_is_caught(tmp_path: Path) -> None:
     require("lmdb")
     assert stall("lmdb", tmp_path / "0", "inline") >= DELAY
 
 
+@pytest.mark.slow
 def test_a_sync_that_keeps_the_interpreter_is_caught(tmp_path: Path) -> None:
     require("rocksdb")
     assert stall("rocksdb", tmp_path / "0", bug="syncs within the write") >= DELAY

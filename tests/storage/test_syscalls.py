@@ -64,6 +64,7 @@ def test_a_write_after_the_sync_is_caught(durable_backend: str) -> None:
         commits_are_synced(store, trace)
 
 
+@pytest.mark.slow
 def test_with_sync_os_nothing_waits_for_the_disk(durable_backend: str) -> None:
     store, trace = run(durable_backend, "sync=os")
     for part in parts(trace):

@@ -88,6 +88,7 @@ async def test_a_leader_that_is_cut_off_acknowledges_nothing(tmp_path: Path) -> 
         await require_all_there(cluster, recorder)
 
 
+@pytest.mark.slow
 async def test_what_one_node_says_to_another_may_be_cut_alone(tmp_path: Path) -> None:
     """A follower that hears the leader and is not heard does not count; the third one does."""
     recorder = Recorder()
@@ -125,6 +126,7 @@ async def test_a_sync_that_fails_takes_nothing_with_it(tmp_path: Path) -> None:
         await require_all_there(cluster, recorder)
 
 
+@pytest.mark.slow
 async def test_a_disk_that_keeps_failing_ends_the_node_which_goes_on_from_it(
     tmp_path: Path,
 ) -> None:
@@ -147,6 +149,7 @@ async def test_a_disk_that_keeps_failing_ends_the_node_which_goes_on_from_it(
         assert_nothing_lost(recorder.acknowledged, await cluster.logs(COMMANDS))
 
 
+@pytest.mark.slow
 async def test_a_full_disk_refuses_and_goes_on_when_there_is_room(tmp_path: Path) -> None:
     recorder = Recorder()
     async with made(tmp_path, nodes=1) as cluster:
@@ -186,6 +189,7 @@ async def test_a_cluster_that_does_not_start_leaves_nothing_open(tmp_path: Path)
         await asyncio.open_connection(host, int(port))
 
 
+@pytest.mark.slow
 async def test_replicas_part_by_the_order_of_a_set_whatever_the_environment_says(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -240,6 +244,7 @@ async def test_a_machine_that_raises_on_one_node_alone_is_told_from_the_others(
     assert "partial.py" in said, "the log has the lines of the application's own code"
 
 
+@pytest.mark.slow
 async def test_what_a_node_did_before_it_was_restarted_must_come_again(tmp_path: Path) -> None:
     """Else what was acknowledged has changed. An error that ends the block has a note of it."""
     (tmp_path / "fickle.py").write_text(
@@ -357,6 +362,7 @@ async def test_what_the_application_prints_and_starts_is_in_nobodys_way(tmp_path
             await node.kill()
 
 
+@pytest.mark.slow
 async def test_a_test_that_keeps_its_event_loop_busy_cuts_no_wire(tmp_path: Path) -> None:
     async with made(tmp_path) as cluster:
         await cluster.online()

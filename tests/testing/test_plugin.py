@@ -94,6 +94,7 @@ def test_the_nearest_marker_wins(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("argument", "cure"),
     [
@@ -107,6 +108,7 @@ def test_a_wrong_argument_is_an_error_with_a_cure(tmp_path: Path, argument: str,
     assert cure in run(tmp_path, text).stdout
 
 
+@pytest.mark.slow
 def test_a_cluster_may_be_used_from_one_event_loop_after_another(tmp_path: Path) -> None:
     done = run(
         tmp_path,
@@ -128,6 +130,7 @@ def test_an_argument_without_a_name_is_an_error(tmp_path: Path) -> None:
     assert "@pytest.mark.mosaik(5,) in test_it.py::test_it: its arguments have names" in done.stdout
 
 
+@pytest.mark.slow
 def test_nodes_find_the_projects_modules(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\npythonpath = src\n")
     for place, name in ((".", "rooted"), ("tests", "beside"), ("src", "packed")):
@@ -151,6 +154,7 @@ def test_nodes_find_the_projects_modules(tmp_path: Path) -> None:
     assert "3 passed" in done.stdout
 
 
+@pytest.mark.slow
 def test_what_lies_in_a_package_of_tests_hides_nothing_from_the_nodes(tmp_path: Path) -> None:
     (tmp_path / "tests").mkdir()
     for name in ("__init__", "queue"):
@@ -168,6 +172,7 @@ def test_what_lies_in_a_package_of_tests_hides_nothing_from_the_nodes(tmp_path: 
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.slow
 def test_what_a_test_leaves_running_is_ended_and_an_error(tmp_path: Path) -> None:
     done = run(
         tmp_path,

@@ -64,6 +64,7 @@ async def test_who_stalls_before_tls_is_closed(
     await node.serves()
 
 
+@pytest.mark.slow
 async def test_half_open_connections_are_bounded(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

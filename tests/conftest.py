@@ -1,0 +1,35 @@
+"""Decide which variants of a parametrized test are too slow for ``make test``."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pytest
+
+from mosaik.testing.storage.rule import Rule
+
+#: Conformance rules that enumerate crash states, failing calls or corrupt bytes. Each takes seconds per
+#: backend. The other rules of each family stay in ``make test``.
+SLOW_RULES: Final = frozenset(
+    {"BATCH-05", "LOG-05", "MODEL-01", "MODEL-02"}
+    | {"KILL-01", "KILL-03", "KILL-05", "POWER-03", "POWER-04"}
+    | {"ERR-01", "ERR-02", "ERR-03", "ERR-04", "ERR-09"}
+    | {"CORR-01", "CORR-02", "CORR-05", "CORR-06"}
+)
+
+
+@pytest.hookimpl(tryfirst=True)  # before pytest applies -m
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Mark slow conformance rules, and all but the first variant of a ``slow_variants`` test."""
+    seen: set[str] = set()
+    for item in items:
+        if not isinstance(item, pytest.Function) or not hasattr(item, "callspec"):
+            continue
+        rule = item.callspec.params.get("rule")
+        if isinstance(rule, Rule) and rule.id in SLOW_RULES:
+            item.add_marker(pytest.mark.slow)
+        elif item.get_closest_marker("slow_variants"):
+            function = item.nodeid.partition("[")[0]
+            if function in seen:
+                item.add_marker(pytest.mark.slow)
+            seen.add(function)
