@@ -124,12 +124,13 @@ def _lines(report: NodeReport) -> list[str]:
         *field_lines(_group_fields(group)),
         "",
     ]
-    rows = [("MEMBER", "STORE", "ROLE", "BONDED", "LEADS")]
+    rows = [("MEMBER", "STORE", "ROLE", "BONDED", "LEADS", "KIND")]
     for each in group.members:
         me = " (this)" if each.peer == report.peer else ""
         bonded, leads = ("yes" if it else "no" for it in (each.bonded, each.leads))
         store = f"{each.store[:10]}.{each.life}"
-        rows.append((f"{each.peer[:10]}{me}", store, each.role, bonded, leads))
+        kind = "volatile" if each.volatile else "durable"
+        rows.append((f"{each.peer[:10]}{me}", store, each.role, bonded, leads, kind))
     return [*lines, *table_lines(rows)]
 
 
@@ -143,6 +144,7 @@ def _group_fields(group: GroupReport) -> list[tuple[str, object]]:
         ("committed", group.committed),
         ("applied", group.applied),
         ("history", group.history[:10] or "none yet"),
+        ("kind", group.kind or "not known yet"),
         ("parts", ", ".join(f"{name}={printable(value)}" for name, value in group.parts.items())),
     ]
     fields += [("refused", f"{count} {name}") for name, count in sorted(group.refused.items())]

@@ -11,18 +11,21 @@ One replica changes at a time, and a change may begin only when
 Wishes (joiners, leavers, the dead) therefore wait in the core and `next_change` takes the most urgent
 one whenever the way is free. A new configuration counts from the moment it is appended; truncation
 brings the one before it back. A member is removed only while a majority of those who are left answers, so
-that a leader cut off from the others cannot shrink its quorum. Where some stores are in memory, `balance`
-says who votes.
+that a leader cut off from the others cannot shrink its quorum. `durability` says which learners the
+kind of the group allows to vote.
+
+A voter that said goodbye is replaced as soon as a learner has caught up, in two changes: the leader removes
+the voter, then promotes the learner. In this order the quorum never needs the newcomer. A goodbye only
+shortens a wait; the removal passes the same checks as any other, so a stale one cannot affect safety.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-import msgspec
 from msgspec.structs import replace
 
-from mosaik.consensus import balance, heirs, reads, replication
+from mosaik.consensus import durability, reads, replication
 from mosaik.consensus.core import Core
 from mosaik.consensus.effects import LAST_VOTER, Done, Refused
 from mosaik.consensus.messages import JoinReply, JoinRequest, LeaveReply, LeaveRequest
@@ -39,7 +42,6 @@ from mosaik.primitives.membership import (
 __all__ = [
     "heartbeat",
     "keeps_up",
-    "leads_in_vain",
     "may_change",
     "next_change",
     "next_voter",
@@ -53,6 +55,8 @@ __all__ = [
 
 #: A learner keeps up when it did so at so many heartbeats in a row.
 CAUGHT_UP_HEARTBEATS = 10
+#: The same for the successor of a voter that said goodbye. The group is one voter short until it is promoted.
+SUCCESSOR_HEARTBEATS = 2
 
 
 def may_change(core: Core) -> bool:
@@ -79,8 +83,6 @@ def next_change(core: Core) -> None:
     if not may_change(core):
         return
     _ask_for_proof(core)
-    if _take_vote(core, balance.spare_vote(core)):
-        return
     _ = any(_let_go(core, replica) for replica in _to_go(core)) or _admit(core)
 
 
@@ -93,7 +95,7 @@ def heartbeat(core: Core) -> None:
     next_change(core)
     if may_change(core):
         dead = any(_remove(core, replica) for replica in _dead(core))
-        _ = dead or _promote(core, next_voter(core))
+        _ = dead or _replace_departed(core) or _promote(core, next_voter(core))
 
 
 def on_commit(core: Core) -> None:
@@ -154,69 +156,63 @@ def _admit(core: Core) -> bool:
 # -- promoting --------------------------------------------------------------------------------------
 
 
-def keeps_up(core: Core, learner: Member, *, proof: int = 0) -> bool:
+def keeps_up(core: Core, learner: Member, *, proof: int = 0, successor: bool = False) -> bool:
     """Whether a learner has had nearly all of the log for a while.
 
     Args:
         proof: it is enough to hold this entry. A new leader has not known anybody for a while.
+        successor: it would replace a voter that said goodbye.
     """
     progress = core.progress.get(learner.replica)
     if progress is None:
         return False
     if proof:
         return progress.match >= proof
+    needed = SUCCESSOR_HEARTBEATS if successor or progress.successor else CAUGHT_UP_HEARTBEATS
     # In an idle group nobody notices that a disk is full before it has to store the last change.
-    return progress.caught_up >= CAUGHT_UP_HEARTBEATS and progress.match >= core.config_index
+    return progress.caught_up >= needed and progress.match >= core.config_index
 
 
-def may_vote(core: Core, learner: Member, *, without: Replica | None = None) -> bool:
+def may_vote(core: Core, learner: Member) -> bool:
     """Whether a learner could be a voter now. Not if it died a moment ago, or its peer came back as somebody
     new: it would be needed. Nor if it joined as an observer: `mosaik recover` relies on that.
-
-    Args:
-        without: a voter that is about to go.
     """
     if learner.observer or not replication.is_there(core, learner.replica):
         return False
-    return not learner.volatile or balance.bears_memory(core, without=without)
+    return durability.may_vote(core.configuration, learner)
 
 
-def _able(core: Core, *, without: Replica | None, proof: int = 0) -> list[Member]:
-    """The learners that could be voters as soon as ``without`` has gone."""
-    return [
+def _stays(core: Core, replica: Replica) -> bool:
+    """Return True unless this leader was asked to remove the replica."""
+    return replica not in core.removing and not (replica == core.me and core.leave_tokens)
+
+
+def _best_learner(core: Core, *, successor: bool = False) -> Member | None:
+    """Return the caught-up learner that is first in line for a vote, if there is one."""
+    ready = [
         member
         for member in core.configuration.members
         if member.role is Role.LEARNER
-        and balance.stays(core, member.replica)
-        and keeps_up(core, member, proof=proof)
-        and may_vote(core, member, without=without)
+        and _stays(core, member.replica)
+        and keeps_up(core, member, successor=successor)
+        and may_vote(core, member)
     ]
+    return min(ready, key=lambda member: (member.reluctance > 1, member.joined), default=None)
 
 
-def next_voter(core: Core, *, without: Replica | None = None, proof: int = 0) -> Member | None:
-    """The learner that is to get a vote now, if one may.
-
-    Args:
-        without: a voter that is about to go.
-        proof: an entry that whoever takes its place has to hold.
-    """
+def next_voter(core: Core) -> Member | None:
+    """The learner that is to get a vote now, if one may."""
     voters = core.configuration.voters
     if len(voters) >= core.settings.max_voters:
         return None
-    if not any(balance.stays(core, voter) for voter in voters):
+    if not any(_stays(core, voter) for voter in voters):
         return None  # the last one chooses its heir
     since = core.now - core.parameters.election_timeout
-    silent = sum(1 for each in voters if each != core.me and core.progress[each].heard < since)
+    others = [voter for voter in voters if voter != core.me]
+    silent = sum(1 for each in others if each in core.departed or core.progress[each].heard < since)
     if silent and len(voters) - silent <= (len(voters) + 1) // 2:
         return None  # nobody could do without the newcomer then; the silent one is to go first
-    # Where a vote in memory is spare that could not be taken yet, another one would be too many for good.
-    disks_only = balance.spare_vote(core, without=without) is not None
-    ready = [
-        member
-        for member in _able(core, without=without, proof=proof)
-        if may_vote(core, member) and not (disks_only and member.volatile)
-    ]
-    return min(ready, key=lambda member: (member.reluctance > 1, member.joined), default=None)
+    return _best_learner(core)
 
 
 def _promote(core: Core, learner: Member | None) -> bool:
@@ -243,6 +239,7 @@ def promote(core: Core, member: Member) -> None:
 def _to_go(core: Core) -> Iterator[Replica]:
     """Who is to be removed, as the next leader would know at once, too; the most urgent first."""
     yield from _reborn(core)
+    yield from durability.misplaced_voters(core.configuration)
     # The dead first: without them fewer are needed, and one of these may be the next to die.
     for replica in sorted(core.removing, key=lambda each: replication.is_there(core, each)):
         known = core.configuration.find(replica) is not None
@@ -272,36 +269,43 @@ def _dead(core: Core) -> Iterator[Replica]:
             if member.volatile:
                 yield member.replica
         # 3 voters without a substitute would become 2: the same tolerance of failures, a copy less.
-        elif len(core.configuration.voters) >= 4 or _able(core, without=member.replica):
+        elif len(core.configuration.voters) >= 4 or _best_learner(core):
             yield member.replica
 
 
+def _replace_departed(core: Core) -> bool:
+    """Begin to remove a voter that said goodbye, if the group then tolerates more failures.
+
+    That is so when a learner can take its place. It is also so among four, six or more voters of an even
+    number, where one less lowers the quorum: a successor that started first has usually been promoted
+    already. Otherwise the voter keeps its place, since it may only be restarting.
+
+    Returns:
+        True if a removal was begun.
+    """
+    voters = core.configuration.voters
+    departed = [voter for voter in voters if voter in core.departed]
+    if not departed or any(voter in core.removing for voter in departed):
+        return False
+    learner = _best_learner(core, successor=True)
+    if learner is not None:
+        progress = core.progress[learner.replica]
+        if progress.successor and next_voter(core) is not None:
+            return False  # a voter was already removed for this learner
+        progress.successor = True
+    elif len(voters) < 4 or len(voters) % 2:
+        return False
+    # Nodes often stop together, so the remaining voters must prove that they still run.
+    core.removing[departed[0]] = Removal([])
+    next_change(core)
+    return True
+
+
 def _let_go(core: Core, replica: Replica) -> bool:
-    """Removes a member, once the others are ready for that: who votes is settled while it is there."""
+    """Remove a member once a quorum of the others has stored the no-op of its `Removal`, if it has one."""
     wish = core.removing.get(replica)
     proof = wish.proof if wish else 0
-    spare = balance.spare_vote(core, without=replica)
-    if spare is not None and spare.replica == core.me and _has_heir(core):
-        return False  # this leader hands over first, see `leads_in_vain`
-    # A dead one goes first: until then a majority needs one more of the living.
-    if replica in core.configuration.voters and replication.is_there(core, replica):
-        if spare is not None and spare.replica != core.me:
-            return _take_vote(core, spare, proof=proof)
-        if wish and balance.last_disk_goes(core):
-            # What only stores in memory hold from here on should not be up to one of them.
-            if _promote(core, next_voter(core, without=replica, proof=proof)):
-                return True
-            if core.now < wish.asked + 2 * core.parameters.heartbeat_interval and _stands_by(core):
-                return False
     return _remove(core, replica, proof=proof)
-
-
-def _stands_by(core: Core) -> bool:
-    """Whether a learner could be a voter as soon as it has answered."""
-    return len(core.configuration.voters) < core.settings.max_voters and any(
-        member.role is Role.LEARNER and may_vote(core, member)
-        for member in core.configuration.members
-    )
 
 
 def _remove(core: Core, replica: Replica, *, proof: int = 0) -> bool:
@@ -313,39 +317,13 @@ def _remove(core: Core, replica: Replica, *, proof: int = 0) -> bool:
     return True
 
 
-def _take_vote(core: Core, spare: Member | None, *, proof: int = 0) -> bool:
-    """Makes a voter in memory a learner, if the others can do without it."""
-    if spare is None or spare.replica == core.me:
-        return False
-    if not replication.quorum_heard(core, without=spare.replica, proof=proof):
-        return False
-    learner = msgspec.structs.replace(spare, role=Role.LEARNER)
-    propose(core, core.configuration.with_member(learner))
-    return True
-
-
-def leads_in_vain(core: Core) -> bool:
-    """Whether somebody else should lead: this leader has no vote, or one that is spare, or will be when
-    somebody has gone."""
-    if not core.parameters.volatile or not core.is_voter:
-        return not core.is_voter
-    spares = (balance.spare_vote(core, without=gone) for gone in (None, *_to_go(core)))
-    return any(spare is not None and spare.replica == core.me for spare in spares)
-
-
-def _has_heir(core: Core) -> bool:
-    """Whether somebody else may lead in a moment. One who could not take office keeps nobody waiting."""
-    heir = heirs.choose(core)
-    return heir is not None and heirs.rested(core, heir)
-
-
 def request_removal(core: Core, replica: Replica, waiter: int | Replica) -> None:
     """Wants a replica removed; ``waiter`` (a token of ours, or another replica) hears when it is."""
     if core.configuration.voters == (replica,):
         _refuse_removal(core, replica, waiter, LAST_VOTER)
         return
     core.joiners = {peer: each for peer, each in core.joiners.items() if each.replica != replica}
-    removal = core.removing.setdefault(replica, Removal(core.now, []))
+    removal = core.removing.setdefault(replica, Removal([]))
     if waiter not in removal.waiters:
         removal.waiters.append(waiter)
     next_change(core)

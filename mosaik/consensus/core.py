@@ -133,6 +133,8 @@ class Core:
         self.online = False
         self.votes: dict[Replica, bool] = {}
         self.neighbours: dict[bytes, Neighbour] = {}
+        #: Members that said goodbye and have not connected since; see `departures`.
+        self.departed: set[Replica] = set()
         self.progress: dict[Replica, Progress] = {}
         self.election_due = float("inf")
         self.heartbeat_due = float("inf")
@@ -180,7 +182,7 @@ class Core:
         self.transfer_sent = False
         #: Who wants this replica to leave, and whether the history may end with it.
         self.leave_tokens: dict[int, bool] = {}
-        self.leave_since = self.leave_asked = float("-inf")
+        self.leave_asked = float("-inf")
         #: Removals to be asked of the leader, by the tokens of those who want them; and when it was asked.
         self.remote_removals: dict[Replica, list[int]] = {}
         self.removals_asked = float("-inf")
@@ -210,6 +212,8 @@ class Core:
         self.loss: Loss | None = None
         #: This replica was removed at its own request.
         self.left = False
+        #: The kind of this replica was compared with that of its group; see `durability`.
+        self.kind_checked = False
         self.dissolve_fetch = 0  #: Index of a dissolve entry that is being fetched from the store.
 
     # -- who and what -------------------------------------------------------------------------------
@@ -430,6 +434,7 @@ class Core:
     def _reconfigured(self) -> None:
         members = {member.replica for member in self.configuration.members}
         self.floors = {r: seen for r, seen in self.floors.items() if r in members}
+        self.departed &= members
         self.report(Notice.CONFIGURATION, str(self.configuration))
 
     def truncate(self, at: int, before: Anchor) -> None:

@@ -100,6 +100,8 @@ class Notice(StrEnum):
     STORE_ROLLED_BACK = "store rolled back"
     QUARANTINED = "quarantined"
     SUSPECT_TAIL = "suspect tail"
+    NEVER_VOTES = "never votes"
+    VOLATILE_GROUP = "volatile group"
     BUG = "bug"
 
 
@@ -117,11 +119,13 @@ class Waiting(msgspec.Struct, frozen=True):
         met: the replicas that could be initial voters, this one included.
         expected: the largest ``bootstrap_expect`` among the nodes without a log.
         may_join: a bonded peer has a log, or has not said yet whether it has one.
+        mixed: durable and volatile replicas have met; only the durable ones can be initial voters.
     """
 
     met: int
     expected: int
     may_join: bool
+    mixed: bool = False
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):

@@ -29,7 +29,7 @@ have one. And it obeys the driver's `Gate`, which covers the peers that it has n
 
 from __future__ import annotations
 
-from mosaik.consensus import election, floors, lives
+from mosaik.consensus import durability, election, floors, lives
 from mosaik.consensus.core import Core, Standing
 from mosaik.consensus.effects import Notice, Waiting
 from mosaik.consensus.inputs import Gate
@@ -100,7 +100,9 @@ def waiting(core: Core) -> Waiting:
     """Where a pristine replica stands."""
     statuses = (neighbour.status for neighbour in core.neighbours.values())
     may_join = any(each is None or each.phase is not Phase.PRISTINE for each in statuses)
-    return Waiting(len(_pristine_around(core)), _expected(core), may_join)
+    known = (n.status for n in core.neighbours.values() if n.status is not None)
+    mixed = any(not each.observer and each.volatile != core.parameters.volatile for each in known)
+    return Waiting(len(_pristine_around(core)), _expected(core), may_join, mixed)
 
 
 def _expected(core: Core) -> int:
@@ -180,7 +182,7 @@ def _pristine_around(core: Core) -> list[Member]:
                     reluctance=max(1, status.reluctance),
                 )
             )
-    return members
+    return durability.initial_voters(core, members)
 
 
 def _propose(core: Core, founders: list[Member]) -> None:
@@ -188,7 +190,9 @@ def _propose(core: Core, founders: list[Member]) -> None:
         # The founders are the lowest ids, itself included: the proposer takes the last place.
         founders = [*founders[:-1], core.member(Role.VOTER)]
     members = tuple(sorted(founders, key=lambda member: member.replica))
-    configuration = Configuration(members, settings=_initial_settings(core))
+    configuration = Configuration(
+        members, volatile=core.parameters.volatile, settings=_initial_settings(core)
+    )
     payload = configuration_codec.encode(configuration)
     entry = seal(EntryKind.CONFIG, 1, 1, core.wall_ms, payload, 0)
     nonce = core.rng.randbytes(16)

@@ -40,6 +40,7 @@ def heartbeat(core: Core) -> None:
         founded=core.established,
         confirmed=core.quorum_confirmed >= core.now - 2 * core.parameters.heartbeat_interval,
         client=core.client_class,
+        volatile=core.configuration.volatile,
     )
     for peer, neighbour in core.neighbours.items():
         status = neighbour.status
@@ -93,7 +94,9 @@ def must_yield(core: Core, info: HistoryInfo) -> bool:
     """Whether our history, having no client entry at all, has to give way to the other."""
     if core.fenced or core.client_class is not ClientClass.NONE:
         return False
-    return info.client is ClientClass.SOME or info.history < core.history
+    # Of two empty groups the durable one remains; of two of one kind, the one with the lower id.
+    ours = (core.configuration.volatile, core.history)
+    return info.client is ClientClass.SOME or (info.volatile, info.history) < ours
 
 
 def apply_dissolve(core: Core) -> None:

@@ -93,10 +93,12 @@ class Unbonded(msgspec.Struct, frozen=True):
 
     Attributes:
         died: its side of the connection was closed, as a dying process's is; not a time-out.
+        goodbye: it announced that it closes the group.
     """
 
     peer: bytes
     died: bool = False
+    goodbye: bool = False
 
 
 class Busy(msgspec.Struct, frozen=True):

@@ -10,7 +10,7 @@ from __future__ import annotations
 from mosaik.consensus import lives
 from mosaik.consensus.core import Core
 from mosaik.consensus.effects import Notice
-from mosaik.consensus.messages import JoinReply, JoinRequest
+from mosaik.consensus.messages import NOT_A_MEMBER, JoinReply, JoinRequest
 from mosaik.consensus.status import status_of
 from mosaik.primitives.membership import Replica, Role
 
@@ -164,6 +164,10 @@ def on_join_reply(core: Core, sender: Replica, reply: JoinReply) -> None:
     if reply.index:
         core.join_since = core.now
         core.vain = {}
+        return
+    if reply.reason == NOT_A_MEMBER:
+        if not (core.pristine or core.lost or core.left or core.leave_tokens):
+            core.send(sender, JoinRequest(core.member(Role.LEARNER)))
         return
     leader = reply.leader
     elsewhere = leader is not None and leader not in (sender, core.me) and core.bonded(leader)

@@ -50,7 +50,7 @@ def _begin(core: Core, target: Replica) -> None:
 def tick(core: Core) -> None:
     """Drives a transfer and a leave that are under way."""
     _tick_transfer(core)
-    if core.leave_tokens or (core.is_leader and changes.leads_in_vain(core)):
+    if core.leave_tokens or (core.is_leader and not core.is_voter):
         _tick_leave(core)
     if core.remote_removals:
         _tick_removals(core)
@@ -96,8 +96,6 @@ def on_leave(core: Core, request: Leave) -> None:
     elif core.pristine or (request.end_history and core.configuration.voters == (core.me,)):
         _have_left(core, [request.token], "this replica belongs to no history any more")
     else:
-        if not core.leave_tokens:
-            core.leave_since = core.now
         core.leave_tokens[request.token] = request.end_history
         core.leave_asked = float("-inf")
         _tick_leave(core)
@@ -170,15 +168,12 @@ def _leave_as_leader(core: Core) -> None:
     if target is not None:
         # If the others cannot go on without it, nobody will remove it: two that leave would only take turns.
         needless = replication.quorum_heard(core, without=core.me)
-        if heirs.rested(core, target) and (needless or changes.leads_in_vain(core)):
+        if heirs.rested(core, target) and (needless or not core.is_voter):
             _begin(core, target)
         return
     if core.configuration.voters != (core.me,):
         return
     learners, disk = _able_learners(core), _disk_was_here(core)
-    if disk and not core.parameters.volatile:
-        # What was on a disk stays on one, though that may still have to start again, or to catch up.
-        learners = [learner for learner in learners if not learner.volatile]
     for member in sorted(learners, key=lambda learner: learner.volatile):
         # While commands keep coming nobody ever holds the last one.
         if changes.keeps_up(core, member) or changes.keeps_up(
@@ -212,10 +207,9 @@ def _able_learners(core: Core) -> list[Member]:
 
 def _disk_was_here(core: Core) -> bool:
     """Whether a learner that does not forget, and may become a voter, was heard a moment ago: longer than a
-    process takes to start again. Its disk may be full, though, so that this counts for a limited time."""
+    process takes to start again."""
     since = core.now - 2 * core.parameters.election_timeout
-    in_time = core.now < core.leave_since + core.parameters.dead_voter_timeout
-    return in_time and any(
+    return any(
         member.role is Role.LEARNER
         and not (member.volatile or member.observer)
         and core.progress[member.replica].heard >= since

@@ -53,6 +53,8 @@ def _erase(core: Core, reborn: Replica) -> None:
     core.joiners = {}
     core.led = 0
     core.heard_append = False
+    core.kind_checked = False
+    core.departed = set()
     core.lost = False
     core.loss = None
     core.divergent = frozenset()

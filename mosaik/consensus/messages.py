@@ -18,6 +18,7 @@ from mosaik.primitives.durable import Anchor
 from mosaik.primitives.membership import Attempt, Member, Replica
 
 __all__ = [
+    "NOT_A_MEMBER",
     "AppendEntries",
     "AppendReply",
     "Body",
@@ -85,7 +86,8 @@ class Status(Body, frozen=True, tag=1):
     ``founded`` means that the founding is committed, as far as this replica knows. ``asks`` is a nonce that
     the receiver sends back as ``echo``: its status is then newer than the question. ``quarantined`` says
     that the replica takes no part any more. ``damaged`` is the first index of a damaged tail, which ends at
-    ``last``; 0 without one. ``bootstrap_expect`` is the replica's own setting.
+    ``last``; 0 without one. ``bootstrap_expect`` is the replica's own setting. ``departed`` are the members
+    that said goodbye and have not connected since.
     """
 
     phase: Phase
@@ -105,6 +107,7 @@ class Status(Body, frozen=True, tag=1):
     quarantined: bool = False
     damaged: Count = 0
     bootstrap_expect: Count = 1
+    departed: tuple[Replica, ...] = ()
 
 
 class Propose(Body, frozen=True, tag=2):
@@ -221,19 +224,25 @@ class ReadIndexReply(Body, frozen=True, tag=12):
 
 
 class HistoryInfo(Body, frozen=True, tag=13):
-    """From a leader to the leader of another history. ``confirmed``: by a quorum, just now."""
+    """From a leader to the leader of another history. ``confirmed``: by a quorum, just now.
+    ``volatile``: the kind of its group."""
 
     history: HistoryId
     term: Count
     founded: bool
     confirmed: bool
     client: ClientClass
+    volatile: bool = False
 
 
 class JoinRequest(Body, frozen=True, tag=14):
     """A replica bound to this history asks to be a learner in it."""
 
     member: Member
+
+
+#: The reason of a `JoinReply` that a leader sends unasked to a replica that it has removed.
+NOT_A_MEMBER: Final = "not a member"
 
 
 class JoinReply(Body, frozen=True, tag=15):

@@ -20,14 +20,13 @@ class Removal(msgspec.Struct):
     """A replica is to go, or was found to be none of the members when that was asked.
 
     Attributes:
-        asked: when that was first asked; a monotonic time in seconds.
-        waiters: who wants to hear of it: tokens of ours, or other members.
+        waiters: who wants to hear of it: tokens of ours, or other members. Empty if the leader itself decided
+            to replace a voter that said goodbye.
         proof: index of a no-op that the leader appends for it, 0 before. Who stores that is alive, keeps up
             and has a disk that takes something. Its commit shows that the leader still led, and that nobody
             else has let the replica in again.
     """
 
-    asked: float
     waiters: list[int | Replica]
     proof: int = 0
 
@@ -50,6 +49,7 @@ class Progress(msgspec.Struct):
         caught_up: heartbeats in a row at which it held what our log ended with one earlier.
         sent_commit: the commit index that it was last told.
         uncounted: its tail was damaged in this term, so that its copies may not count before another begins.
+        successor: a voter that said goodbye is removed so that this learner can take its place.
     """
 
     next: int
@@ -66,6 +66,7 @@ class Progress(msgspec.Struct):
     caught_up: int = 0
     sent_commit: int = 0
     uncounted: bool = False
+    successor: bool = False
 
     def probe(self, following: int) -> None:
         """Starts over at ``following``: its log and ours have to be compared again."""

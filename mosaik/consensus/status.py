@@ -45,6 +45,7 @@ def status_of(core: Core, *, asks: int = 0, echo: int = 0) -> Status:
         quarantined=core.quarantine,
         damaged=core.log.last_index + 1 if core.suspect else 0,
         bootstrap_expect=core.parameters.bootstrap_expect,
+        departed=tuple(sorted(core.departed)),
     )
 
 

@@ -23,6 +23,8 @@ from typing import Any, Final, assert_never
 
 from mosaik.consensus import (
     changes,
+    departures,
+    durability,
     election,
     floors,
     following,
@@ -198,11 +200,14 @@ def _handle(core: Core, item: Input) -> None:
             replication.on_fetched(core, item)
         case Bonded():
             core.neighbours[item.peer] = Neighbour(heard=core.now)
+            departures.on_bonded(core, item.peer)
             # Asks, since a bond may be older than this core, and the other side has spoken on it long ago.
             core.send_peer(item.peer, status_of(core, asks=GREETING))
             _greet(core, item.peer)
         case Unbonded():
             core.neighbours.pop(item.peer, None)
+            if item.goodbye:
+                departures.on_goodbye(core, item.peer)
             if item.died and core.leader is not None and core.leader.peer == item.peer:
                 election.leader_died(core)
         case Busy():
@@ -291,6 +296,9 @@ def _on_status(core: Core, envelope: Envelope, status: Status) -> None:
         histories.on_dissolved(core, envelope.sender, DissolvedNotice(history, onward))
     if core.attempt is not None and not core.founded and known != envelope.sender:
         genesis.propose_to_all(core)
+    departures.on_status(core, status)
+    if known is None:
+        departures.on_return(core, envelope.sender, envelope.history, status)
     lost.consider(core)
     changes.next_change(core)  # whoever came back as somebody new may be gone again in a moment
 
@@ -367,6 +375,7 @@ def _conclude(core: Core) -> None:
     reads.fail_remote(core, "the leader changed before the read was answered")
     histories.apply_dissolve(core)
     readiness.fix_target(core)
+    durability.report_mismatch(core)
 
 
 def _deadline(core: Core) -> float:

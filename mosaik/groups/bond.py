@@ -41,6 +41,11 @@ class Ending(NamedTuple):
     reason: str
     died: bool
 
+    @property
+    def goodbye(self) -> bool:
+        """Whether one side announced that it closes the group or shuts down."""
+        return self.code == CloseReason.GRACEFUL_SHUTDOWN
+
 
 class Bond:
     """One bond. `send` queues; what arrives goes to ``on_message``; ``on_end`` is called once."""

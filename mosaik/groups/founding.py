@@ -165,6 +165,10 @@ def _too_few(waiting: Waiting, waited: float, own: int) -> str:
         if waiting.may_join
         else "the others may be down, or have other bootstrap addresses, another key or another machine"
     )
+    if waiting.mixed and not waiting.may_join:
+        hint = (
+            "in-memory nodes do not count while a durable one is present; start more durable nodes"
+        )
     return (
         f"not bootstrapped after {waited:.0f} s: {waiting.met} of the {waiting.expected} nodes that {whose} "
         f"asks for have met; {hint}"

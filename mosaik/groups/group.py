@@ -324,8 +324,9 @@ class Group(Generic[C, Q, R]):
         """Closes this handle. With the last one the group pauses on this node.
 
         A pause changes nothing for the others but that this replica is silent: it hands leadership
-        over first and keeps its vote. A replica on memory storage leaves instead, unless it is the last
-        voter. Closing once more only waits until the first has come to its end.
+        over first and keeps its vote, unless the leader replaces it with a learner or removes it from an even
+        number of voters. A replica on memory storage leaves instead, unless it is the last voter.
+        Closing once more only waits until the first has come to its end.
         """
         if self._pid != os.getpid():
             return  # a forked child's copy; the replica is the parent's

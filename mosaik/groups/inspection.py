@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 import msgspec
 
@@ -32,6 +32,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
         peer: its id, in hex.
         store, life: which replica of that peer it is.
         role: ``voter`` or ``learner``.
+        volatile: it loses its log when its process ends.
         bonded: whether this node can speak to it; true for itself.
         leads: whether it leads, as far as this node knows.
     """
@@ -40,6 +41,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     store: str
     life: int
     role: str
+    volatile: bool = False
     bonded: bool
     leads: bool
 
@@ -77,6 +79,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         role: follower, pre-candidate, candidate or leader.
         leader: the leader's id, if it is known.
         term, committed, applied, last: where the log stands; ``last`` need not be committed.
+        kind: ``durable`` or ``volatile``, as chosen at bootstrap; None until this node has a configuration.
         members: the newest configuration.
         bonds: ids of the peers that this node can speak to.
         refused: how many bonds this node refused or ended, by the close reason's name; see `Bonds.refused`.
@@ -96,6 +99,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     committed: int
     applied: int
     last: int
+    kind: Literal["durable", "volatile"] | None = None
     members: tuple[MemberReport, ...]
     bonds: tuple[str, ...]
     refused: Mapping[str, int]
@@ -119,6 +123,7 @@ async def report_on(running: RunningGroup) -> GroupReport:
             store=member.replica.store.hex(),
             life=member.replica.life,
             role=member.role.name.lower(),
+            volatile=member.volatile,
             bonded=member.replica.peer in peers or member.replica.peer == running.node.peer,
             leads=member.replica == view.leader,
         )
@@ -138,6 +143,7 @@ async def report_on(running: RunningGroup) -> GroupReport:
         committed=running.state.commit_index,
         applied=running.replica.applier.applied,
         last=view.last,
+        kind=("durable" if view.configuration.durable else "volatile") if members else None,
         members=members,
         bonds=tuple(sorted(peer.hex() for peer in peers)),
         refused=dict(running.bonds.refused),

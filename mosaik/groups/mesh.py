@@ -431,9 +431,8 @@ class Mesh:
 
     def _ended(self, bond: Bond, ending: Ending) -> None:
         if self._lost(bond, ending):
-            gone = ending.code == CloseReason.GRACEFUL_SHUTDOWN
             wait = self._pause_after(bond)
-            self._pursue(bond.remote, wait, _LONGEST_PAUSE if gone else _FIRST_PAUSE)
+            self._pursue(bond.remote, wait, _LONGEST_PAUSE if ending.goodbye else _FIRST_PAUSE)
 
     def _pause_after(self, bond: Bond) -> float:
         age = asyncio.get_running_loop().time() - bond.formed_at

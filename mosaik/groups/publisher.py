@@ -22,6 +22,8 @@ _LEVELS: Final = {
     Notice.STORE_ROLLED_BACK: logging.ERROR,
     Notice.QUARANTINED: logging.ERROR,
     Notice.SUSPECT_TAIL: logging.WARNING,
+    Notice.NEVER_VOTES: logging.WARNING,
+    Notice.VOLATILE_GROUP: logging.WARNING,
     Notice.BUG: logging.CRITICAL,
 }
 

@@ -239,7 +239,7 @@ class Replica:
     def unbonded(self, bond: Bond, ending: Ending) -> None:
         """A member cannot be spoken to any more."""
         self.pipeline.unreachable(bond.remote)
-        self._push(Unbonded(bond.remote, ending.died))
+        self._push(Unbonded(bond.remote, ending.died, ending.goodbye))
 
     def received(self, bond: Bond, message: Heard) -> None:
         """A member said something."""

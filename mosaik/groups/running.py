@@ -43,6 +43,7 @@ from mosaik.groups.watch import State
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.errors import (
     ApplyError,
+    ConfigError,
     CorruptEntry,
     GroupError,
     GroupTerminated,
@@ -248,6 +249,8 @@ class RunningGroup:
             parameters = config.consensus.parameters(config.group_id, volatile=opened.volatile)
             rng = random.Random(os.urandom(32))  # noqa: S311 - spreads timers, protects nothing
             core = Consensus(parameters, opened.recovered, rng, self._loop.time())
+            if opened.volatile:
+                _refuse_lost_durability(core)
             if self._stop.is_set():
                 return
             self._broken = self._loop.create_future()
@@ -486,6 +489,16 @@ class RunningGroup:
                     "leave(end_history=True) does so"
                 )
             raise GroupError(f"{what}: {answer.reason}")
+
+
+def _refuse_lost_durability(core: Consensus) -> None:
+    """Raise `ConfigError` if the group counts on this replica as durable; its store is volatile now."""
+    member = core.view.configuration.find(core.replica)
+    if member is not None and not member.volatile:
+        raise ConfigError(
+            "this node joined as a durable replica, but its store no longer survives the process; restore "
+            "the store's durability settings, or give the log up with `mosaik log reset`"
+        )
 
 
 def _unheard(answer: asyncio.Future[Any]) -> None:

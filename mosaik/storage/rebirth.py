@@ -94,6 +94,7 @@ def found_anew(head: LogHead, time_ms: int) -> tuple[LogHead, Entry[bytes]]:
             "it without a new history"
         )
     me = Replica(head.identity.peer, hard.store, hard.life)
+    # The only initial voter is durable, so the new cluster is durable whatever the old one was.
     alone = Configuration((Member(me, Role.VOTER, joined=end.index + 1),))
     payload = configuration_codec.encode(alone)
     entry = seal(EntryKind.CONFIG, end.index + 1, end.term, time_ms, payload, end.checksum)

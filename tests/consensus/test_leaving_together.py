@@ -6,7 +6,6 @@ import random
 
 import pytest
 
-from mosaik.consensus import balance
 from tests.consensus.rules.world import core_of, do, said
 from tests.consensus.transcript import Transcript
 
@@ -64,7 +63,7 @@ def play(seed: int) -> None:
         assert node == dies or said(lines, f"n{node} answers: done"), f"n{node} has not left"
     up = [core_of(transcript, node) for node in nodes if transcript._one(str(node)).up]
     (leader,) = [core for core in up if core.is_leader]
-    assert balance.disks_decide(leader)
+    assert leader.configuration.durable
     before = leader.commit
     do(transcript, f"submit {leader.me.peer[0]} b", "run 1")  # nodes' ids begin with their numbers
     assert leader.commit > before
@@ -72,6 +71,6 @@ def play(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", range(4))
-def test_whoever_dies_meanwhile_the_disks_decide(part: int) -> None:
+def test_whoever_dies_meanwhile_the_group_stays_durable_and_live(part: int) -> None:
     for seed in range(part * 30, part * 30 + 30):
         play(seed)

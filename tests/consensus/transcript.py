@@ -16,6 +16,7 @@ is delivered, written or timed out unless a command says so:
 ``run 3``                   lets time pass and delivers at once; heartbeats and statuses are not shown
 ``submit 1 x y``            commands; ``read 1``, ``transfer 1 2``, ``leave 1``, ``remove 1 3``
 ``crash 1``, ``start 1``    the write in flight is lost, unless ``crash 1 written``; ``wipe 1``
+``close 1``                 as ``crash``, but its peers hear a goodbye
 ``keep 1``, ``roll back 1`` remembers a disk, and puts it back behind the replica's back
 ``damage 1 3``              its disk cannot be read from index 3 on
 ``cut 1/2,3``, ``mend``     links between two groups carry nothing
@@ -81,6 +82,7 @@ class Transcript(Simulation):
             "leave": lambda words: self._ask(words[0], self.workload.leave(self._one(words[0]))),
             "remove": self._remove,
             "crash": self._crash,
+            "close": lambda words: self._crash([*words, "written", "goodbye"]),
             "start": lambda words: self.start(self._one(words[0])),
             "wipe": self._wipe,
             "keep": self._keep,
@@ -285,7 +287,7 @@ class Transcript(Simulation):
         if writing is not None and "written" in words:
             self.commit(node, writing)
         for other in self.nodes.values():
-            self.unbond(other, node.peer, died=True)
+            self.unbond(other, node.peer, died=True, goodbye="goodbye" in words)
         self._under_way = deque(pair for pair in self._under_way if pair[0] is not node)
 
     def _wipe(self, words: list[str]) -> None:

@@ -16,6 +16,7 @@ from functools import reduce
 from itertools import combinations
 from typing import TYPE_CHECKING, Final
 
+from mosaik.consensus import durability
 from mosaik.primitives.membership import Configuration, Role
 from mosaik.testing.simulation.node import SimNode
 
@@ -35,10 +36,15 @@ class Budget:
         """Whether the good disks are a majority of the voters, in every configuration in force somewhere.
 
         A learner whose disk is lost counts as a voter: the leader may make it one before it hears of that.
+        A volatile learner of a durable group does not, since it is never promoted.
         """
 
         def voters(configuration: Configuration) -> set[bytes]:
-            stores = ((member.replica.store, member.role) for member in configuration.members)
+            stores = (
+                (member.replica.store, member.role)
+                for member in configuration.members
+                if durability.may_vote(configuration, member)
+            )
             return {store for store, role in stores if role is Role.VOTER or lost(store)}
 
         electorates = list(map(voters, self._in_force()))
@@ -89,6 +95,11 @@ class Budget:
     def may_end(self, node: SimNode) -> bool:
         """Whether a process may end by itself: what it held in memory is gone, and nobody may have a disk."""
         return not self.simulation.scenario.in_memory or self.may_lose(node)
+
+    def may_shut_down(self, node: SimNode) -> bool:
+        """Whether a node may close its group: after the goodbye the leader may remove its replica."""
+        never_votes = node.disk.volatile and not self.simulation.scenario.in_memory
+        return never_votes or self.may_lose(node)
 
     def may_lose(self, node: SimNode) -> bool:
         """Whether a majority of the voters still has its disk when this one's is gone."""

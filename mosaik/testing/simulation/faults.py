@@ -177,11 +177,12 @@ class Faults:
         node = self.simulation.any_node()
         if node is None or not node.serving or node.loop is None or node.group is None:
             return
-        if not self._budget.may_end(node):
+        if not self._budget.may_shut_down(node):
             return
         happened()
-        if node.disk.volatile:
-            self.simulation.operator.leaves(node)  # what it knew would be gone
+        self.simulation.operator.leaves(
+            node
+        )  # a volatile replica leaves; a durable one may be replaced
         node.closing = True
         loop, group = node.loop, node.group
 

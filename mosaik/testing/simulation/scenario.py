@@ -51,11 +51,11 @@ class Scenario:
     """One run.
 
     Attributes:
-        nodes: how many found the group.
+        nodes: how many start together; one more if fewer than three of them would be voters.
         newcomers: at most so many join later.
         observers: how many of these never vote.
-        volatile: how many of the last founders keep their log in memory, where it goes with their process;
-            and how many of the last who join later. Founders with a disk stay a majority, or there are none.
+        volatile: how many of the last nodes keep their log in memory, and how many of the last newcomers.
+            With as many as ``nodes`` the group is volatile. Otherwise it is durable, and these are learners.
         clients: how many ask, each one thing at a time.
         think_seconds: mean pause of a client between an answer and the next question.
         seconds: the least virtual time that faults and load last; longer until there were enough of both.
@@ -95,6 +95,16 @@ class Scenario:
         """Nobody has a disk. Whoever may found a history by himself has one: nobody else would hold what he
         acknowledges."""
         return self.volatile >= self.nodes and not self.apart
+
+    @property
+    def initial_learners(self) -> int:
+        """How many volatile replicas are present when a durable group is bootstrapped."""
+        return 0 if self.apart or self.in_memory else min(self.volatile, (self.nodes - 1) // 2)
+
+    @property
+    def initial_voters(self) -> int:
+        """How many replicas bootstrap the group."""
+        return max(self.nodes - self.initial_learners, min(self.nodes, 3))
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "max_voters", max(self.max_voters, self.nodes))

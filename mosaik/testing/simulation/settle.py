@@ -7,9 +7,10 @@ from functools import partial
 from itertools import product
 from typing import TYPE_CHECKING, Any, Final
 
+from mosaik.consensus import durability
 from mosaik.machines import Map
 from mosaik.primitives.errors import GroupTerminated, HistoryLost
-from mosaik.primitives.membership import Role
+from mosaik.primitives.membership import Configuration, Member, Role
 from mosaik.testing.simulation.missing import do_without_some
 from mosaik.testing.simulation.node import SimNode
 from mosaik.testing.simulation.rules import Property
@@ -28,6 +29,8 @@ _AFTER_NO_HARM: Final = 15.0
 #: Virtual seconds after which a dead voter's place is given away; and the share of runs that look at this.
 _GIVEN_AWAY: Final = 10.0
 _STAYS_AWAY: Final = 0.2
+#: Virtual seconds within which a voter that said goodbye is replaced; less than ``dead_voter_timeout``.
+_REPLACED: Final = 4.0
 #: The share of the runs in which no disk stays whole.
 _SCATTERED: Final = 0.25
 #: The key that is only written here.
@@ -56,6 +59,7 @@ def settle(simulation: Simulation) -> None:
         _come_back(simulation, _AFTER_NO_HARM)
         if simulation.chance.random() < _STAYS_AWAY:
             _give_a_place_away(simulation)
+        _replace_after_goodbye(simulation)
         if simulation.chance.random() < _SCATTERED and not simulation.scenario.in_memory:
             scatter_damage(simulation)
             _come_back(simulation)
@@ -94,11 +98,8 @@ def _give_a_place_away(simulation: Simulation) -> None:
     leader = next(node for node in simulation.nodes if node.leading)
     assert leader.core is not None
     configuration = leader.core.view.configuration
-    substitutes = set(configuration.members) - {
-        member for member in configuration.members if member.observer or member.role is Role.VOTER
-    }
     voters = [node for node in simulation.nodes if node.replica in configuration.voters]
-    if len(voters) < 4 and not substitutes:
+    if len(voters) < 4 and not _substitutes(simulation, configuration):
         return
     dead = next(node for node in voters if node is not leader)
     replica = dead.replica
@@ -114,6 +115,45 @@ def _give_a_place_away(simulation: Simulation) -> None:
         f"{dead.name} is dead for {_GIVEN_AWAY:g} s and still has a vote",
     )
     dead.start()
+    _come_back(simulation)
+
+
+def _substitutes(simulation: Simulation, configuration: Configuration) -> list[Member]:
+    """Return the running learners that may take the place of a voter."""
+    running = {node.replica for node in simulation.running()}
+    return [
+        member
+        for member in configuration.members
+        if member.role is Role.LEARNER
+        and member.replica in running
+        and not member.observer
+        and durability.may_vote(configuration, member)
+    ]
+
+
+def _replace_after_goodbye(simulation: Simulation) -> None:
+    """Close the group on a voter, if a learner is ready, and require that the learner gets its place soon."""
+    leader = next(node for node in simulation.nodes if node.leading)
+    assert leader.core is not None
+    before = leader.core.view.configuration
+    if not before.durable or len(before.voters) < 3 or not _substitutes(simulation, before):
+        return
+    node = simulation.chance.choice([n for n in simulation.nodes if n.replica in before.voters])
+    replica, loop, group = node.replica, node.loop, node.group
+    assert loop is not None
+    assert group is not None
+    node.closing = True
+    loop.call_soon(lambda: loop.create_task(group.close()))
+    simulation.run_for(_REPLACED)
+    node.crash(lands=True)
+    after = next(n.core.view.configuration for n in simulation.nodes if n.core is not None)
+    simulation.ledger.counts["replaced after a goodbye"] += 1
+    simulation.ledger.require(
+        replica not in after.voters and len(after.voters) >= len(before.voters),
+        Property.LIVENESS,
+        f"{node.name} said goodbye {_REPLACED:g} s ago and no learner has its place: {after}",
+    )
+    node.start()
     _come_back(simulation)
 
 
@@ -157,10 +197,8 @@ def _what_is_missing(simulation: Simulation, leader: SimNode, staying: list[SimN
     able = {node.replica: node.disk.volatile for node in staying if not node.observer}
     if strangers := voters - able.keys():
         return f"{strangers} have a vote, and are nobody"
-    in_memory = sum(able.values())
-    disks = len(able) - in_memory
-    # Those who forget vote only beside a majority of those who do not, if there are any.
-    could = disks + min(in_memory, disks - 1) if disks else in_memory
+    durable = leader.core.view.configuration.durable
+    could = sum(not (durable and volatile) for volatile in able.values())
     if len(voters) < min(simulation.scenario.max_voters, could):
         return f"of {could} that could vote only {len(voters)} do"
     suspect = [node.name for node in staying if node.suspect]

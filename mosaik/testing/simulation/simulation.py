@@ -163,11 +163,9 @@ class Simulation:
 
     def _run(self) -> None:
         scenario = self.scenario
-        most = scenario.nodes if scenario.in_memory else (scenario.nodes - 1) // 2
-        forgetful = 0 if scenario.apart else min(scenario.volatile, most)
-        for number in range(scenario.nodes):
+        for number in range(scenario.initial_voters + scenario.initial_learners):
             node = self.add()
-            node.disk.volatile = number >= scenario.nodes - forgetful
+            node.disk.volatile = scenario.in_memory or number >= scenario.initial_voters
             node.start()
         if scenario.apart:
             found_apart(self)
@@ -260,7 +258,7 @@ class Simulation:
             bootstrap_delay=0.5,
             forward_timeout=1.0,
             query_timeout=1.0,
-            bootstrap_expect=1 if self.scenario.apart else self.scenario.nodes,
+            bootstrap_expect=1 if self.scenario.apart else self.scenario.initial_voters,
             max_voters=self.scenario.max_voters,
             dead_voter_timeout=6.0,
             leadership=Observer() if observer else None,
@@ -281,7 +279,7 @@ class Simulation:
         there = any(
             self.ledger.histories[each].founded for each in held & self.ledger.histories.keys()
         )
-        expect = _NOBODY if there else self.scenario.nodes
+        expect = _NOBODY if there else self.scenario.initial_voters
         changed = msgspec.structs.replace(
             parameters,
             tail_entries=self.tail_entries,

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from mosaik.consensus import (
+    durability,
     genesis,
     histories,
     lives,
@@ -24,7 +25,7 @@ from mosaik.consensus.messages import (
     ProposeVerdict,
 )
 from mosaik.primitives.entry import EntryKind
-from mosaik.primitives.membership import Replica
+from mosaik.primitives.membership import Member, Replica
 from mosaik.testing.simulation.rules.store import PlainStore
 from tests.consensus.mutants.registry import mutant, nothing
 from tests.consensus.mutants.scenarios import (
@@ -33,8 +34,9 @@ from tests.consensus.mutants.scenarios import (
     MEETING,
     MEETING_UNDER_LOAD,
     OVERLAP,
+    THREE,
 )
-from tests.consensus.simulation import Property
+from tests.consensus.simulation import NodePlan, Property
 from tests.consensus.simulation.faults import Faults
 from tests.consensus.simulation.node import SimNode
 
@@ -130,6 +132,7 @@ def a_majority_of_accepts_founds_two_histories(patch: pytest.MonkeyPatch) -> Non
 @mutant(
     Property.DEAD_STAYS_DEAD,
     scenario=GENESIS,
+    seeds=400,
     ignoring=(
         Property.FOUNDED_BY_ALL,
         Property.NO_BUG_REPORTED,
@@ -264,3 +267,24 @@ def an_erased_store_keeps_its_life(patch: pytest.MonkeyPatch) -> None:
 
     before = lives._erase
     patch.setattr(lives, "_erase", erase)
+
+
+# -- durable and volatile groups --------------------------------------------------------------------
+
+MIXED = replace(CHURN, nodes=(*THREE, NodePlan(volatile=True), NodePlan(volatile=True)))
+
+
+@mutant(Property.DURABLE_VOTERS, scenario=MIXED)
+def a_volatile_learner_is_promoted_in_a_durable_group(patch: pytest.MonkeyPatch) -> None:
+    def may_vote(*_: object) -> bool:
+        return True
+
+    patch.setattr(durability, "may_vote", may_vote)
+
+
+@mutant(Property.DURABLE_VOTERS, scenario=MIXED)
+def replicas_of_both_kinds_bootstrap_together(patch: pytest.MonkeyPatch) -> None:
+    def initial_voters(_: Core, candidates: list[Member]) -> list[Member]:
+        return candidates
+
+    patch.setattr(durability, "initial_voters", initial_voters)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from mosaik.consensus import changes, election, heirs, leaving, step
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import core_of, do, group, said
@@ -87,8 +85,8 @@ def an_heir_may_be_elected_behind_a_broken_link() -> None:
         "nobody votes while the leader wants to go",
         (
             changes.next_voter,
-            "disks_only = balance.spare_vote(core, without=without) is not None",
-            "disks_only = False\n    if core.leave_tokens:\n        return None",
+            "return _best_learner(core)",
+            "return None if core.leave_tokens else _best_learner(core)",
         ),
     ),
 )
@@ -102,29 +100,14 @@ def a_newcomer_is_an_heir() -> None:
     "one that leaves while another one is dead waits until somebody has taken that one's place",
     bug(
         "nobody does, where three are the fewest",
-        (changes._dead, " or _able(core, without=member.replica)", ""),
+        (changes._dead, " or _best_learner(core)", ""),
     ),
 )
 def who_leaves_is_counted_until_the_dead_have_gone() -> None:
     for leaver in (1, 2):
         transcript = group(1, 2, 3)
-        do(transcript, "submit 1 a", "run 1", "crash 3", "run 0.3", "node 4 volatile", "bond all")
+        do(transcript, "submit 1 a", "run 1", "crash 3", "run 0.3", "node 4", "bond all")
         assert f"n{leaver} reports: left" in do(transcript, "run 1.5", f"leave {leaver}", "run 60")
-
-
-@rule(
-    "an only voter does not wait for ever for a disk that takes nothing",
-    bug("it does", (leaving._disk_was_here, "return in_time and ", "return ")),
-)
-def a_full_disk_is_no_heir() -> None:
-    transcript = group(1)
-    do(transcript, "submit 1 a", "run 0.3", "node 2 volatile", "bond all", "run 2")
-    do(transcript, "node 3", "bond all", "run 0.3")
-    disk = core_of(transcript, 3)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(disk.log, "settle", lambda: None)
-        do(transcript, "submit 1 b", "run 1")
-        assert "n1 reports: left" in do(transcript, "leave 1", "run 30")
 
 
 @rule(
@@ -152,7 +135,13 @@ def a_silent_heir_is_none() -> None:
     "nobody takes the place of one that leaves who has only just come: he may be gone again in a moment",
     bug(
         "whoever holds the log does",
-        (changes._let_go, "if wish and balance.last_disk_goes(core):", "if wish:"),
+        (
+            changes.next_change,
+            "_ask_for_proof(core)",
+            "_ask_for_proof(core)\n"
+            "    if core.removing and core.configuration.learners:\n"
+            "        return promote(core, core.configuration.find(core.configuration.learners[0]))",
+        ),
     ),
 )
 def a_newcomer_takes_no_place_in_a_hurry() -> None:

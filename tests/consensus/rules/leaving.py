@@ -6,7 +6,6 @@ import msgspec
 
 from mosaik.consensus import (
     LAST_VOTER,
-    balance,
     changes,
     election,
     heirs,
@@ -172,24 +171,6 @@ def a_leader_hands_over_first() -> None:
     leaders = [n for n in (2, 3) if core_of(transcript, n).is_leader]
     assert len(leaders) == 1
     assert len(core_of(transcript, leaders[0]).configuration.voters) == 2
-
-
-@rule(
-    "the only voter may hand over to a store in memory: none on a disk is left to need a majority",
-    bug(
-        "he counts himself, who goes",
-        (
-            balance.stays,
-            " and not (voter == core.me and core.leave_tokens)",
-            "",
-        ),
-    ),
-)
-def the_last_disk_hands_over_to_memory() -> None:
-    transcript = group(1)
-    do(transcript, "submit 1 a", "run 0.3", "node 2 volatile", "bond all", "run 3")
-    assert "n1 reports: left" in do(transcript, "leave 1", "run 4")
-    assert core_of(transcript, 2).is_leader
 
 
 @rule(
@@ -390,10 +371,10 @@ def who_leaves_does_not_join_after_all() -> None:
 )
 def the_last_voter_leaves_under_load() -> None:
     transcript = group(1)
-    do(transcript, "submit 1 a", "run 0.3", "node 2 volatile", "bond all", "run 8", "submit 1 b")
+    do(transcript, "submit 1 a", "run 0.3", "node 2", "bond all", "run 1", "submit 1 b")
     do(transcript, "deliver persist=1", "leave 1")
     leader = core_of(transcript, 1)
-    for _ in range(100):
+    for _ in range(250):
         do(
             transcript,
             "submit 1 b",
@@ -409,7 +390,7 @@ def the_last_voter_leaves_under_load() -> None:
         "whoever leads hands over",
         (
             leaving._leave_as_leader,
-            " and (needless or changes.leads_in_vain(core))",
+            " and (needless or not core.is_voter)",
             "",
         ),
     ),
@@ -481,7 +462,7 @@ def a_leader_hands_over_to_who_stays() -> None:
     transcript = group(1, 2, 3)
     core = core_of(transcript, 1)
     for gone in (2, 3):
-        core.removing = {core_of(transcript, gone).me: Removal(0.0, [], 1)}
+        core.removing = {core_of(transcript, gone).me: Removal([], 1)}
         chosen = heirs.choose(core)
         assert chosen == core_of(transcript, 5 - gone).me
 

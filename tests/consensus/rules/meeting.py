@@ -193,8 +193,8 @@ def founded_means_committed() -> None:
 
 @rule(
     "of two histories without commands the higher id gives way, so that not both do",
-    bug("both give way", (histories.must_yield, "info.history < core.history", "True")),
-    bug("neither does", (histories.must_yield, "info.history < core.history", "False")),
+    bug("both give way", (histories.must_yield, "(info.volatile, info.history) < ours", "True")),
+    bug("neither does", (histories.must_yield, "(info.volatile, info.history) < ours", "False")),
 )
 def the_higher_id_gives_way() -> None:
     transcript = with_a_stranger(group(1, 2, 3))

@@ -21,7 +21,7 @@ from mosaik.consensus.status import status_of
 from mosaik.primitives.cursor import Cursor
 from tests.consensus.rules.founding import attempt_without_the_third
 from tests.consensus.rules.registry import bug, rule
-from tests.consensus.rules.world import core_of, do, group, said, tell
+from tests.consensus.rules.world import core_of, do, group, mixed_group, said, tell
 from tests.consensus.transcript import Transcript
 
 __all__: list[str] = []
@@ -303,9 +303,8 @@ def a_dead_observer_is_not_waited_for() -> None:
     ),
 )
 def a_disk_is_not_told_to_forget() -> None:
-    transcript = Transcript()
-    do(transcript, "node 1 expect=3", "node 2 3 volatile expect=3", "bond all", "run 1")
-    do(transcript, "submit 1 a", "run 1", "crash 2", "crash 3", "run 3", "start 2", "start 3")
+    transcript = mixed_group("1", "2 3")
+    do(transcript, "crash 2", "crash 3", "run 3", "start 2", "start 3")
     do(transcript, "bond all", "run 10")
     assert core_of(transcript, 1).lost
     assert "mosaik recover" in lost._way_out(core_of(transcript, 1))
@@ -418,9 +417,8 @@ def a_lost_cache_is_given_up() -> None:
 )
 def two_disks_do_not_wait_for_each_other() -> None:
     """Of five, three forget everything. Of the fourth disk the head of the last row is damaged."""
-    transcript = Transcript()
-    do(transcript, "node 1 2 expect=5", "node 3 4 5 volatile", "bond all", "run 1", "submit 1 a")
-    do(transcript, "run 1", *(f"crash {number}" for number in range(1, 6)), "damage 2 3")
+    transcript = mixed_group("1 2", "3 4 5")
+    do(transcript, *(f"crash {number}" for number in range(1, 6)), "damage 2 3")
     transcript._one("2").store.suspect = 1639
     do(transcript, *(f"start {number}" for number in range(1, 6)), "bond all", "run 20")
     assert core_of(transcript, 1).lost

@@ -9,7 +9,7 @@ from mosaik.consensus.landmarks import Landmarks
 from mosaik.consensus.messages import VoteRequest
 from mosaik.primitives.cursor import Cursor
 from tests.consensus.rules.registry import bug, rule
-from tests.consensus.rules.world import answer, core_of, do, group, said, tell
+from tests.consensus.rules.world import answer, core_of, do, group, mixed_group, said, tell
 from tests.consensus.simulation import Property
 from tests.consensus.transcript import Transcript
 
@@ -344,16 +344,7 @@ def one_that_is_never_a_candidate_has_shown_its_log() -> None:
 )
 def a_damaged_command_is_not_given_up() -> None:
     """The others kept everything in memory, and restart."""
-    transcript = Transcript()
-    do(
-        transcript,
-        "node 1 expect=3",
-        "node 2 3 volatile",
-        "bond all",
-        "run 1",
-        "submit 1 a",
-        "run 1",
-    )
+    transcript = mixed_group("1", "2 3")
     before = transcript._one("1").store.hard_state
     do(transcript, "crash 1", "crash 2", "crash 3", "damage 1 3", "wipe 2", "wipe 3")
     do(transcript, "start 1", "start 2", "start 3", "bond all", "run 12")

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import election, leaving, step, suspect
+from mosaik.consensus import changes, election, leaving, step, suspect
 from mosaik.consensus.core import Standing
 from mosaik.consensus.messages import TimeoutNow, Vote, VoteReply, VoteRequest
 from mosaik.primitives.cursor import Cursor
+from mosaik.primitives.membership import Member, Role
 from tests.consensus.rules.registry import bug, rule
-from tests.consensus.rules.world import answer, core_of, do, group, said, tell
+from tests.consensus.rules.world import ask, core_of, do, group, said, tell
 from tests.consensus.transcript import Transcript
 
 __all__: list[str] = []
@@ -91,19 +92,16 @@ def a_promotion_that_is_damaged_has_counted() -> None:
 
 
 def demote(*, after: str = "tick 0") -> tuple[Transcript, int]:
-    """Of three disks a dead one is removed, and one of two stores in memory loses its vote: the disks decide.
+    """One of four voters becomes a learner, as in a log of an earlier version.
 
-    The leader tells nobody else, nor what happened just before, and is gone.
+    The leader tells no other voter of that, nor of what happened just before, and is gone.
     """
-    transcript = Transcript()
-    do(transcript, "node 1 2 5 expect=5", "node 3 4 expect=5 volatile", "bond all", "run 2")
-    leader = core_of(transcript, 1)
-    do(transcript, "crash 5", "remove 1 5")
-    answer(transcript, 1, 2, 3, 4)
-    do(transcript, "deliver persist=1 persist=1 1>2 1>3 1>4 persist=2 persist=3 persist=4")
-    assert len(leader.configuration.voters) == 4
-    do(transcript, after, "deliver 2>1 3>1 4>1")
-    (demoted,) = [n for n in (3, 4) if core_of(transcript, n).me not in leader.configuration.voters]
+    transcript = group(1, 2, 3, 4)
+    leader, demoted = core_of(transcript, 1), 3
+    do(transcript, after)
+    learner = Member(core_of(transcript, demoted).me, Role.LEARNER, observer=True)
+    changes.propose(leader, leader.configuration.with_member(learner))
+    ask(transcript, 1)
     do(transcript, *[f"deliver persist=1 1>{demoted} persist={demoted}"] * 2, "drop all", "crash 1")
     assert not core_of(transcript, demoted).is_voter
     return transcript, demoted
@@ -339,7 +337,7 @@ def a_learner_does_not_stand() -> None:
     ),
     bug(
         "it goes on leading",
-        (leaving.tick, " or (core.is_leader and changes.leads_in_vain(core))", ""),
+        (leaving.tick, " or (core.is_leader and not core.is_voter)", ""),
     ),
 )
 def whoever_alone_knows_of_its_demotion_stands() -> None:

@@ -2,16 +2,30 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import Input, Received
+import pytest
+
+from mosaik.consensus import Input, Received, durability
 from mosaik.consensus.core import Core
 from mosaik.consensus.messages import AnyBody, Envelope, Phase, Status, Target
 from mosaik.primitives.cursor import Cursor
 from mosaik.primitives.entry import EntryKind
-from mosaik.primitives.membership import Replica
+from mosaik.primitives.membership import Configuration, Member, Replica
 from tests.consensus.simulation import Property
 from tests.consensus.transcript import Transcript
 
-__all__ = ["answer", "ask", "core_of", "do", "group", "kinds", "said", "status", "tell"]
+__all__ = [
+    "answer",
+    "ask",
+    "core_of",
+    "do",
+    "group",
+    "kinds",
+    "mixed_group",
+    "said",
+    "status",
+    "tell",
+    "voters",
+]
 
 
 def group(*numbers: int, more: str = "", ignored: frozenset[Property] = frozenset()) -> Transcript:
@@ -21,6 +35,31 @@ def group(*numbers: int, more: str = "", ignored: frozenset[Property] = frozense
     do(transcript, f"node {names} expect={len(numbers)} {more}", "bond all", "run 1")
     assert core_of(transcript, 1).is_leader
     return transcript
+
+
+def mixed_group(durable: str, volatile: str) -> Transcript:
+    """A group with one command and voters of both kinds, as earlier versions made them. n1 leads."""
+
+    def everyone(_: Core, candidates: list[Member]) -> list[Member]:
+        return candidates
+
+    def none(_: Configuration) -> list[Replica]:
+        return []
+
+    transcript = Transcript(frozenset({Property.DURABLE_VOTERS}))
+    count = len(f"{durable} {volatile}".split())
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(durability, "initial_voters", everyone)
+        patch.setattr(durability, "misplaced_voters", none)
+        do(transcript, f"node {durable} expect={count}", f"node {volatile} volatile", "bond all")
+        do(transcript, "run 1", "submit 1 a", "run 1")
+    assert len(voters(transcript, 1)) == count
+    return transcript
+
+
+def voters(transcript: Transcript, number: int) -> list[int]:
+    """The numbers of the voters in a node's newest configuration."""
+    return [voter.peer[0] for voter in core_of(transcript, number).configuration.voters]
 
 
 def do(transcript: Transcript, *commands: str) -> list[str]:

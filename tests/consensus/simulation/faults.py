@@ -41,6 +41,7 @@ class Faults:
         self._actions: dict[str, Callable[[], None]] = {
             "crash": lambda: self._crash(self._any()),
             "crash leader": lambda: self._crash(self._leader()),
+            "shut down": lambda: self._crash(self._any(), goodbye=True),
             "partition": self._partition,
             "isolate leader": self._isolate_leader,
             "deafen": self._deafen,
@@ -144,9 +145,9 @@ class Faults:
 
         self.simulation.after(self.chance.uniform(low, high), run)
 
-    def _crash(self, node: SimNode | None) -> None:
+    def _crash(self, node: SimNode | None, *, goodbye: bool = False) -> None:
         if node is not None:
-            self.simulation.crash(node)
+            self.simulation.crash(node, goodbye=goodbye)
             self._while(0.05, 3.0, lambda: self.simulation.start(node))
 
     def _poison(self) -> None:

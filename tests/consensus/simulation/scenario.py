@@ -18,6 +18,7 @@ GROUP = bytes(range(32))
 FAULTS: Mapping[str, int] = {
     "crash": 4,
     "crash leader": 4,
+    "shut down": 3,
     "partition": 3,
     "isolate leader": 26,
     "deafen": 2,

@@ -113,6 +113,7 @@ class Settling:
 
     def _too_few(self, nodes: list[SimNode]) -> bool:
         founders = [node for node in nodes if not node.parameters.observer]
+        founders = [node for node in founders if not node.parameters.volatile] or founders
         return len(founders) < self.simulation.scenario.expect
 
     def _has_command(self, history: bytes) -> bool:

@@ -166,8 +166,13 @@ class Simulation:
         node.start(self.now, self.chance)
         self.step(node, ())
 
-    def crash(self, node: SimNode, *, write_lands: bool | None = None) -> None:
-        """Ends a process: what was not written is gone, and the write in flight lands or not."""
+    def crash(
+        self, node: SimNode, *, write_lands: bool | None = None, goodbye: bool = False
+    ) -> None:
+        """Ends a process: what was not written is gone, and the write in flight lands or not.
+
+        With ``goodbye`` the peers that see its connections close also hear a goodbye.
+        """
         if not node.up:
             return
         writing = node.stop()
@@ -179,7 +184,7 @@ class Simulation:
         for other in self.nodes.values():
             if other.up and node.peer in other.bonds:
                 delay = self.chance.random() * (0.02 if died else 1.5)
-                self.after(delay, partial(self.unbond, other, node.peer, died))
+                self.after(delay, partial(self.unbond, other, node.peer, died, died and goodbye))
 
     # -- stepping -----------------------------------------------------------------------------------
 
@@ -310,11 +315,11 @@ class Simulation:
         node.bonds.add(other.peer)
         self.step(node, (Bonded(other.peer),))
 
-    def unbond(self, node: SimNode, peer: bytes, died: bool) -> None:
+    def unbond(self, node: SimNode, peer: bytes, died: bool, goodbye: bool = False) -> None:
         """One end of a bond notices that it is gone."""
         if node.up and peer in node.bonds:
             node.bonds.discard(peer)
-            self.step(node, (Unbonded(peer, died),))
+            self.step(node, (Unbonded(peer, died, goodbye),))
 
     # -- explaining ---------------------------------------------------------------------------------
 

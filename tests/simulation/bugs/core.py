@@ -10,6 +10,7 @@ import pytest
 
 from mosaik.consensus import (
     changes,
+    departures,
     election,
     floors,
     following,
@@ -24,7 +25,7 @@ from mosaik.consensus.messages import AppendEntries, RolledBack
 from mosaik.primitives.membership import Replica
 from mosaik.testing.simulation import Property
 from mosaik.testing.simulation.beyond import Beyond
-from tests.consensus.mutants import raft, service
+from tests.consensus.mutants import membership, raft, service
 from tests.simulation.bugs.registry import bug
 
 __all__: list[str] = []
@@ -123,6 +124,21 @@ def nobody_is_promoted(patch: pytest.MonkeyPatch) -> None:
         del core
 
     patch.setattr(changes, "next_voter", next_voter)
+
+
+@bug(Property.DURABLE_VOTERS, seeds=20)
+def a_volatile_learner_is_promoted_in_a_durable_group(patch: pytest.MonkeyPatch) -> None:
+    membership.a_volatile_learner_is_promoted_in_a_durable_group(patch)
+
+
+@bug(Property.LIVENESS, seeds=20)
+def a_goodbye_is_ignored(patch: pytest.MonkeyPatch) -> None:
+    """A voter that closed the group keeps its place until the timeout, although a learner is ready."""
+
+    def on_goodbye(*_: object) -> None:
+        pass
+
+    patch.setattr(departures, "on_goodbye", on_goodbye)
 
 
 @bug(Property.LIVENESS, seeds=20)

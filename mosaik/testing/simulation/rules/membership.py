@@ -14,13 +14,14 @@ from mosaik.consensus.messages import (
 )
 from mosaik.primitives.durable import HardState
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.membership import Replica
+from mosaik.primitives.membership import Configuration, Replica, Role
 from mosaik.testing.simulation.rules import properties
 from mosaik.testing.simulation.rules.ledger import HistoryLedger, Ledger
 from mosaik.testing.simulation.rules.violation import Property
 from mosaik.testing.simulation.rules.watched import Watched
 
 __all__ = [
+    "durable_voters",
     "entry_committed",
     "founded_by_all",
     "identity_is_durable",
@@ -56,6 +57,7 @@ def written(ledger: Ledger, node: Watched, hard: HardState) -> None:
     if hard.attempt is not None and hard.attempt.history == hard.history:
         history = ledger.history(hard.history)
         history.attempt = hard.attempt
+        durable_voters(ledger, history, node, hard.attempt.founders)
         if node.store.last:
             history.accepted.add(node.replica)
 
@@ -156,6 +158,26 @@ def founded_by_all(ledger: Ledger, history: HistoryLedger, node: Watched) -> Non
         bool(founders) and not missing,
         Property.FOUNDED_BY_ALL,
         f"{node.name} founds {history.name} without {len(missing)} of its founders",
+    )
+
+
+def durable_voters(
+    ledger: Ledger, history: HistoryLedger, node: Watched, configuration: Configuration
+) -> None:
+    """A group with a durable initial voter has only durable voters, and no group changes its kind."""
+    if history.attempt is None:
+        return
+    durable = any(not member.volatile for member in history.attempt.founders.members)
+    voters = [member for member in configuration.members if member.role is Role.VOTER]
+    ledger.require(
+        not (durable and any(voter.volatile for voter in voters)),
+        Property.DURABLE_VOTERS,
+        f"{node.name} gives a volatile replica a vote in the durable group {history.name}",
+    )
+    ledger.require(
+        configuration.durable == durable,
+        Property.DURABLE_VOTERS,
+        f"{node.name} changes the kind that {history.name} had at bootstrap",
     )
 
 

@@ -35,6 +35,7 @@ class Property(StrEnum):
     TOLD = "What is Said to be Done is Done"
     # Membership.
     ONE_CHANGE = "One Change at a Time"
+    DURABLE_VOTERS = "Only Durable Replicas Vote in a Durable Group"
     FOUNDED_FIRST = "Commands and Changes Follow a Committed Founding"
     FENCED = "Nothing Follows a Dissolve"
     FOUNDED_BY_ALL = "Founded by All"

@@ -151,6 +151,7 @@ def _grow(ledger: Ledger, node: Watched, leadership: Leadership) -> None:
             membership.founded_by_all(ledger, history, node)
         elif entry.kind is EntryKind.CONFIG:
             new = configuration_codec.decode(entry.payload)
+            membership.durable_voters(ledger, history, node, new)
             properties.one_change(
                 ledger, history, node, (entry.index, new), _configuration_at(node, entry.index - 1)
             )
