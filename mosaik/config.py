@@ -96,6 +96,8 @@ class GroupSection(msgspec.Struct, frozen=True, kw_only=True):
         issuer: only tickets of this issuer count (``iss``).
         audience: only tickets for this audience count (``aud``).
         ticket_file: the file with this node's own ticket.
+        leave_on_shutdown: on SIGTERM or SIGINT, ``mosaik node`` leaves the group and deletes its log. For
+            nodes whose data directory does not outlive them.
     """
 
     key_file: str | None = None
@@ -104,6 +106,7 @@ class GroupSection(msgspec.Struct, frozen=True, kw_only=True):
     issuer: str | None = None
     audience: str | None = None
     ticket_file: str | None = None
+    leave_on_shutdown: bool = False
 
     @property
     def has_tickets(self) -> bool:

@@ -25,7 +25,7 @@ from mosaik.config import PATH_VARIABLE, Config
 from mosaik.groups import ConsensusConfig, Group, GroupKey
 from mosaik.machines import Map, StateMachine
 from mosaik.network import Network
-from mosaik.primitives.errors import ConfigError
+from mosaik.primitives.errors import ConfigError, LastVoter, OutcomeUnknown
 
 __all__ = ["DEFAULT_FILE", "group_parts", "load_config", "node", "run", "serve", "text_map"]
 
@@ -56,6 +56,11 @@ _COMMANDS: Final = {
 @click.option("--key-file", help="The file with the group's key.")
 @click.option("--machine", help="What makes the state machine, package.module:name.")
 @click.option("--allow-group-access", is_flag=True, help="Accept group-accessible key files.")
+@click.option(
+    "--leave-on-shutdown/--no-leave-on-shutdown",
+    default=None,
+    help="On SIGTERM or SIGINT, leave the group and delete this node's log.",
+)
 @click.option("--events", is_flag=True, help="Say what happens on standard output, as JSON lines.")
 @click.option("--control", is_flag=True, hidden=True, help="Answer requests on standard input.")
 @click.option("--parent", type=int, hidden=True, help="Die with this process.")
@@ -70,6 +75,7 @@ def node(
     key_file: str | None,
     machine: str | None,
     allow_group_access: bool,
+    leave_on_shutdown: bool | None,
     events: bool,
     control: bool,
     parent: int | None,
@@ -89,6 +95,7 @@ def node(
         "storage.url": storage,
         "group.key_file": key_file,
         "group.machine": machine,
+        "group.leave_on_shutdown": leave_on_shutdown,
     }
     settings = partial(load_config, path, arguments)
     config = settings()
@@ -182,6 +189,8 @@ async def serve(
                 ends.append(answer_requests(group, machine, report))
             async with _operated(network, group):
                 await _first(ends)
+            if config.group.leave_on_shutdown:
+                await _leave(group, report)
     report("stopped")
 
 
@@ -190,6 +199,18 @@ def _default_signals() -> None:
     signal.set_wakeup_fd(-1)
     for signum in (signal.SIGTERM, signal.SIGINT):
         signal.signal(signum, signal.SIG_DFL)
+
+
+async def _leave(group: Group[Any, Any, Any], report: Report) -> None:
+    """Leave the group before the node stops. If the group does not confirm that, keep the log."""
+    try:
+        await group.leave()
+    except (LastVoter, OutcomeUnknown) as error:
+        logging.getLogger("mosaik.node").warning(
+            "could not leave the group, so this node stops and keeps its log: %s", error
+        )
+    else:
+        report("left")
 
 
 async def _renew_when(asked: asyncio.Event, network: Network, reread: Callable[[], Config]) -> None:

@@ -90,3 +90,43 @@ async def test_a_node_is_asked_and_backed_up_while_it_works(tmp_path: Path) -> N
         assert {f"key-{number}" for number in range(20)} <= items.keys()
         index, _ = await node.execute(Map.Insert("after", "all"))
         assert index > restored["entries"]
+
+
+@pytest.mark.slow
+async def test_node_leaves_on_shutdown_unless_it_is_the_last_voter(tmp_path: Path) -> None:
+    async with Cluster(tmp_path, nodes=2, storage="sqlite", consensus=FAST) as cluster:
+        for node in cluster.nodes:
+            node.settings["group"]["leave_on_shutdown"] = True
+            await node.restart()
+        await cluster.online()
+        first = await cluster.leader()
+        (last,) = [node for node in cluster.nodes if node is not first]
+        await first.execute(Map.Insert("key", "red"))
+        await first.stop()
+        assert "left" in [event["event"] for event in first.process.events]
+        found = await mosaik("node", "inspect", "--data-dir", str(last.data_dir))
+        assert [member["peer"] for member in found["group"]["members"]] == [str(last.peer)]
+        await last.stop()
+        assert "left" not in [event["event"] for event in last.process.events]
+        await last.start()
+        await last.until("online")
+        assert await last.query(Map.Get("key")) == "red"
+
+
+@pytest.mark.slow
+async def test_backup_of_a_volatile_group_restored_as_a_new_cluster_is_durable(
+    tmp_path: Path,
+) -> None:
+    async with Cluster(tmp_path, nodes=1, storage="memory", consensus=FAST) as cluster:
+        node = await cluster.leader()
+        await node.execute(Map.Insert("key", "red"))
+        place, file = ("--data-dir", str(node.data_dir)), str(tmp_path / "the.backup")
+        assert (await mosaik("node", "inspect", *place))["group"]["kind"] == "volatile"
+        await mosaik("node", "backup", file, *place)
+        await node.stop()
+        await mosaik("log", "restore", file, "sqlite", *place, "--new-history", "--yes")
+        node.settings["storage"]["url"] = "sqlite"
+        await node.start()
+        await node.until("online")
+        assert await node.query(Map.Get("key")) == "red"
+        assert (await mosaik("node", "inspect", *place))["group"]["kind"] == "durable"
