@@ -12,6 +12,7 @@ from mosaik.consensus import Recovered
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.loans import Found
 from mosaik.groups.node import Node
+from mosaik.machines import Map, StateMachine
 from mosaik.primitives.codec import Codec
 from mosaik.primitives.digest import short
 from mosaik.primitives.durable import WriteBatch
@@ -361,14 +362,14 @@ async def open_log(
     choice: StorageChoice,
     config: GroupConfig,
     node: Node,
-    command: Any,
+    machine: StateMachine[Any, Any, Any],
     applied: int,
     damaged: CorruptEntry | None = None,
 ) -> OpenedLog:
     """Opens the log of a group, off the event loop.
 
     Args:
-        command: the type that commands decode into.
+        machine: the group's state machine; only its types are read.
         applied: an index whose checksum the caller wants to compare.
         damaged: what was found when the log was opened or read, and nobody could give back: it is to be
             opened without that, and what follows.
@@ -378,7 +379,8 @@ async def open_log(
         StorageError: it cannot be opened. ConfigError: it is not fit for this group.
     """
     identity = _identity_of(config, node)
-    decode = Codec[Any](command).decode
+    decode = Codec[Any](machine.command_type).decode
+    former = machine.former_signature() if isinstance(machine, Map) else None
     given = choice.storage if isinstance(choice.storage, GroupLog) else None
     writer = await _open_writer(choice, node)
 
@@ -396,6 +398,8 @@ async def open_log(
 
     def work() -> OpenedLog:
         _require_fitness(choice, node, writer.environment)
+        if former is not None and isinstance(writer.store, EngineEnvironment):
+            writer.store.upgrade_machine(identity, former)
         if damaged is None or _is_there(writer.environment, identity, damaged.index):
             return opened(distrusted=False)
         found = damaged

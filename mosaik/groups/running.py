@@ -238,7 +238,7 @@ class RunningGroup:
             self.storage,
             config,
             self.node,
-            self.machine.command_type,
+            self.machine,
             self.replica.applier.applied,
             self._damaged,
         )

@@ -160,6 +160,19 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
     def signature(self) -> Digest:
         return self._signature
 
+    def former_signature(self) -> Digest | None:
+        """Returns the signature that earlier versions of mosaik derived from a JSON schema; None if unknown.
+
+        A log stored under it is moved to the present signature when it is first opened.
+        """
+        if self.signature() != self._signature:  # a subclass names itself
+            return None
+        try:
+            schemas = [msgspec.json.schema(each) for each in (self._key, self._value)]
+            return _SIGNATURE.derive(msgspec.json.encode(schemas, order="sorted"))
+        except (TypeError, ValueError):  # earlier versions refused such a Map
+            return None
+
     def apply(self, command: MapCommand[K, V], context: ApplyContext) -> Any:
         if not isinstance(command, _Clear) and not _has_hash(command.key):
             # Absent it is, and absent it stays.

@@ -105,7 +105,7 @@ def _by_value(part: inspect.Type) -> bool:
     """Whether a class of fields is hashed by its fields, which nobody can change."""
     if isinstance(part, inspect.StructType):
         config = class_of(part).__struct_config__
-        return config.frozen and config.eq
+        return bool(config.frozen and config.eq)
     if isinstance(part, inspect.DataclassType):
         made_of = class_of(part)
         if dataclasses.is_dataclass(made_of):

@@ -99,7 +99,7 @@ class EngineEnvironment(HeldEngine):
             slot = self._slots.get(identity.group)
             if slot is None:
                 with self._mapped():
-                    self._upgrade(identity)
+                    self._upgrade(identity, identity)
                     slot = self._open(engine, identity)
                 self._slots[identity.group] = slot
             check_parts(identity, slot.identity, self.url)
@@ -394,11 +394,24 @@ class EngineEnvironment(HeldEngine):
 
     # -- opening a log ------------------------------------------------------------------------------
 
-    def _upgrade(self, identity: LogIdentity) -> None:
+    def upgrade_machine(self, identity: LogIdentity, former: bytes) -> None:
+        """Gives this identity to a log that an earlier version stored under the machine signature ``former``.
+
+        Does nothing if there is no such log, or if it differs in anything else.
+        """
+        with self._lock, self._mapped():
+            self._usable()
+            check_identity(identity, self._record, self.url)
+            identity = plain(identity)
+            self._upgrade(
+                identity, replace(identity, parts={**identity.parts, "machine": former.hex()})
+            )
+
+    def _upgrade(self, identity: LogIdentity, stored_as: LogIdentity) -> None:
         """Moves a log that an earlier version stored under another group id to the present id."""
         if self._records.find(identity.group) is not None:
             return
-        former = self._records.former(identity)
+        former = self._records.former(stored_as)
         if former is None:
             return
         try:

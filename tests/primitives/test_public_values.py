@@ -76,7 +76,9 @@ def public_classes() -> list[type[Any]]:
 def is_value(cls: type[Any]) -> bool:
     if inspect.isabstract(cls) or cls.__name__ in HANDLES:
         return False
-    return issubclass(cls, BaseException | enum.Enum) or cls.__eq__ is not object.__eq__
+    return issubclass(cls, BaseException | enum.Enum) or any(
+        "__eq__" in vars(base) for base in cls.__mro__[:-1]
+    )
 
 
 def is_signing_key(cls: type[Any]) -> bool:

@@ -9,7 +9,8 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta, tzinfo
 from decimal import Decimal
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, Generic, NamedTuple, NewType, TypedDict, TypeVar
+from types import new_class
+from typing import Annotated, Any, ClassVar, Generic, NamedTuple, NewType, TypedDict, TypeVar, cast
 from uuid import UUID
 
 import msgspec
@@ -79,7 +80,7 @@ def of(generic: Any, *args: Any) -> Any:
 
 
 def inherited(bad: Any) -> Any:
-    return type(Box)("Child", (Box,), {"__orig_bases__": (of(Box, bad),)})
+    return new_class("Child", (of(Box, bad),))
 
 
 REFUSED: list[tuple[Any, str]] = [
@@ -100,7 +101,7 @@ REFUSED: list[tuple[Any, str]] = [
 PLACES: list[tuple[Any, str]] = [
     (lambda bad: msgspec.defstruct("Order", [("note", bad)]), "Order.note"),
     (lambda bad: NamedTuple("Row", [("cell", of(list, bad))]), "Row.cell[item]"),
-    (lambda bad: TypedDict("Form", {"entry": bad}), "Form.entry"),
+    (lambda bad: cast("Any", TypedDict)("Form", {"entry": bad}), "Form.entry"),
     (lambda bad: of(dict, bad, int), "[key]"),
     (lambda bad: of(tuple, Annotated[int, Meta(ge=0)], of(dict, str, bad)), "[1][value]"),
     (lambda bad: of(Box, of(Crate, bad)), "Box.content.content[item]"),
