@@ -93,12 +93,11 @@ class ClassPlugin:
         ConfigError: the class does not implement `Storage`.
     """
 
-    drivers: Final = ()
-    install: Final = ""
-    api_version: Final = API_VERSION
-
     def __init__(self, scheme: str, cls: type | None = None) -> None:
         self.scheme: Final = scheme
+        self.drivers: Final = ()
+        self.install: Final = ""
+        self.api_version: Final = API_VERSION
         self._cls = cls
         self.options: type[msgspec.Struct] = _PythonOptions
         self.capabilities = frozenset[Capability]()
@@ -202,17 +201,22 @@ def _location_of(cls: type) -> inspect.Parameter | None:
 
 def _options_of(cls: type) -> type[msgspec.Struct]:
     """The constructor's other parameters as a struct. A parameter without a type or default is a string."""
-    parameters = list(inspect.signature(cls).parameters.values())
+    try:
+        signature = inspect.signature(cls, eval_str=True)
+    except NameError:  # an annotation names something that is imported only for type checkers
+        signature = inspect.signature(cls)
+    parameters = list(signature.parameters.values())
     fields: list[Any] = []
     for each in parameters[1 if _location_of(cls) else 0 :]:
         if each.kind not in {each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY}:
             continue
         required = each.default is each.empty
-        of = each.annotation
-        if of is each.empty:
-            of = Any if required or each.default is None else type(each.default)
+        of: object = each.annotation
+        if of is each.empty or isinstance(of, str):
+            default: object = each.default
+            of = Any if required or default is None else type(default)
         fields.append((each.name, of) if required else (each.name, of, each.default))
-    return msgspec.defstruct("Options", fields, module=cls.__module__, frozen=True, kw_only=True)
+    return msgspec.defstruct("Options", fields, frozen=True, kw_only=True)
 
 
 def _beside(store: Storage[Any]) -> Beside | None:

@@ -259,7 +259,7 @@ def native_url(store: object) -> StorageURL | None:
 def _url(
     scheme: str, path: str | os.PathLike[str], sync: str, **sizes: int | str | None
 ) -> StorageURL:
-    if not isinstance(path, str | os.PathLike) or not os.fspath(path) or "://" in os.fspath(path):  # pyright: ignore[reportUnnecessaryIsInstance]  # callers may be untyped
+    if not _is_path(path):
         raise ConfigError(
             f"a {scheme} store class takes a file system path; pass a URL to with_log_storage directly"
         )
@@ -273,6 +273,12 @@ def _url(
             except ValueError as error:
                 raise ConfigError(f"{name}: {error}") from None
     return StorageURL.of_path(scheme, Path(path).absolute(), query)
+
+
+def _is_path(path: object) -> bool:
+    return isinstance(path, os.PathLike) or (
+        isinstance(path, str) and path != "" and "://" not in path
+    )
 
 
 def _key(window: int) -> bytes:
