@@ -35,11 +35,13 @@ class Ending(NamedTuple):
         code: the close reason's number.
         reason: in words.
         died: the other side's socket closed, or it said that it goes: it will not speak again soon.
+        departed: its goodbye arrived, and so did everything that it sent before.
     """
 
     code: int
     reason: str
     died: bool
+    departed: bool = False
 
     @property
     def goodbye(self) -> bool:
@@ -122,7 +124,9 @@ class Bond:
         if isinstance(message, Ping):
             self.send(Pong())
         elif isinstance(message, Departure):
-            self._finish(Ending(CloseReason.GRACEFUL_SHUTDOWN, message.reason, died=True))
+            self._finish(
+                Ending(CloseReason.GRACEFUL_SHUTDOWN, message.reason, died=True, departed=True)
+            )
             self._link.close(CloseReason.SUCCESS, "goodbye")
         elif not isinstance(message, Pong):
             self._on_message(self, message)

@@ -34,6 +34,8 @@ R = TypeVar("R")
 class Group(Generic[C, Q, R]):
     """One handle of a group. Several handles may share one running group; the last one closes it.
 
+    Handles of the same running group are equal. A handle that is garbage collected counts as closed.
+
     What it is asked to do begins when a method is called, not when its answer is awaited, and calls on
     one handle keep their order. Everything raises `GroupTerminated`, with the reason as its cause,
     once the group has ended.
@@ -111,6 +113,9 @@ class Group(Generic[C, Q, R]):
     def execute(self, command: C) -> Pending[Applied[R]]:
         """Replicates a command; resolves when this node's machine has applied it.
 
+        While no leader accepts it, as during a leadership transfer, the command is held for up to
+        ``forward_timeout`` and sent again.
+
         Returns:
             The command's index, carrying the machine's answer as ``.result``.
 
@@ -173,6 +178,8 @@ class Group(Generic[C, Q, R]):
     def _require_open(self) -> None:
         if self._running.over:
             raise self._running.terminated()
+        if self._running.closing:
+            raise GroupTerminated(f"the group {self.id.short} is being closed on this node")
         if not self._open:
             raise GroupTerminated(
                 f"this handle of the group {self._running.config.group_id.short} was closed; the group runs "
@@ -323,6 +330,7 @@ class Group(Generic[C, Q, R]):
     async def close(self) -> None:
         """Closes this handle. With the last one the group pauses on this node.
 
+        Commands and queries that are still open get up to ``forward_timeout`` to finish.
         A pause changes nothing for the others but that this replica is silent: it hands leadership
         over first and keeps its vote, unless the leader replaces it with a learner or removes it from an even
         number of voters. A replica on memory storage leaves instead, unless it is the last voter.
@@ -350,15 +358,22 @@ class Group(Generic[C, Q, R]):
     ) -> None:
         await self.close()
 
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Group):
+            return NotImplemented
+        return self._running is other._running
+
+    def __hash__(self) -> int:
+        return hash(self._running)
+
     def __del__(self) -> None:
         if getattr(self, "_open", False) and self._pid == os.getpid():
-            running = self._running
-            if not running.over:
+            over = self._running.over
+            self._running.handle_dropped()  # first: a warning filter may raise
+            if not over:
                 warnings.warn(
                     f"{self!r} was never closed", ResourceWarning, stacklevel=2, source=self
                 )
-            if not self._loop.is_closed():
-                self._loop.call_soon_threadsafe(running.forgotten)
 
     def __repr__(self) -> str:
         state = "ended" if self._running.over or not self._open else "running"

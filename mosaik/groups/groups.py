@@ -92,6 +92,8 @@ class Groups:
             raise ConfigError("the network is closed; join groups while it is open")
         storage = storage.resolve(self._node)
         running = self._active.get(config.group_id)
+        if running is not None:
+            running.release_dropped()
         if running is None or running.over or running.closing:
             _require_unused(machine, running)
             after = running.task if running is not None else None

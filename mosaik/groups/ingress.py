@@ -77,11 +77,8 @@ class Ingress:
             # could take a later batch where an earlier one was refused, and break the caller's order.
             # In another history it would do what the caller was told is certainly not done.
             if (forward.history, forward.term) != led:
-                bond.send(
-                    ForwardRefused(
-                        forward.token, "this node does not lead that term, or cannot write"
-                    )
-                )
+                reason = "this node does not lead that term, or cannot write"
+                bond.send(ForwardRefused(forward.token, reason, retry=True))
             elif not bond.is_terminated and self._readable(bond, forward):
                 admitted.append((bond, forward))
                 count += len(forward.payloads)
@@ -103,4 +100,4 @@ class Ingress:
         if isinstance(answer, Accepted):
             bond.send(ForwardAccepted(token, answer.first, answer.term))
         else:
-            bond.send(ForwardRefused(token, answer.reason))
+            bond.send(ForwardRefused(token, answer.reason, retry=True))

@@ -24,6 +24,13 @@ Calls keep their order because flights in the air always belong to one leader of
 * when a flight fails, everything given after it and not applied yet fails with it. (A flight that is
   still unanswered then is *doomed*: its answer only decides how it fails. So nothing is sent behind it.)
 
+Commands that no leader has appended are *held*: none is known, it cannot be reached, it refused them for the
+moment (as it does during a leadership transfer), or it shut down in order without answering. A refused flight
+is *returned*. It goes back to the front of the queue once every flight in the air has been answered, and is
+sent again. Only a flight that is in no log is returned, so no command is applied twice. If the leader accepts
+a later flight instead, the order cannot be kept, and both fail. To make that rare, one flight at a time is
+sent until one is accepted. Commands that have been held for ``patience`` seconds fail as `Offline`.
+
 A leader that falls silent decides nothing. Once the stream's leader is not the leader any more, or has
 not answered, for ``patience`` seconds, its flights end as *unknown*. So they do when he lives and yet nothing
 is committed, as when the disks of most members are full; that may be a slow disk, and is waited for longer.
@@ -42,6 +49,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple, Protocol
 
 from mosaik.groups.call import Call
+from mosaik.groups.hold import Backoff, Hold
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.errors import MosaikError
 
@@ -62,8 +70,11 @@ _STANDSTILL: Final = 5
 #: Until something is applied, so many signs of a long message are an excuse for silence. There is one a
 #: heartbeat, and no end of them where a link breaks each time, and the same is sent again.
 _EXCUSES: Final = 300
+#: The part of the timeout for which applying waits for a former leader's answers.
+_LATE_ANSWERS: Final = 0.25
 
 _term = attrgetter("term")
+_token = attrgetter("token")
 
 
 class Leadership(NamedTuple):
@@ -105,7 +116,7 @@ class Pipeline:
 
     Args:
         port: hands flights to the leader.
-        patience: seconds after which a silent leader makes an outcome unknown.
+        patience: seconds after which a silent leader makes an outcome unknown, and held commands fail.
     """
 
     def __init__(self, port: Port, patience: float) -> None:
@@ -116,6 +127,12 @@ class Pipeline:
         #: Flights without an answer, and then the accepted ones; each in the order of their sending.
         self._sent: deque[_Flight] = deque()
         self._accepted: deque[_Flight] = deque()
+        #: Flights that were refused for the moment. Their commands count as queued.
+        self._returned: list[_Flight] = []
+        self._hold = Hold(patience)
+        self._backoff = Backoff(patience)
+        #: When held commands are sent again, or fail.
+        self._retry_at = float("inf")
         #: The token of the flight whose answer was the next to come; 0 when the time for it begins anew.
         self._awaited = 0
         self._stream: Leadership | None = None
@@ -136,11 +153,20 @@ class Pipeline:
     @property
     def queued(self) -> bool:
         """Some commands have not been sent yet."""
-        return bool(self._queue)
+        return bool(self._queued)
+
+    def calls(self) -> list[Call]:
+        """The calls that have undecided commands."""
+        flights = (*self._accepted, *self._sent, *self._returned)
+        return [*dict.fromkeys(call for flight in flights for call in flight.owners), *self._queue]
 
     @property
     def deadline(self) -> float:
         """When `advance` has to be called again at the latest, if nothing else happens."""
+        return min(self._answer_deadline, self._retry_at)
+
+    @property
+    def _answer_deadline(self) -> float:
         silent_since = self._astray_since
         if self._sent:
             silent_since = min(silent_since, self._sent[0].awaited_since)
@@ -151,27 +177,39 @@ class Pipeline:
 
     def put(self, call: Call) -> None:
         """Takes the commands of one call."""
+        if not self._hold.admit(call):
+            call.not_done(f"too many commands are waiting for a leader ({self._hold.reason})")
+            return
         self._queue.append(call)
         self._queued += len(call.commands)
 
-    def advance(
-        self, leadership: Leadership | None, now: float, why: str = "no leader is known"
-    ) -> bool:
+    def advance(self, leadership: Leadership | None, now: float, unwritable: str = "") -> bool:
         """Sends what may be sent; True when more could be sent in a later turn.
 
         Args:
-            leadership: who leads at this moment, if anything can be given to him.
+            leadership: the current leader, if one is known.
             now: the event loop's clock.
-            why: what to say of commands that cannot be given to anybody.
+            unwritable: why this node's store takes no writes, if so. Commands then fail at once.
         """
+        self._retry_at = float("inf")
+        why = unwritable or "no leader is known"
+        if unwritable:
+            leadership = None
         if self._sent or self._accepted:
             self._watch(leadership, now, why)
             if leadership != self._stream and (self._sent or self._accepted):
                 return False
+        if self._sent and self._hold.reason:
+            return False  # the answers decide whether the returned flights can be sent again
+        self._requeue()
         if not self._queue:
             return False
-        if leadership is None:
+        if unwritable:
             self._drop_queue(why)
+            return False
+        if leadership is None:
+            self._hold.reason = why
+        if (self._hold.reason and self._waits(leadership, now)) or leadership is None:
             return False
         if self._sent and self._sent[-1].doomed:
             return False  # what is given now fails with it
@@ -183,7 +221,31 @@ class Pipeline:
             return False
         if self._prove_first():
             self._send(leadership, now)
-        return bool(self._queue)
+        return self.queued
+
+    def _waits(self, leadership: Leadership | None, now: float) -> bool:
+        """Whether held commands cannot be sent yet. Fails them if their time is over."""
+        hold, due = self._hold, self._backoff.due(leadership)
+        hold.start_timer(now)
+        if due == float("-inf"):
+            return False  # a new leader gets an attempt, even if the former one's flights used up the time
+        if now >= hold.deadline:
+            self._drop_queue(f"no leader accepted it within {self._patience:g} s ({hold.reason})")
+            return True
+        if now < due:
+            self._retry_at = min(due, hold.deadline)
+        return now < due
+
+    def apply_from(self, leadership: Leadership | None, now: float) -> float:
+        """The time from which newly committed entries should be applied.
+
+        A new leader's entries may arrive before the former leader's answers, and a command that is applied
+        before its index is known has an unknown outcome. So the answers get a moment to arrive.
+        """
+        if not self._sent or leadership == self._stream:
+            return now
+        self._astray_since = min(self._astray_since, now)
+        return self._astray_since + _LATE_ANSWERS * self._patience
 
     def _prove_first(self) -> bool:
         """Goes on proving the first call in the queue; True when it may be sent."""
@@ -207,7 +269,7 @@ class Pipeline:
         elif self._moved:
             self._still_since = now
         self._moved = False
-        if now >= self.deadline:
+        if now >= self._answer_deadline:
             if leadership is not None:
                 why = "the leader fell silent or changed in flight, or commits nothing"
             self.lose_all(why)
@@ -219,10 +281,9 @@ class Pipeline:
         self._in_air += len(owners)
         self._bytes_in_air += size
         self._bytes_unanswered += size
+        self._backoff.attempt(leadership, now)
         if not self._port.dispatch(leadership, flight.token, payloads):
-            why = "the leader cannot be reached from here"
-            self._abandon([flight], why)
-            self._drop_queue(why)
+            self._return(flight, "the leader cannot be reached from here")
             return
         self._stream = leadership
         self._astray_since = float("inf")
@@ -268,11 +329,13 @@ class Pipeline:
             return  # decided meanwhile
         flight = self._sent.popleft()
         late = self._stream is None or term != self._stream.term or first <= applied
-        if flight.doomed or late:
+        if flight.doomed or late or self._follows_returned(flight):
             failed = "a command given before it failed"
             self._lose(flight, "the leader's answer came too late to tell" if late else failed)
             self._doom(flight, "a command given before it has an unknown outcome")
         else:
+            if not self._returned:
+                self._hold.end()
             flight.first = first
             self._bytes_unanswered -= flight.size
             self._moved = self._moved or not self._accepted
@@ -283,13 +346,27 @@ class Pipeline:
     def _asked(self, peer: bytes) -> bool:
         return self._stream is not None and self._stream.peer == peer
 
-    def refused(self, peer: bytes, token: int, reason: str) -> None:
-        """The leader did not append a flight and will not; see `accepted`. Earlier ones may still wait."""
+    def refused(self, peer: bytes, token: int, reason: str, *, retry: bool = False) -> None:
+        """The leader did not append a flight and will not; see `accepted`. Earlier ones may still wait.
+
+        Args:
+            retry: the reason is temporary, so the commands are held and sent again.
+        """
         flight = next((each for each in self._sent if each.token == token), None)
-        if flight is not None and self._asked(peer):
-            self._sent.remove(flight)
+        if flight is None or not self._asked(peer):
+            return
+        self._sent.remove(flight)
+        if retry and not flight.doomed:
+            self._return(flight, reason)
+        else:
             self._abandon([flight], reason)
             self._doom(flight, "a command given before it failed")
+
+    def departed(self, peer: bytes) -> None:
+        """A peer said goodbye. It answers a flight before it stores or replicates any of it, and its
+        goodbye follows all its answers on the link. So the unanswered flights are in no log."""
+        for flight in list(self._sent):
+            self.refused(peer, flight.token, "the leader shut down", retry=True)
 
     def busy(self, peer: bytes) -> None:
         """A part of a long message arrived, from this peer or at it: what waits behind it cannot come yet."""
@@ -307,6 +384,30 @@ class Pipeline:
                 self._lose(self._sent.popleft(), why)
             self._drop_queue("a command given before it has an unknown outcome")
 
+    # -- holding ------------------------------------------------------------------------------------
+
+    def _return(self, flight: _Flight, reason: str) -> None:
+        """Takes back a flight that is in no log."""
+        for call in flight.owners:
+            call.sent -= 1
+        self._release(flight)
+        self._queued += len(flight.owners)
+        self._returned.append(flight)
+        self._hold.reason = reason
+
+    def _follows_returned(self, flight: _Flight) -> bool:
+        return any(returned.token < flight.token for returned in self._returned)
+
+    def _requeue(self) -> None:
+        """Puts the calls of the returned flights back at the front of the queue, in their order."""
+        if not self._returned:
+            return
+        for flight in sorted(self._returned, key=_token, reverse=True):
+            for call in reversed(flight.owners):
+                if not self._queue or self._queue[0] is not call:
+                    self._queue.appendleft(call)
+        self._returned = []
+
     # -- from the log -------------------------------------------------------------------------------
 
     def landed(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
@@ -315,6 +416,9 @@ class Pipeline:
         self._excuses = _EXCUSES
         if self._stream is None or not (self._accepted or self._sent):
             return
+        if not self._sent:
+            # This node is working through the log, which will decide the accepted flights.
+            self._astray_since = float("inf")
         term = self._stream.term
         low, high = 0, len(entries)
         if entries[0].term != term or entries[-1].term != term:
@@ -375,9 +479,8 @@ class Pipeline:
                 self._release(flight)
                 for call in flight.owners:
                     call.ends(error)
-        while self._queue:
-            self._queue.popleft().ends(error)
-        self._queued = 0
+        for call in self._empty_queue():
+            call.ends(error)
 
     def _doom(self, failed: _Flight, why: str) -> None:
         """What was given after a flight that failed fails with it."""
@@ -387,9 +490,18 @@ class Pipeline:
         self._drop_queue(why)
 
     def _drop_queue(self, why: str) -> None:
-        while self._queue:
-            self._queue.popleft().not_done(why)
-        self._queued = 0
+        for flight in self._sent:
+            flight.doomed = flight.doomed or self._follows_returned(flight)
+        for call in self._empty_queue():
+            call.not_done(why)
+
+    def _empty_queue(self) -> deque[Call]:
+        """Removes and returns the calls that wait to be sent, the held ones included."""
+        self._requeue()
+        calls, self._queue, self._queued = self._queue, deque(), 0
+        self._hold.end()
+        self._retry_at = float("inf")
+        return calls
 
     def _abandon(self, flights: Sequence[_Flight], why: str) -> None:
         """Nothing more of these flights is done. All are excluded before any call hears of it, since

@@ -1,4 +1,8 @@
-"""Strong queries of this node: first an index at which a read is linearizable, then the answer."""
+"""Strong queries of this node: first an index at which a read is linearizable, then the answer.
+
+A query whose read index is refused, as during a leader change, is held and asked again until its timeout. An
+index that is confirmed later is as good: it covers everything that was acknowledged before the query began.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +12,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from mosaik.groups.applier import SLICE
+from mosaik.groups.hold import Backoff
 from mosaik.groups.outcome import Pending
 from mosaik.primitives.errors import GroupTerminated, QueryOffline
 
@@ -37,13 +42,15 @@ class _Question(NamedTuple):
 class _Batch:
     """Questions that were asked in one turn of the loop, and share one round to the leader."""
 
-    __slots__ = ("deadline", "index", "questions")
+    __slots__ = ("deadline", "index", "questions", "refusal")
 
     def __init__(self, questions: list[_Question], deadline: float) -> None:
         self.questions = questions
         self.deadline = deadline
         #: What has to be applied first; unknown until the leader has answered.
         self.index: int | None = None
+        #: Why the last attempt was refused, if one was.
+        self.refusal = ""
 
 
 class Reads:
@@ -65,16 +72,25 @@ class Reads:
         self._timeout = timeout
         self._asked: list[_Question] = []
         self._batches: deque[_Batch] = deque()
-        self._by_token: dict[int, _Batch] = {}
+        self._by_token: dict[int, list[_Batch]] = {}
+        #: Batches that were refused and go with the next attempt.
+        self._held: list[_Batch] = []
+        self._backoff = Backoff(timeout)
         self._later = later
         self._scheduled = False
         #: Up to where the machine has applied the log.
         self._reached = 0
 
-    @property
-    def waiting(self) -> bool:
-        """Some were asked that no batch holds yet."""
-        return bool(self._asked)
+    def due(self, leadership: object) -> float:
+        """From when on `gather` has something to ask of this leader, on the event loop's clock."""
+        if self._asked:
+            return float("-inf")
+        return self._backoff.due(leadership) if self._held else float("inf")
+
+    def unanswered(self) -> list[Pending[Any]]:
+        """What the callers of the open queries wait for."""
+        batched = (question for batch in self._batches for question in batch.questions)
+        return [question.pending for question in (*batched, *self._asked)]
 
     @property
     def deadline(self) -> float:
@@ -93,31 +109,37 @@ class Reads:
 
         self._asked.append(_Question(None, pending, known))
 
-    def gather(self, token: int, now: float) -> None:
-        """Makes a batch of what was asked, to be confirmed under ``token``."""
-        batch = _Batch(self._asked, now + self._timeout)
-        self._asked = []
-        self._batches.append(batch)
-        self._by_token[token] = batch
+    def gather(self, token: int, now: float, leadership: object) -> None:
+        """Makes a batch of what was asked; it and the held ones are to be confirmed under ``token``."""
+        batches, self._held = [batch for batch in self._held if batch.questions], []
+        if self._asked:
+            batches.append(_Batch(self._asked, now + self._timeout))
+            self._batches.append(batches[-1])
+            self._asked = []
+        self._by_token[token] = batches
+        self._backoff.attempt(leadership, now)
 
     def ready(self, token: int, index: int, applied: int) -> None:
         """A batch may be answered by whoever has applied ``index``."""
-        batch = self._by_token.pop(token, None)
-        if batch is not None:
-            batch.index = index
+        batches = self._by_token.pop(token, ())
+        for batch in batches:
+            batch.index, batch.refusal = index, ""
+        if batches:
             self.applied(applied)
 
     def refused(self, token: int, reason: str) -> None:
-        """A batch cannot be confirmed."""
-        batch = self._by_token.pop(token, None)
-        if batch is not None:
-            batch.index = None
-            self._fail(batch, reason)
+        """The batches of ``token`` were not confirmed; they are held for the next attempt."""
+        for batch in self._by_token.pop(token, ()):
+            if batch.questions:
+                batch.refusal = reason
+                self._held.append(batch)
 
     def refuse_asked(self, reason: str) -> None:
-        """What was asked cannot even be sent."""
+        """What was asked, or is held, cannot even be sent."""
         asked, self._asked = self._asked, []
-        self._fail(_Batch(asked, 0.0), reason)
+        held, self._held = self._held, []
+        for batch in (*held, _Batch(asked, 0.0)):
+            self._fail(batch, reason)
 
     def refuse_all(self, reason: str) -> None:
         """Nothing that was asked can be answered by what is applied from now on."""
@@ -164,7 +186,9 @@ class Reads:
     def expire(self, now: float) -> None:
         """Gives up on what has waited for too long."""
         while self._batches and self._batches[0].deadline <= now:
-            self._fail(self._batches.popleft(), f"no answer within {self._timeout:g} s")
+            batch = self._batches.popleft()
+            cause = f" ({batch.refusal})" if batch.refusal else ""
+            self._fail(batch, f"no answer within {self._timeout:g} s{cause}")
 
     def _fail(self, batch: _Batch, reason: str) -> None:
         questions, batch.questions = batch.questions, []
@@ -177,7 +201,7 @@ class Reads:
         """Everything unanswered ends with this error."""
         batches, self._batches = self._batches, deque()
         self._by_token.clear()
-        asked, self._asked = self._asked, []
+        asked, self._asked, self._held = self._asked, [], []
         for question in [*asked, *(q for batch in batches for q in batch.questions)]:
             if not question.pending.done():
                 question.pending.set_exception(error())

@@ -238,6 +238,8 @@ class Replica:
 
     def unbonded(self, bond: Bond, ending: Ending) -> None:
         """A member cannot be spoken to any more."""
+        if ending.departed:
+            self.pipeline.departed(bond.remote)
         self.pipeline.unreachable(bond.remote)
         self._push(Unbonded(bond.remote, ending.died, ending.goodbye))
 
@@ -255,7 +257,7 @@ class Replica:
         elif isinstance(message, ForwardAccepted):
             self._accepted(bond.remote, message.token, message.first, message.term)
         elif isinstance(message, ForwardRefused):
-            self.pipeline.refused(bond.remote, message.token, message.reason)
+            self.pipeline.refused(bond.remote, message.token, message.reason, retry=message.retry)
             self.wake()
         elif isinstance(message, Listening | Arriving):
             self.pipeline.busy(bond.remote)
@@ -278,6 +280,11 @@ class Replica:
             pending.add_done_callback(self._asked.discard)
             self._push(request(self._token(answered)))
         return pending
+
+    def unanswered(self) -> list[Pending[Any]]:
+        """What the callers of this node's open commands and strong queries wait for."""
+        waiting = [*(call.pending for call in self.pipeline.calls()), *self.reads.unanswered()]
+        return [pending for pending in waiting if not pending.done()]
 
     def _token(self, answered: Callable[[Answer], None]) -> int:
         token = self._next_token
@@ -312,17 +319,37 @@ class Replica:
     def _step(self) -> None:
         began, now = time.perf_counter(), self._loop.time()
         self.reads.expire(now)
-        self._gather(now)
+        leadership = self._leadership()
+        self._gather(leadership, now)
         core, opened = self._core, self._log
         # A turn that only hands commands to another node has nothing to ask consensus.
         if core is not None and opened is not None and (self._inbox or now >= self._core_due):
             inputs = self._with_gate(self._take_inbox())
             effects = core.step(inputs, now, time.time_ns() // 1_000_000)
             self._core_due = effects.deadline
-            self._carry_out(core, opened, effects, began)
+            self._carry_out(core, opened, effects)
             if self.guard is not None:
                 self.guard.stepped(core.view)
+            before, leadership = leadership, self._leadership()
+            if leadership != before and self.pipeline.queued:
+                self.wake()
+        apply_at = self.pipeline.apply_from(leadership, now)
+        if apply_at > now:
+            self._arm(apply_at)
+        elif self.view is not None:
+            self.applier.advance(self.view.applicable, began)
+        read_at = self.reads.due(leadership)
+        if read_at <= now:
+            self.wake()
+        else:
+            self._arm(read_at)
         self._arm(min(self._core_due, self.pipeline.deadline, self.reads.deadline))
+
+    def _leadership(self) -> Leadership | None:
+        view = self.view
+        if view is None or view.leader is None:
+            return None
+        return Leadership(view.leader.peer, view.term, view.history)
 
     def _with_gate(self, inputs: list[Input]) -> list[Input]:
         """Puts a changed gate first, so that a replica without a log never acts on an old one."""
@@ -344,26 +371,23 @@ class Replica:
         self._inbox = []
         return inbox
 
-    def _gather(self, now: float) -> None:
+    def _gather(self, leadership: Leadership | None, now: float) -> None:
         """Turns calls and forwarded commands into inputs."""
-        view = self.view
         no_room = self._log.no_room if self._log is not None else ""
-        leadership: Leadership | None = None
-        if view is not None and view.leader is not None and not no_room:
-            leadership = Leadership(view.leader.peer, view.term, view.history)
         if self._ingress.waiting:
-            for bond, forward in self._ingress.admit(leadership if view and view.leading else None):
+            accepts = self.view is not None and self.view.leading and not no_room
+            for bond, forward in self._ingress.admit(leadership if accepts else None):
                 self._submit_for(bond, forward)
             if self._ingress.waiting:
                 self.wake()
-        if self.pipeline.advance(leadership, now, no_room or "no leader is known"):
+        if self.pipeline.advance(leadership, now, no_room):
             self.wake()
-        if self.reads.waiting:
+        if self.reads.due(leadership) <= now:
             if self._core is None:
                 self.reads.refuse_asked("the store is being opened")
             else:
                 token = self._token(self._read_answered)
-                self.reads.gather(token, now)
+                self.reads.gather(token, now, leadership)
                 self._inbox.append(Read(token))
 
     def _submit_for(self, bond: Bond, forward: Forward) -> None:
@@ -386,7 +410,8 @@ class Replica:
             if isinstance(answer, Accepted):
                 self._accepted(self.peer, token, answer.first, answer.term)
             elif isinstance(answer, Refused):
-                self.pipeline.refused(self.peer, token, answer.reason)
+                self.pipeline.refused(self.peer, token, answer.reason, retry=True)
+                self.wake()
 
         self._inbox.append(Submit(self._token(answered), payloads))
         return True
@@ -417,15 +442,14 @@ class Replica:
 
     # -- carrying out -------------------------------------------------------------------------------
 
-    def _carry_out(
-        self, core: Consensus, opened: Attachment, effects: Effects, began: float
-    ) -> None:
+    def _carry_out(self, core: Consensus, opened: Attachment, effects: Effects) -> None:
         if effects.restart:
             self._restarted(effects.events)
         for event in effects.events:
             self._publisher.heard(event)
             if event.notice is Notice.LEFT:
                 self._left()
+        # Before anything is sent or written: `Pipeline.departed` relies on that.
         for answer in effects.answers:
             answered = self._answers.pop(answer.token, None)
             if answered is not None:
@@ -440,7 +464,6 @@ class Replica:
             self._fetch(opened, fetch)
         view = self.view = core.view
         self._publisher.show(view, writable=not opened.no_room)
-        self.applier.advance(view.applicable, began)
 
     def _send(self, effects: Effects) -> None:
         get = self._bonds.get

@@ -25,6 +25,7 @@ import contextlib
 import logging
 import os
 import random
+from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
@@ -113,6 +114,10 @@ class RunningGroup:
         self.machine = machine
         self.storage = storage
         self.handles = 0
+        #: One item for each handle that was garbage collected and is still counted. Any thread appends.
+        self._dropped: deque[None] = deque()
+        #: Closes the group after its last handle was dropped. The event loop holds tasks only weakly.
+        self._closer: asyncio.Task[None] | None = None
         self.state = State()
         self._loop = asyncio.get_running_loop()
         self._ended = ended
@@ -364,14 +369,35 @@ class RunningGroup:
         return consensus.forward_timeout + 4 * consensus.election_timeout
 
     async def close(self) -> None:
-        """Pauses this replica: hands leadership over, says goodbye, closes the store."""
-        self.closing = True
-        if not self.over:
-            try:
-                await self._hand_over()
-            finally:
-                self._request_stop()
+        """Pauses this replica: finishes open calls, hands leadership over, says goodbye, closes the store."""
+        if not self.closing:  # a second transfer would cut the first one short
+            self.closing = True
+            await self._wind_down()
         await self.ended()
+
+    async def _wind_down(self) -> None:
+        if self.over:
+            return
+        try:
+            await self._finish_calls()
+            await self._hand_over()
+        finally:
+            self._request_stop()
+
+    async def _finish_calls(self) -> None:
+        """Gives the commands and queries that are open now up to ``forward_timeout`` to finish."""
+        view, waiting = self.replica.view, self.replica.unanswered()
+        if view is None or (self.bonds.is_empty and len(view.configuration.voters) != 1):
+            return  # they cannot finish
+        finished = asyncio.Event()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self.config.consensus.forward_timeout):
+                # Awaiting the calls themselves would cancel them at the timeout.
+                for pending in reversed(waiting):
+                    if not pending.done():
+                        finished.clear()
+                        pending.add_done_callback(lambda _: finished.set())
+                        await finished.wait()
 
     async def ended(self) -> None:
         """Waits until it has let go of everything."""
@@ -418,14 +444,26 @@ class RunningGroup:
         while not self.bonds.is_empty:
             await self.bonds.changed()
 
-    def forgotten(self) -> None:
-        """A handle was dropped without being closed."""
-        self.handles -= 1
-        if self.handles == 0 and not self.over:
-            self._request_stop()
+    def handle_dropped(self) -> None:
+        """A handle was garbage collected without being closed. Safe in any thread, at any point."""
+        self._dropped.append(None)
+        with contextlib.suppress(
+            RuntimeError
+        ):  # the event loop is closed, and nothing runs any more
+            self._loop.call_soon_threadsafe(self.release_dropped)
+
+    def release_dropped(self) -> None:
+        """Counts the dropped handles off. After the last one the group closes in the background."""
+        while self._dropped:
+            self._dropped.pop()
+            self.handles -= 1
+        if self.handles == 0 and not (self.over or self.closing):
+            self.closing = True
+            self._closer = self._loop.create_task(self._wind_down(), name="mosaik dropped group")
 
     async def leave(self, *, end_history: bool) -> None:
         """Removes this replica from the group for good and forgets its log."""
+        await self._finish_calls()
         await self._ask(lambda token: Leave(token, None, end_history), "leave")
         self._retire = True
         self._request_stop()

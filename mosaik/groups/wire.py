@@ -142,10 +142,11 @@ class ForwardAccepted(_Message, frozen=True, tag=8):
 
 
 class ForwardRefused(_Message, frozen=True, tag=9):
-    """They were not appended and will not be."""
+    """They were not appended and will not be. With ``retry`` the reason is temporary."""
 
     token: int
     reason: str
+    retry: bool = False
 
 
 class Lack(_Message, frozen=True, tag=10):

@@ -59,8 +59,8 @@ class Scene:
     def accepted(self, token: int, *, first: int, term: int, applied: int) -> None:
         self.pipeline.accepted(self._handed_to(token), token, first, term, applied)
 
-    def refused(self, token: int, reason: str) -> None:
-        self.pipeline.refused(self._handed_to(token), token, reason)
+    def refused(self, token: int, reason: str, *, retry: bool = False) -> None:
+        self.pipeline.refused(self._handed_to(token), token, reason, retry=retry)
 
     def land(self, first: int, *terms: int) -> None:
         entries: list[Entry[Any]] = [

@@ -11,7 +11,7 @@ import pytest
 
 from mosaik.groups.call import PROVEN_AT_ONCE, AppliedRange, Call
 from mosaik.groups.outcome import Pending
-from mosaik.groups.pipeline import MAX_FLIGHT, MAX_FLIGHT_BYTES, Pipeline
+from mosaik.groups.pipeline import MAX_FLIGHT, MAX_FLIGHT_BYTES, Leadership, Pipeline
 from mosaik.primitives.cursor import Applied, Index, IndexRange
 from mosaik.primitives.entry import Entry, seal
 from mosaik.primitives.errors import CodecError, GroupTerminated, Offline, OutcomeUnknown
@@ -237,16 +237,21 @@ async def test_a_broken_link_decides_only_what_was_not_answered() -> None:
     assert outcome(one) == 5
 
 
-async def test_without_a_leader_nothing_is_tried() -> None:
+@pytest.mark.parametrize("leadership", [None, A1], ids=["no leader", "unreachable leader"])
+async def test_command_without_a_reachable_leader_is_offline_after_the_timeout(
+    leadership: Leadership | None,
+) -> None:
     scene = Scene()
-    one = scene.give("one")
-    scene.send(None)
-    assert outcome(one) is Offline
-    assert scene.leader.flights == []
     scene.leader.reachable = False
-    two = scene.give("two")
-    scene.send(A1)
-    assert outcome(two) is Offline
+    one, now = scene.give("one"), 10.0
+    while outcome(one) is None:
+        while scene.pipeline.advance(leadership, now):
+            pass
+        last, now = now, scene.pipeline.deadline
+        assert last < now
+        assert (outcome(one) is Offline) == (last == 12.0)
+    assert scene.leader.flights == []
+    assert len(scene.pipeline) == 0
 
 
 async def test_feed_is_answered_when_the_leader_has_appended() -> None:

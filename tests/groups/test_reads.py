@@ -38,7 +38,7 @@ class Scene:
 async def test_an_answer_waits_for_the_confirmed_index() -> None:
     scene = Scene()
     one = scene.ask()
-    scene.reads.gather(1, now=0.0)
+    scene.reads.gather(1, now=0.0, leadership="a")
     scene.reads.applied(100)
     assert not one.done()  # not confirmed yet
     scene.reads.ready(1, index=5, applied=4)
@@ -55,7 +55,7 @@ async def test_the_planted_bug_that_answers_before_it_applied_is_stale() -> None
 
     scene = Scene(Hasty)
     one = scene.ask()
-    scene.reads.gather(1, now=0.0)
+    scene.reads.gather(1, now=0.0, leadership="a")
     scene.reads.ready(1, index=5, applied=4)
     assert one.result() == 0  # what was acknowledged at 5 is missing
 
@@ -63,20 +63,39 @@ async def test_the_planted_bug_that_answers_before_it_applied_is_stale() -> None
 async def test_batches_are_confirmed_each_for_itself() -> None:
     scene = Scene()
     one, two = scene.ask(), scene.ask()
-    scene.reads.gather(1, now=0.0)
+    scene.reads.gather(1, now=0.0, leadership="a")
     three = scene.ask()
-    scene.reads.gather(2, now=1.0)
+    scene.reads.gather(2, now=1.0, leadership="a")
     scene.reads.refused(1, "no leader")
-    assert isinstance(one.exception(), QueryOffline)
-    assert isinstance(two.exception(), QueryOffline)
     scene.reads.ready(2, index=0, applied=0)
     assert three.result() == 0
+    assert not one.done()
+    scene.reads.expire(2.0)
+    assert isinstance(one.exception(), QueryOffline)
+    assert isinstance(two.exception(), QueryOffline)
+    assert "no leader" in str(one.exception())
+
+
+async def test_refused_query_is_asked_again_and_waits_for_the_new_index() -> None:
+    scene = Scene()
+    one = scene.ask()
+    scene.reads.gather(1, now=10.0, leadership="a")
+    assert scene.reads.due("a") == float("inf")
+    scene.reads.refused(1, "does not lead")
+    assert scene.reads.due(None) == float("inf")
+    assert scene.reads.due("b") < 10.0 < scene.reads.due("a") < 10.1
+    scene.reads.gather(2, now=10.0, leadership="b")
+    scene.reads.ready(2, index=7, applied=6)
+    assert not one.done()
+    scene.state = 42
+    scene.reads.applied(7)
+    assert one.result() == 42
 
 
 async def test_patience_ends() -> None:
     scene = Scene()
     one = scene.ask("what")
-    scene.reads.gather(1, now=10.0)
+    scene.reads.gather(1, now=10.0, leadership="a")
     assert scene.reads.deadline == 12.0
     scene.reads.expire(11.9)
     assert not one.done()
@@ -90,7 +109,7 @@ async def test_patience_ends() -> None:
 async def test_a_query_that_raises_fails_its_caller_only() -> None:
     scene = Scene()
     bad, good = scene.ask("bad"), scene.ask()
-    scene.reads.gather(1, now=0.0)
+    scene.reads.gather(1, now=0.0, leadership="a")
     scene.reads.ready(1, index=0, applied=0)
     assert isinstance(bad.exception(), KeyError)
     assert good.result() == 0
@@ -100,7 +119,7 @@ async def test_a_query_for_which_nothing_is_left_fails_its_caller_only() -> None
     """No future takes a StopIteration; raised out of the replica's own turn it would end the group."""
     scene = Scene()
     empty, good = scene.ask("nothing left"), scene.ask()
-    scene.reads.gather(1, now=0.0)
+    scene.reads.gather(1, now=0.0, leadership="a")
     scene.reads.ready(1, index=0, applied=0)
     error = empty.exception()
     assert isinstance(error, RuntimeError)
@@ -111,7 +130,7 @@ async def test_a_query_for_which_nothing_is_left_fails_its_caller_only() -> None
 async def test_the_end_answers_everybody() -> None:
     scene = Scene()
     one = scene.ask()
-    scene.reads.gather(1, now=0.0)
+    scene.reads.gather(1, now=0.0, leadership="a")
     two = scene.ask()
     scene.reads.raise_all(lambda: GroupTerminated("over"))
     assert isinstance(one.exception(), GroupTerminated)
@@ -122,7 +141,7 @@ async def test_slow_answers_do_not_hold_up_the_loop_together() -> None:
     """And what waits is not answered by a machine that has begun anew meanwhile."""
     scene = Scene()
     asked = [scene.ask("slow") for _ in range(3)]
-    scene.reads.gather(1, 0.0)
+    scene.reads.gather(1, now=0.0, leadership="a")
     scene.reads.ready(1, 5, 5)
     assert [each.done() for each in asked] == [True, False, False]
     scene.reads.applied(6)
