@@ -23,6 +23,7 @@ import random
 from enum import StrEnum
 from typing import Any
 
+from mosaik.consensus.clock import LogClock
 from mosaik.consensus.effects import (
     Accepted,
     Done,
@@ -80,6 +81,7 @@ class Core:
         self.rng = rng
         self.now = now
         self.wall_ms = 0
+        self.clock = LogClock(now, report_lifetime=2 * parameters.election_timeout)
         self.effects = Effects()
 
         hard = recovered.hard_state
@@ -397,7 +399,7 @@ class Core:
         Raises:
             CodecError: a payload is too long; nothing was appended.
         """
-        time_ms = max(self.wall_ms, self.log.last_time_ms)
+        time_ms = self.clock.read(self.log.last_time_ms)
         index, checksum, term = self.log.last.index, self.log.last.checksum, self.term
         entries: list[Entry[Any]] = []
         for payload in payloads:

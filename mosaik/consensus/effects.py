@@ -102,6 +102,7 @@ class Notice(StrEnum):
     SUSPECT_TAIL = "suspect tail"
     NEVER_VOTES = "never votes"
     VOLATILE_GROUP = "volatile group"
+    CLOCK_JUMP = "clock jump"
     BUG = "bug"
 
 

@@ -192,7 +192,7 @@ def _grant(core: Core, candidate: Replica) -> None:
 def _reply(core: Core, sender: Replica, request: VoteRequest, vote: Vote, reason: str = "") -> None:
     # A granted pre-vote speaks of the term it was asked about; everything else of our own.
     term = request.term if request.pre and vote is Vote.GRANTED else core.term
-    core.send(sender, VoteReply(term, vote, request.pre, reason))
+    core.send(sender, VoteReply(term, vote, request.pre, reason, core.wall_ms))
 
 
 def on_vote_reply(core: Core, sender: Replica, reply: VoteReply) -> None:
@@ -208,6 +208,7 @@ def on_vote_reply(core: Core, sender: Replica, reply: VoteReply) -> None:
         expected = core.standing is standing and reply.term == core.term
     if not expected:
         return
+    core.clock.note_wall_clock(sender, reply.wall_ms)
     if reply.vote is Vote.GRANTED and not reply.pre:
         core.raise_floor(sender, Cursor(reply.term, 0))
     count_vote(core, sender, reply.vote is Vote.GRANTED)

@@ -119,6 +119,7 @@ def _hear(core: Core, message: AppendEntries) -> None:
     core.lost = False  # whoever was elected has a majority, so it cannot be gone
     core.hurry_until = float("-inf")
     core.heard_append = True
+    core.clock.follow(message.time_ms, first=core.first_leader_commit is None)
     if core.first_leader_commit is None:
         core.first_leader_commit = message.commit
     core.regain_quorum()
@@ -218,4 +219,7 @@ def _say(core: Core, leader: Replica, round_: int) -> None:
     match = min(core.matched, core.log.stable)
     core.acknowledged = max(core.acknowledged, match)
     core.answered_round = max(core.answered_round, round_)
-    core.send(leader, AppendReply(core.term, True, match, round_, counted=not core.suspect))
+    core.send(
+        leader,
+        AppendReply(core.term, True, match, round_, counted=not core.suspect, wall_ms=core.wall_ms),
+    )

@@ -149,19 +149,23 @@ class VoteRequest(Body, frozen=True, tag=4):
 
 
 class VoteReply(Body, frozen=True, tag=5):
-    """A voter's answer. A granted pre-vote speaks of the term asked about, all else of the voter's."""
+    """A voter's answer. A granted pre-vote speaks of the term asked about, all else of the voter's.
+
+    ``wall_ms`` is the voter's wall clock, see `mosaik.consensus.clock`.
+    """
 
     term: Count
     vote: Vote
     pre: bool = False
     reason: str = ""
+    wall_ms: Count = 0
 
 
 class AppendEntries(Body, frozen=True, tag=6):
     """AppendEntries (§3.5). ``entries`` is the concatenation of sealed entries.
 
     ``round`` echoes in the reply, so that a leader knows which of its rounds a follower confirmed
-    (check-quorum §6.2, ReadIndex §6.4).
+    (check-quorum §6.2, ReadIndex §6.4). ``time_ms`` is the leader's log time.
     """
 
     term: Count
@@ -170,12 +174,14 @@ class AppendEntries(Body, frozen=True, tag=6):
     commit: Count
     round: Count
     floors: tuple[tuple[Replica, Cursor], ...] = ()
+    time_ms: Count = 0
 
 
 class AppendReply(Body, frozen=True, tag=7):
     """``match`` is durable at the follower. After a refusal ``hint`` is where to try next.
 
     A replica with a suspect tail is sent entries like any other, but what it holds is not ``counted``.
+    ``wall_ms`` is the follower's wall clock; a refusal carries none.
     """
 
     term: Count
@@ -184,6 +190,7 @@ class AppendReply(Body, frozen=True, tag=7):
     round: Count
     hint: Cursor = Cursor()
     counted: bool = True
+    wall_ms: Count = 0
 
 
 class InstallSnapshot(Body, frozen=True, tag=8):

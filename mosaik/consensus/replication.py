@@ -21,7 +21,7 @@ from typing import Any
 
 from mosaik.consensus import changes, floors, genesis, histories, reads
 from mosaik.consensus.core import Core, Standing
-from mosaik.consensus.effects import Fetch
+from mosaik.consensus.effects import Fetch, Notice
 from mosaik.consensus.inputs import Fetched
 from mosaik.consensus.messages import AppendEntries, AppendReply
 from mosaik.consensus.progress import Progress
@@ -52,6 +52,7 @@ def become_leader(core: Core) -> None:
     core.standing = Standing.LEADER
     core.leader = core.me
     core.led = core.term
+    core.clock.take_office(core.me, core.configuration.voters, core.log.last_time_ms)
     core.led_since = core.quorum_confirmed = core.now
     core.election_due = float("inf")
     core.heartbeat_due = core.now + core.parameters.heartbeat_interval
@@ -160,6 +161,7 @@ def _send(
             commit=core.commit,
             round=core.round,
             floors=floors.told(core) if not entries else (),
+            time_ms=core.clock.read(core.log.last_time_ms),
         ),
     )
     return len(sealed)
@@ -231,6 +233,7 @@ def on_append_reply(core: Core, sender: Replica, reply: AppendReply) -> None:
     progress.heard = core.now
     progress.confirmed = max(progress.confirmed, reply.round)
     if reply.success:
+        core.clock.note_wall_clock(sender, reply.wall_ms)
         match = min(reply.match, core.log.last_index)
         progress.uncounted = not reply.counted and core.log.term_at(match) == core.term
         if reply.counted:
@@ -342,6 +345,8 @@ def heartbeat(core: Core) -> None:
         if neighbour.status is None:
             # What was said when the bond was made is lost, and without it nobody counts on a replica.
             core.send_peer(peer, status_of(core, asks=GREETING))
+    if stepped := core.clock.step_forward(core.me, core.configuration.voters):
+        core.report(Notice.CLOCK_JUMP, stepped)
     start_round(core)
     changes.heartbeat(core)
     histories.heartbeat(core)

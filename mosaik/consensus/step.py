@@ -40,7 +40,7 @@ from mosaik.consensus import (
     suspect,
 )
 from mosaik.consensus.core import Core
-from mosaik.consensus.effects import Accepted, Effects, Refused, View
+from mosaik.consensus.effects import Accepted, Effects, Notice, Refused, View
 from mosaik.consensus.inputs import (
     Bonded,
     Busy,
@@ -167,7 +167,7 @@ class Consensus:
         Args:
             inputs: what happened since the last step, in order.
             now: the monotonic time, seconds.
-            wall_ms: the wall clock, milliseconds since 1970; stamped on entries, never compared.
+            wall_ms: the wall clock, milliseconds since 1970; for log time only (`mosaik.consensus.clock`).
 
         Raises:
             InternalError: an invariant is broken; the replica must not be stepped again.
@@ -175,7 +175,8 @@ class Consensus:
         core = self._core
         self._view = None
         core.now = now
-        core.wall_ms = wall_ms
+        core.wall_ms = max(wall_ms, 0)
+        core.clock.tick(now, core.wall_ms)
         for item in inputs:
             _handle(core, item)
         _run_timers(core)
@@ -376,6 +377,8 @@ def _conclude(core: Core) -> None:
     histories.apply_dissolve(core)
     readiness.fix_target(core)
     durability.report_mismatch(core)
+    if jump := core.clock.check():
+        core.report(Notice.CLOCK_JUMP, jump)
 
 
 def _deadline(core: Core) -> float:

@@ -24,6 +24,7 @@ _LEVELS: Final = {
     Notice.SUSPECT_TAIL: logging.WARNING,
     Notice.NEVER_VOTES: logging.WARNING,
     Notice.VOLATILE_GROUP: logging.WARNING,
+    Notice.CLOCK_JUMP: logging.WARNING,
     Notice.BUG: logging.CRITICAL,
 }
 

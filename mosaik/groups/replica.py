@@ -317,7 +317,7 @@ class Replica:
             log.exception("%s: ended by a bug in mosaik; please report it", self._name)
 
     def _step(self) -> None:
-        began, now = time.perf_counter(), self._loop.time()
+        began, now, wall_ms = time.perf_counter(), self._loop.time(), time.time_ns() // 1_000_000
         self.reads.expire(now)
         leadership = self._leadership()
         self._gather(leadership, now)
@@ -325,7 +325,7 @@ class Replica:
         # A turn that only hands commands to another node has nothing to ask consensus.
         if core is not None and opened is not None and (self._inbox or now >= self._core_due):
             inputs = self._with_gate(self._take_inbox())
-            effects = core.step(inputs, now, time.time_ns() // 1_000_000)
+            effects = core.step(inputs, now, wall_ms)
             self._core_due = effects.deadline
             self._carry_out(core, opened, effects)
             if self.guard is not None:

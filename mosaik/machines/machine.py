@@ -21,8 +21,9 @@ class ApplyContext(NamedTuple):
 
     Attributes:
         cursor: the command's own place in the log.
-        time_ms: the leader's clock when the command entered the log, milliseconds since 1970. Never
-            goes back. Use it instead of a clock.
+        time_ms: log time when the command entered the log, in milliseconds since 1970. It is the leader's
+            wall clock while that is right, advances by elapsed time while it is wrong, and never goes back.
+            Use it instead of a clock.
         group: the group's id.
     """
 

@@ -13,7 +13,7 @@ entries is therefore just their concatenation, which the fixed header makes self
     4       4     payload length
     8       8     index
     16      8     term
-    24      8     the leader's wall clock in milliseconds, never below the preceding entry's
+    24      8     log time in milliseconds, never below the preceding entry's
     32      4     previous: the checksum of the entry before this one (0 before entry 1)
     36      4     checksum: CRC-32 of bytes 0..36 and the payload
     40            payload
@@ -86,7 +86,7 @@ class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
         index: its place, from 1.
         term: the leader's term that appended it.
         kind: what it is for.
-        time_ms: the leader's wall clock when it was sealed, milliseconds since 1970.
+        time_ms: log time when it was sealed, milliseconds since 1970.
         previous: the checksum of the entry before it.
         checksum: its own, chained over ``previous``.
         sealed: the bytes that are stored and sent.
