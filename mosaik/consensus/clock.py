@@ -12,8 +12,9 @@ keeps a log clock that advances by monotonic time, and trusts the wall clock onl
   voters has been ahead for `STEP_AFTER` seconds. Voters report their wall clocks in their replies.
 
 The leader sends its log time with every message, so its successor continues from there whatever its own wall
-clock says. A leader that has heard no log time since it started cannot measure how long the group was down. It
-begins with the latest time that both it and a majority of the voters have reached, or with the last entry's.
+clock says. A leader that has heard no log time since it started cannot measure how long the group was down.
+It begins with the latest time that both it and a majority of the voters have reached, or with the last
+entry's time if that is later.
 """
 
 from __future__ import annotations

@@ -121,7 +121,8 @@ class Transcript(Simulation):
         if effects.write is not None and not self._brief:
             self.say(f"  {name} writes: {self.show.batch(effects.write.batch)}")
         for event in effects.events:
-            if event.notice is not Notice.CONFIGURATION:
+            # Each start draws a wall clock that is up to ten seconds off.
+            if event.notice not in (Notice.CONFIGURATION, Notice.CLOCK_JUMP):
                 self.say(f"  {name} reports: {event.notice}")
         for answer in effects.answers:
             self.say(f"  {name} answers: {self.show.answer(answer)}")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Any
 
 import pytest
@@ -352,10 +352,15 @@ async def test_a_departure_that_was_given_up_ends_the_group_when_it_comes(world:
     with pytest.raises(OutcomeUnknown, match="leave: no answer"):
         await group.leave()
     world.hub.heal()
-    for told in (session.execute(Counter.Increment(1)), group.session()):
+
+    async def repeat(call: Callable[[], Awaitable[object]]) -> None:
+        while True:  # a held command may be applied before the removal is
+            await call()
+
+    for call in (lambda: session.execute(Counter.Increment(1)), group.session):
         with pytest.raises(GroupTerminated, match="it was left"):
             async with asyncio.timeout(10):
-                await told
+                await repeat(call)
     await group.close()
     assert stores[leaving].retired == 1
     await close_all(groups)

@@ -137,6 +137,12 @@ def later_commands_go_on(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(shipped, "_doom", doom)
 
 
+@bug(Property.LINEARIZABLE, seeds=20)
+def an_unanswered_command_is_sent_again(patch: pytest.MonkeyPatch) -> None:
+    """A broken link is taken for an orderly shutdown, so a command is applied twice."""
+    patch.setattr(Pipeline, "unreachable", Pipeline.departed)
+
+
 @bug(Property.WEAK_READ, seeds=10)
 def a_weak_read_is_kept_and_given_again(patch: pytest.MonkeyPatch) -> None:
     """A cache that nobody empties: it misses more than the node itself has missed."""

@@ -1,0 +1,123 @@
+"""Log time under wrong wall clocks: it advances by elapsed time, never goes back, and jumps are reported."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import pytest
+
+from mosaik.consensus import Effects, Input, Notice, View
+from mosaik.consensus.clock import STEP_AFTER
+from tests.consensus.simulation.node import SimNode
+from tests.consensus.transcript import Transcript
+
+YEAR = 365 * 86_400_000
+TODAY = 56 * YEAR
+
+
+class Clocks(Transcript):
+    """Three voters whose wall clocks are right until the test sets them. Node 1 leads."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.reported: list[tuple[str, str]] = []
+        self.errors: dict[str, int] = {}
+        self.do("node 1 2 3 expect=3", "bond all", "deliver", "run 5")
+
+    def do(self, *commands: str) -> None:
+        for command in commands:
+            self.execute(command)
+
+    def step(self, node: SimNode, inputs: Sequence[Input]) -> None:
+        node.clock_ms = TODAY + self.errors.get(node.name, 0)
+        super().step(node, inputs)
+
+    def observe(
+        self, node: SimNode, inputs: Sequence[Input], before: View, effects: Effects
+    ) -> None:
+        self.reported += [
+            (node.name, e.detail) for e in effects.events if e.notice is Notice.CLOCK_JUMP
+        ]
+
+    def error(self, leader: int = 1) -> int:
+        """The time of a new command minus the true time, in milliseconds."""
+        self.do(f"submit {leader} x", "deliver")
+        core = self._one(str(leader)).core
+        assert core is not None
+        assert core.view.leading
+        [entry] = core.entries(core.view.last, core.view.last) or []
+        return entry.time_ms - TODAY - int(self.now * 1000)
+
+    def restart_all(self, *, down: int, leader: int) -> None:
+        self.do("crash 1", "crash 2", "crash 3", f"tick {down}", "start 1", "start 2", "start 3")
+        self.do("bond all", "deliver", f"stand {leader}", "deliver")
+
+
+def about(ms: int) -> object:
+    return pytest.approx(ms, abs=5, rel=0)
+
+
+def test_log_time_is_the_wall_clock_when_clocks_are_right() -> None:
+    group = Clocks()
+    assert group.error() == 0
+    group.do("transfer 1 2", "deliver", "run 3")
+    assert group.error(2) == 0
+    group.restart_all(down=3600, leader=3)
+    assert (group.error(3), group.reported) == (0, [])
+
+
+@pytest.mark.parametrize(
+    ("jump", "word"), [(YEAR, "ahead of"), (-YEAR, "behind"), (-2 * TODAY, "behind")]
+)
+def test_jump_of_the_leader_s_clock_is_reported_and_not_followed(jump: int, word: str) -> None:
+    group = Clocks()
+    group.errors["n1"] = jump
+    assert group.error() == about(0)
+    group.do(f"run {STEP_AFTER + 5}")
+    assert group.error() == about(0)
+    group.errors.clear()
+    assert group.error() == 0
+    [(node, jumped), (_, returned)] = group.reported
+    assert (node, word in jumped, "agrees" in returned) == ("n1", True, True)
+
+
+@pytest.mark.parametrize("jump", [YEAR, -YEAR])
+def test_new_leader_with_a_wrong_clock_continues_its_predecessor_s_time(jump: int) -> None:
+    group = Clocks()
+    group.errors["n2"] = jump
+    group.do("run 20", "crash 2", "start 2", "bond all", "run 1", "transfer 1 2", "deliver")
+    assert group.error(2) == about(0)
+    assert {node for node, _ in group.reported} == {"n2"}
+
+
+def test_wrong_clock_of_the_first_leader_after_a_restart_is_outvoted() -> None:
+    group = Clocks()
+    group.errors["n2"] = YEAR
+    group.restart_all(down=3600, leader=2)
+    assert group.error(2) == about(0)
+
+
+def test_log_time_follows_a_majority_and_keeps_advancing_after_the_repair() -> None:
+    group = Clocks()
+    group.errors = {"n1": YEAR, "n2": YEAR}
+    group.do(f"run {STEP_AFTER - 5}")
+    assert group.error() == about(0)
+    group.do("run 10")
+    assert group.error() == about(YEAR)
+    assert any("steps forward by 365.0 days" in text for _, text in group.reported)
+    group.errors.clear()
+    group.do("run 10", "transfer 1 3", "deliver", "run 10")
+    assert group.error(3) == about(YEAR)
+    group.restart_all(down=100, leader=2)
+    group.reported.clear()
+    group.do("run 10")
+    assert group.error(2) == about(YEAR - 100_000), "only the downtime is not counted"
+
+
+def test_log_time_converges_to_clocks_that_were_set_back_a_little() -> None:
+    group = Clocks()
+    group.errors = dict.fromkeys(("n1", "n2", "n3"), -400)
+    group.do("run 10")
+    assert group.error() == pytest.approx(-100, abs=10)
+    group.do("run 35")
+    assert group.error() == -400

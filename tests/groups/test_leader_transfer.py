@@ -1,0 +1,203 @@
+"""A graceful leader change fails no command and no query, whichever node submits it."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import warnings
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from mosaik.groups import Group, Observer
+from mosaik.groups.bond import Bond, Heard
+from mosaik.machines import Counter
+from mosaik.primitives.errors import GroupTerminated
+from tests.groups.fakes import FakeStore, World, fast
+from tests.groups.test_group import CounterGroup, close_all, join, settle, world
+from tests.waiting import turns, until
+
+__all__ = ["world"]
+
+#: Timeouts are long, so that no election happens but the planned one.
+CONFIG = fast(bootstrap_expect=3, election_timeout=5.0, forward_timeout=10.0, query_timeout=10.0)
+ONE = Counter.Increment(1)
+
+
+async def cluster(world: World, *, durable: bool = True) -> list[CounterGroup]:
+    """The leader, two followers and an observer."""
+    groups = [join(await world.node(), FakeStore(durable=durable), CONFIG) for _ in range(3)]
+    await settle(groups)
+    groups.sort(key=lambda group: not group.is_leader)
+    groups.append(
+        join(await world.node(), FakeStore(durable=durable), CONFIG.with_leadership(Observer()))
+    )
+    await groups[3].when().online()
+    await until(lambda: all(len(group.bonds()) == 3 for group in groups))
+    return groups
+
+
+async def submit_until(stop: asyncio.Event, group: CounterGroup) -> int:
+    """Submits all kinds of calls, one in each turn of the event loop; returns the number of commands."""
+    session, count = await group.session(), 0
+    kinds: list[tuple[int, Callable[[], Any]]] = [
+        (1, lambda: group.execute(ONE)),
+        (3, lambda: group.execute_many([ONE] * 3)),
+        (1, lambda: group.feed(ONE)),
+    ]
+    ordered: list[Any] = []
+    others: list[asyncio.Future[Any]] = []
+    while not stop.is_set():
+        for commands, call in kinds:
+            ordered.append(call())
+            count += commands
+            await turns()
+        others += [group.query(Counter.Value()), asyncio.ensure_future(session.execute(ONE))]
+        count += 1
+    indices = [getattr(each, "start", each) for each in await asyncio.gather(*ordered)]
+    await asyncio.gather(*others)
+    assert indices == sorted(set(indices))
+    return count
+
+
+@pytest.mark.parametrize("how", ["transfer_leadership", "close", "leave", "close in memory"])
+async def test_leader_change_under_load_applies_every_command_once(world: World, how: str) -> None:
+    groups = await cluster(world, durable=how != "close in memory")
+    staying, stop = groups if how == "transfer_leadership" else groups[1:], asyncio.Event()
+    writers = asyncio.gather(*(submit_until(stop, group) for group in staying))
+    await groups[0].when().committed().reaches(groups[0].applied + 50)
+    term = groups[0].term
+    own = [groups[0].execute_many([ONE] * 700), groups[0].query(Counter.Value())]
+    await getattr(groups[0], how.split(maxsplit=1)[0])()
+    await until(lambda: all(group.term > term for group in staying))
+    stop.set()
+    await asyncio.gather(*own)
+    total = 700 + sum(await writers)
+    for group in staying:
+        await group.execute(Counter.Increment(0))  # follows this node's fed commands
+    assert await groups[3].query(Counter.Value()) == total
+    await close_all(groups)
+
+
+def delay(
+    monkeypatch: pytest.MonkeyPatch, receiver: CounterGroup, sender: CounterGroup
+) -> list[Callable[[], None]]:
+    """Delays all messages from one node to another; the list gets a function that delivers each."""
+    receive, delayed = receiver._replica.received, list[Callable[[], None]]()
+
+    def received(bond: Bond, message: Heard) -> None:
+        if bond.remote == sender._running.node.peer:
+            delayed.append(lambda: receive(bond, message))
+        else:
+            receive(bond, message)
+
+    monkeypatch.setattr(receiver._replica, "received", received)
+    return delayed
+
+
+async def test_command_that_a_closing_leader_never_read_is_applied_once(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    groups = await cluster(world)
+    delay(monkeypatch, groups[0], groups[3])
+    command = groups[3].execute(ONE)
+    await until(lambda: not groups[3]._replica.pipeline.queued)
+    await groups[0].close()
+    assert (await command).result == 1
+    await close_all(groups)
+
+
+async def test_command_succeeds_when_the_new_leader_s_commit_overtakes_the_answer(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    groups = await cluster(world)
+    observer, term = groups[3], groups[0].term
+    late = delay(monkeypatch, observer, groups[0])
+    command, index = observer.execute(ONE), groups[0].applied + 1
+    await groups[0].when().committed().reaches(index)
+    await groups[0].transfer_leadership()
+    await until(lambda: observer.term > term and observer.commit_index > index)
+    await until(lambda: observer._replica.view and observer._replica.view.applicable > index)
+    for deliver in late:
+        deliver()
+    assert (await command).result == 1
+    await close_all(groups)
+
+
+async def test_closing_the_node_while_a_handle_closes_completes_the_transfer(world: World) -> None:
+    groups = await cluster(world)
+    node, term = next(n for n in world.nodes if n.peer == groups[0].leader), groups[0].term
+    await asyncio.gather(groups[0].close(), node.groups.close())
+    assert groups[0].term > term
+    await close_all(groups)
+
+
+async def test_call_during_the_node_s_shutdown_is_rejected_at_once(world: World) -> None:
+    node = await world.node()
+    group = join(node)
+    await group.when().online()
+    before = group.execute(ONE)
+    closing = asyncio.ensure_future(node.groups.close())
+    await until(lambda: group._running.closing)
+    with pytest.raises(GroupTerminated):
+        group.execute(ONE)
+    assert (await before).result == 1
+    await closing
+    await group.close()
+
+
+def drop(handles: list[CounterGroup]) -> None:
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", ResourceWarning)
+        handles.clear()
+
+
+@pytest.mark.parametrize("threaded", [False, True], ids=["on the loop", "in a thread"])
+async def test_dropping_the_leader_s_last_handle_transfers_leadership(
+    world: World, threaded: bool
+) -> None:
+    groups = await cluster(world)
+    running, term, handles = groups[0]._running, groups[0].term, [groups.pop(0)]
+    command = handles[0].execute(ONE)
+    if threaded:
+        thread = threading.Thread(target=drop, args=(handles,))
+        thread.start()
+        thread.join()
+    else:
+        drop(handles)
+    await running.ended()
+    assert running.state.term > term, "it saw its successor before it stopped"
+    assert (await command).result == 1
+    node = next(node for node in world.nodes if node.peer == running.node.peer)
+    assert not node.entry().entry.groups
+    assert not node.groups._active
+    await close_all(groups)
+
+
+async def test_group_can_be_joined_with_another_store_right_after_its_handle_was_dropped(
+    world: World,
+) -> None:
+    node = await world.node()
+    handles = [join(node)]
+    await handles[0].when().online()
+    drop(handles)
+    async with join(node) as again:
+        await again.when().online()
+
+
+async def test_handles_of_one_running_group_are_equal(world: World) -> None:
+    node, store = await world.node(), FakeStore()
+    first, second, elsewhere = join(node, store), join(node, store), join(await world.node())
+    assert first == second
+    assert len({first, second, elsewhere}) == 2
+    other: object = first.id
+    assert first != other
+    handles = [second]
+    del second
+    drop(handles)
+    await first.when().online()  # one handle keeps it running
+    await close_all([first, elsewhere])
+    later: Group[Any, Any, Any] = join(node, store)
+    assert later != first
+    await later.close()
