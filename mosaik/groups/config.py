@@ -113,7 +113,8 @@ class ConsensusConfig:
         election_timeout: the shortest silence after which a voter stands for election.
         election_timeout_jitter: at most this is added to it, at random.
         bootstrap_delay: how long a node without history listens before it proposes one.
-        forward_timeout: how long a leader may be silent who has commands to answer.
+        forward_timeout: how long commands are held while no leader accepts them, and how long the leader
+            may take to answer.
         query_timeout: how long a strong query may take.
         bootstrap_expect: how many nodes must meet before the group bootstraps; nodes without a log go by
             the largest value among them. None means 1, except that a node which has reached none of its

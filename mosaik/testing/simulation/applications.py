@@ -102,11 +102,14 @@ class _Process:
         simulation, notes, loop = self._simulation, self._notes, asyncio.get_running_loop()
         while simulation.clients.active and self._node.serving and not notes.expired:
             together: list[int | None] = [*sorted(notes.unanswered.keys() - self._under_way)]
-            simulation.ledger.counts["given again"] += len(together)
+            again = len(together)
+            simulation.ledger.counts["given again"] += again
             together += [None] * simulation.chance.randint(1, _TOGETHER)
             commands = list(map(self._give, together))
             if simulation.chance.random() < _UNNOTED:
-                commands.insert(simulation.chance.randint(0, len(commands)), self._give_unnoted())
+                # It is new, so it follows the retries.
+                place = simulation.chance.randint(again, len(commands))
+                commands.insert(place, self._give_unnoted())
             for command in commands:
                 loop.create_task(command).add_done_callback(self._given)
             # Virtual time: an application that thinks.
