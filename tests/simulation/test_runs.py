@@ -294,25 +294,17 @@ def test_the_history_of_a_seed_shows_something(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_too_much_is_destroyed_also_where_the_storm_leaves_too_few_voters() -> None:
-    """In this seed two voters are left, and neither leads for long enough to promote a third."""
-    trace = io.StringIO()
-    assert not run_seed(994, scenario_of(994, beyond=True), trace=trace).violation
-    before, struck, _ = trace.getvalue().partition("fault: a majority of the disks is gone")
-    assert struck
-    assert before.count("the world heals") > 1, "this seed did not have to wait: it shows nothing"
-
-
-@pytest.mark.slow
-def test_spoilt_stores_are_given_up_until_it_is_settled_who_is_struck() -> None:
-    """Before, a third voter may need a new store; afterwards it may hold the last copy."""
+def test_beyond_with_two_voters_ends_the_storm_and_strikes_once_there_are_three() -> None:
+    """The operator resets stores until the victims are chosen: before that, a third voter may need it."""
     careful: list[bool] = []
 
-    class Noting(Simulation):
+    class LateThirdVoter(Simulation):
         def note(self, line: str) -> None:
             super().note(line)
             if line == "the world heals":
                 careful.append(self.operator._is_careful)
+                self.operator.newcomer(lambda: None)  # the scenario allows one
 
-    Noting(994, scenario_of(994, beyond=True)).run()
+    scenario = Scenario(nodes=2, newcomers=1, clients=2, faults={"break link": 5.0}, beyond=True)
+    assert LateThirdVoter(1, scenario).run().beyond.struck
     assert careful == [False, True, True], "when the storm ends early, at the strike, at the end"
