@@ -40,7 +40,7 @@ from mosaik.storage.closed import engine_of
 from mosaik.testing.storage import Outcome, Rule, Subject, rules, try_rule
 from tests.storage.foreign import ROOT
 from tests.storage.support import OTHER, PEER, entries, identity
-from tests.storage.user_stores import DictStore
+from tests.storage.user_stores import DictStore, NeverSyncs
 
 
 def opened(store: Any, data_dir: Path | None = None) -> closing[StorageEnvironment]:
@@ -420,12 +420,6 @@ def test_documented_store_keeps_the_rule(rule: Rule) -> None:
     if result.outcome is Outcome.NOT_ATTESTED:
         pytest.skip(result.detail)
     assert result.outcome in {Outcome.KEPT, Outcome.NOT_APPLICABLE}, result.detail
-
-
-class NeverSyncs(Journal):
-    def open(self) -> None:
-        super().open()
-        self.db.execute("PRAGMA synchronous = OFF")
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 
+from examples.journal import Journal
 from mosaik.storage import Batch, LmdbLogStore
 
 
@@ -61,6 +62,14 @@ class DictStore:
 
     def _require_thread(self) -> None:
         assert threading.current_thread() is self._thread is not threading.main_thread()
+
+
+class NeverSyncs(Journal):
+    """Declares that it is durable, and is not."""
+
+    def open(self) -> None:
+        super().open()
+        self.db.execute("PRAGMA synchronous = OFF")
 
 
 class CountingLmdb(LmdbLogStore):
