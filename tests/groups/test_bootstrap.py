@@ -142,6 +142,30 @@ async def test_other_parameters_fail_join_and_running_node_logs_once(
     assert caplog.text.count("max_missed_heartbeats is 10 here and 3 there") == 1
 
 
+async def test_explicit_bootstrap_expect_still_waits_for_first_dial(nodes: Nodes) -> None:
+    await nodes.running()
+    secret = SecretKey.generate()
+    nodes.hub.separate(secret.peer, nodes.first.peer)
+    network = await nodes.start(nodes.first, identity=secret)
+    late = nodes.join(network, fast(query_timeout=5, bootstrap_expect=1))
+    await leave_time(LONG_ENOUGH)
+    nodes.hub.heal()
+    await refusal(late)
+
+
+async def test_mismatch_does_not_fail_node_whose_own_group_is_slow_to_answer(nodes: Nodes) -> None:
+    await nodes.running()
+    home, secret = nodes.first, SecretKey.generate()
+    await nodes.running(fast(query_timeout=5))
+    await nodes.first.discovery().sync_with(home.addresses[0])
+    nodes.hub.separate(secret.peer, home.peer)
+    late = nodes.join(await nodes.start(nodes.first, identity=secret))
+    await leave_time(LONG_ENOUGH)
+    nodes.hub.heal()
+    await late.when().online()
+    assert await late.query(Counter.Value(), "strong") == 7
+
+
 async def test_two_nodes_without_log_and_other_parameters_both_fail(nodes: Nodes) -> None:
     first = await nodes.start()
     one = nodes.join(first, fast(bootstrap_expect=2))
