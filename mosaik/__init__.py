@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from mosaik.primitives.errors import SessionExpired as SessionExpired
     from mosaik.primitives.errors import SessionFull as SessionFull
     from mosaik.primitives.errors import StorageError as StorageError
+    from mosaik.primitives.errors import UnexpectedStore as UnexpectedStore
 
 __all__ = [
     "Applied",
@@ -61,6 +62,7 @@ __all__ = [
     "SessionFull",
     "StorageError",
     "Term",
+    "UnexpectedStore",
     "__version__",
 ]
 
@@ -96,6 +98,7 @@ _HOMES = {
     "SessionFull": _ERRORS,
     "StorageError": _ERRORS,
     "Term": _CURSOR,
+    "UnexpectedStore": _ERRORS,
 }
 
 

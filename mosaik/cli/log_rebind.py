@@ -23,6 +23,7 @@ from mosaik.primitives.errors import CodecError, ConfigError
 from mosaik.primitives.session import SessionOp, unwrap
 from mosaik.storage import LogIdentity, StorageEnvironment, StorageURL
 from mosaik.storage.closed import opened_closed
+from mosaik.storage.manifest import Manifest
 from mosaik.storage.rebind import rebind as rebind_log
 from mosaik.transport.identity import KEY_NAME, Identity
 
@@ -77,6 +78,7 @@ def rebind(url: str | None, path: str | None, allow_group_access: bool, as_json:
             _require_successor(environment, wanted, machine)
         with opened_closed(where, data_dir=directory) as environment:
             before, shown = rebind_log(environment, wanted), environment.describe().url
+        Manifest(directory).rebind(before, wanted)
     changes = {
         part: (before.parts.get(part), value)
         for part, value in wanted.parts.items()

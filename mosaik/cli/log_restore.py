@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import click
@@ -20,12 +20,14 @@ from mosaik.cli.stored import (
     unfinished,
 )
 from mosaik.primitives.digest import short
-from mosaik.primitives.errors import ConfigError
+from mosaik.primitives.errors import ConfigError, UnexpectedStore
 from mosaik.storage.backup import Contents, check_backup
 from mosaik.storage.closed import require_its_user
 from mosaik.storage.contract import StorageEnvironment
+from mosaik.storage.manifest import Manifest
 from mosaik.storage.rebirth import found_anew, reborn, restore_log
 from mosaik.storage.registry import open_storage
+from mosaik.storage.store_check import StoreCheck
 from mosaik.storage.transfer import LogHead, begin_log, counting_from, finish_logs, require_new
 from mosaik.transport.identity import KEY_NAME, Identity
 
@@ -87,13 +89,17 @@ def restore(
     peer = _peer(data_dir, allow_group_access) if data_dir is not None else before
     with closing(open_storage(url, peer=peer, data_dir=data_dir)) as environment:
         where = environment.describe().url
-        made = _fill(environment, file, contents, peer, anew)
+        made = _fill(environment, file, contents, peer, anew, data_dir)
     with (
         unfinished(where),
         closing(open_storage(url, peer=peer, data_dir=data_dir)) as environment,
     ):
         _verify(environment, made)
         finish_logs(environment, made)
+        if data_dir is not None:
+            for head in made:
+                check = StoreCheck(data_dir.absolute(), head.identity)
+                check.adopt(url, environment.log(head.identity))
     if as_json:
         click.echo(json.dumps(_summary(where, peer, made), indent=2))
     else:
@@ -140,6 +146,7 @@ def _fill(
     contents: Contents,
     peer: bytes,
     anew: Sequence[bytes],
+    data_dir: Path | None,
 ) -> list[LogHead]:
     """Makes the logs, which stay quarantined."""
     require_durable(environment)
@@ -155,10 +162,19 @@ def _fill(
                 head,
                 peer,
                 new_history=head.identity.group in anew,
+                replaces=_recorded_store(data_dir, head),
                 report=count,
             )
             for head in contents.logs
         ]
+
+
+def _recorded_store(data_dir: Path | None, head: LogHead) -> bytes:
+    """The store id that the node expects for this log, which may be newer than the backup's; or empty."""
+    with suppress(UnexpectedStore):  # a corrupt entry is replaced after the restore
+        if data_dir is not None and (entry := Manifest(data_dir).get(head.identity)) is not None:
+            return bytes.fromhex(entry.store)
+    return b""
 
 
 def _verify(environment: StorageEnvironment, made: list[LogHead]) -> None:

@@ -11,7 +11,7 @@ from mosaik.consensus.core import Core
 from mosaik.consensus.effects import ReadReady, Refused
 from mosaik.consensus.landmarks import Landmarks
 from mosaik.primitives.durable import DISSOLVED_KEPT, Anchor
-from mosaik.primitives.membership import Replica
+from mosaik.primitives.membership import Replica, next_store_id
 
 __all__ = ["end_life", "retire"]
 
@@ -34,7 +34,8 @@ def retire(core: Core) -> None:
 
     Not the next life of the old one, which others would read as a proof that its attempt never founded.
     """
-    _erase(core, Replica(core.me.peer, core.rng.randbytes(16), 0))
+    store = next_store_id(core.me.store, core.rng.randbytes(16))
+    _erase(core, Replica(core.me.peer, store, 0))
 
 
 def _erase(core: Core, reborn: Replica) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -14,10 +15,15 @@ from mosaik.groups.loans import Found
 from mosaik.groups.node import Node
 from mosaik.machines import Map, StateMachine
 from mosaik.primitives.codec import Codec
-from mosaik.primitives.digest import short
 from mosaik.primitives.durable import WriteBatch
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.errors import ConfigError, CorruptEntry, StorageError, StoragePoisoned
+from mosaik.primitives.errors import (
+    ConfigError,
+    CorruptEntry,
+    StorageClosed,
+    StorageError,
+    StoragePoisoned,
+)
 from mosaik.primitives.membership import configuration_codec
 from mosaik.storage import (
     Capability,
@@ -33,9 +39,9 @@ from mosaik.storage import (
 from mosaik.storage.class_plugin import instance_url
 from mosaik.storage.environment import EngineEnvironment
 from mosaik.storage.identity import check_given
-from mosaik.storage.left_behind import left_behind
 from mosaik.storage.log_stores import native_url
 from mosaik.storage.protocol import require_storage
+from mosaik.storage.store_check import StoreCheck
 from mosaik.storage.url import StorageURL, in_memory
 
 __all__ = [
@@ -206,7 +212,10 @@ class OpenedLog:
         identity: LogIdentity,
         recovered: Recovered,
         checksum_at_applied: int,
+        store_check: StoreCheck | None = None,
     ) -> None:
+        self._store_check = store_check
+        self._term_recorded = store_check is None
         self._writer = writer
         self._log = log
         self.identity = identity
@@ -238,6 +247,15 @@ class OpenedLog:
     def write(self, batch: WriteBatch[Any], done: Callable[[StorageError | None], None]) -> None:
         """Commits a batch; ``done`` gets None, or why not."""
         self._writer.write(self._log, batch, done)
+        if not self._term_recorded and (hard := batch.hard_state) is not None:
+            # From the first new term on, every copy taken before this opening is known to be stale.
+            self._term_recorded = hard.term != self.recovered.hard_state.term
+            if self._term_recorded:
+                self._record_progress()
+
+    def _record_progress(self) -> None:
+        if self._store_check is not None:
+            self._writer.run(partial(self._store_check.refresh, self._log), lambda _: None)
 
     def read(
         self,
@@ -272,10 +290,14 @@ class OpenedLog:
 
     async def retire(self) -> None:
         """Forgets the log for good."""
+        if self._store_check is not None:
+            await self._writer.call(self._store_check.release)
         await self._writer.call(self._log.retire)
 
     async def close(self) -> None:
         """Finishes what was submitted and releases the store."""
+        with suppress(StorageClosed):
+            self._record_progress()
         await self._writer.close()
 
 
@@ -334,17 +356,17 @@ def _identity_of(config: GroupConfig, node: Node) -> LogIdentity:
     )
 
 
-async def _open_writer(choice: StorageChoice, node: Node) -> Writer:
+def _store_check(node: Node, identity: LogIdentity) -> StoreCheck | None:
+    return StoreCheck(node.data_dir, identity) if node.data_dir is not None else None
+
+
+async def _open_writer(choice: StorageChoice, node: Node, check: StoreCheck | None) -> Writer:
     chosen = choice.storage
     if chosen is None:
         raise ConfigError("no storage was chosen; resolve() the choice first")
-    if isinstance(chosen, str):
-        return await Writer.open(
-            lambda: open_storage(chosen, peer=node.peer, data_dir=node.data_dir)
-        )
     if not isinstance(chosen, GroupLog | StorageEnvironment):
         return await Writer.open(
-            partial(open_storage, chosen, peer=node.peer, data_dir=node.data_dir)
+            partial(check.open, chosen) if check else partial(open_storage, chosen, peer=node.peer)
         )
     return Writer(chosen.environment if isinstance(chosen, GroupLog) else chosen)
 
@@ -355,7 +377,8 @@ async def open_damaged(choice: StorageChoice, config: GroupConfig, node: Node) -
     Raises:
         StorageError: it cannot be opened.
     """
-    return DamagedLog(await _open_writer(choice, node), _identity_of(config, node))
+    identity = _identity_of(config, node)
+    return DamagedLog(await _open_writer(choice, node, _store_check(node, identity)), identity)
 
 
 async def open_log(
@@ -376,13 +399,15 @@ async def open_log(
 
     Raises:
         CorruptEntry: an acknowledged entry is damaged.
+        UnexpectedStore: the store is not the one that the data directory records.
         StorageError: it cannot be opened. ConfigError: it is not fit for this group.
     """
     identity = _identity_of(config, node)
     decode = Codec[Any](machine.command_type).decode
     former = machine.former_signature() if isinstance(machine, Map) else None
     given = choice.storage if isinstance(choice.storage, GroupLog) else None
-    writer = await _open_writer(choice, node)
+    check = _store_check(node, identity)
+    writer = await _open_writer(choice, node, check)
 
     def opened(distrusted: bool) -> OpenedLog:
         environment = writer.environment
@@ -391,15 +416,18 @@ async def open_log(
         else:
             check_given(identity, given.identity, environment.describe().url)
             log = given
+        if check is not None:
+            check.accept(log)
         entry = log.get(applied) if applied else None
         recovered = recover(log, node.peer)
-        _tell_of_another(writer, identity, node, recovered.tail.index)
-        return OpenedLog(writer, log, identity, recovered, entry.checksum if entry else 0)
+        return OpenedLog(writer, log, identity, recovered, entry.checksum if entry else 0, check)
 
     def work() -> OpenedLog:
         _require_fitness(choice, node, writer.environment)
         if former is not None and isinstance(writer.store, EngineEnvironment):
             writer.store.upgrade_machine(identity, former)
+        if check is not None:
+            check.require_log(writer.environment)
         if damaged is None or _is_there(writer.environment, identity, damaged.index):
             return opened(distrusted=False)
         found = damaged
@@ -436,28 +464,6 @@ def _distrust(
     if not damaged.index or not isinstance(environment, Mendable):
         return False  # entry 0 is none: what is damaged is the log's record, and a vote may be lost
     return environment.distrust(identity, damaged.index)
-
-
-def _tell_of_another(writer: Writer, identity: LogIdentity, node: Node, last: int) -> None:
-    """Warns that another store of the node holds a longer log: a changed URL moves nothing, back or forth.
-
-    No more than that: the other one may be of an earlier time, and have been left there on purpose.
-    """
-    if node.data_dir is None:
-        return
-    own = writer.store.record.store if isinstance(writer.store, EngineEnvironment) else b""
-    found = left_behind(node.data_dir, identity, own)
-    if found is None or found.last <= last:
-        return
-    _logger.warning(
-        "the log of group %s in %s has %d entries. Another one, of %d entries, is in %s: if that is the "
-        "newest, stop this node at once; then name that store again, or carry it over with `mosaik log copy`",
-        short(identity.group),
-        writer.environment.describe().url,
-        last,
-        found.last,
-        found.place,
-    )
 
 
 def _require_fitness(choice: StorageChoice, node: Node, environment: StorageEnvironment) -> None:

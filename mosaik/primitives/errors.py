@@ -14,6 +14,7 @@
     │   ├── StorageFull               refused before anything was written; may be retried
     │   ├── StorageLocked             another opener holds the store
     │   ├── StorageMismatch           the store belongs to another node, group or parameters
+    │   │   └── UnexpectedStore       it is not the store that the data directory records
     │   ├── StorageFormatTooNew       written by a newer mosaik
     │   ├── StoragePoisoned           a write or sync failed; this opening acknowledges nothing more
     │   │   └── StorageLost           the connection to a store on a server was lost
@@ -93,6 +94,7 @@ __all__ = [
     "StorageLost",
     "StoragePoisoned",
     "StorageUnavailable",
+    "UnexpectedStore",
     "UnknownScheme",
 ]
 
@@ -179,6 +181,22 @@ class StorageMismatch(StorageError):
     def __init__(self, message: str, *, part: str = "", url: str = "") -> None:
         super().__init__(message, url=url)
         self.part = part
+
+
+class UnexpectedStore(StorageMismatch):
+    """The store is missing, empty, or not the one that holds this node's log. No log was created.
+
+    Attributes:
+        expected: the URL of the store that holds the log, without secrets; empty if it is not known.
+        found: what was found instead.
+    """
+
+    def __init__(
+        self, message: str, *, expected: str = "", found: str = "", part: str = "store"
+    ) -> None:
+        super().__init__(message, part=part)
+        self.expected = expected
+        self.found = found
 
 
 class StorageFormatTooNew(StorageError):

@@ -22,7 +22,27 @@ __all__ = [
     "Replica",
     "Role",
     "configuration_codec",
+    "is_successor",
+    "next_store_id",
 ]
+
+
+def next_store_id(previous: bytes, random: bytes) -> bytes:
+    """Return the store id of a replica that deliberately replaces another, as in a reset or a restore.
+
+    A node's first store id is random. Its last 8 bytes then count the replacements, so that the node can tell
+    a deliberate one from a store that it finds by accident. Consensus only compares store ids for equality.
+
+    Args:
+        previous: the store id that is replaced.
+        random: at least 8 random bytes.
+    """
+    return random[:8] + ((int.from_bytes(previous[8:]) + 1) % (1 << 64)).to_bytes(8)
+
+
+def is_successor(store: bytes, previous: bytes) -> bool:
+    """Return True if up to 65,536 calls of `next_store_id` lead from ``previous`` to ``store``."""
+    return 0 < (int.from_bytes(store[8:]) - int.from_bytes(previous[8:])) % (1 << 64) <= 1 << 16
 
 
 class Replica(NamedTuple):
@@ -30,7 +50,7 @@ class Replica(NamedTuple):
 
     Attributes:
         peer: the peer's id, 32 bytes.
-        store: the store's random id, 16 bytes.
+        store: the store's id, 16 bytes; see `next_store_id`.
         life: how often the store was erased lawfully, from 0.
     """
 

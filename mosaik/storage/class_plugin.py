@@ -16,6 +16,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, closing, contextmanager
+from glob import escape
 from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, Final
@@ -29,14 +30,14 @@ from mosaik.storage.directory import make_directory
 from mosaik.storage.identity import read_owner
 from mosaik.storage.lock import StoreLock
 from mosaik.storage.log_stores import LogStore, native_url
-from mosaik.storage.opening import Beside, engine_environment
-from mosaik.storage.plugin import API_VERSION, Layout, Schema
+from mosaik.storage.opening import Beside, absent, engine_environment
+from mosaik.storage.plugin import API_VERSION, Layout, Probe, Schema
 from mosaik.storage.protocol import Storage, capabilities_of, path_of, require_storage
 from mosaik.storage.record import FORMAT
 from mosaik.storage.shared import share
 from mosaik.storage.url import StorageURL, read_options
 
-__all__ = ["ClassPlugin", "class_url", "instance_url", "open_instance", "python"]
+__all__ = ["ClassPlugin", "class_url", "instance_url", "open_instance", "probe_instance", "python"]
 
 _PYTHON: Final = "python"
 
@@ -77,6 +78,26 @@ def open_instance(store: Storage[Any], *, peer: bytes, data_dir: Path | None) ->
     # Not by path: two instances with one path may differ in an argument that selects the data.
     key, url = f"{type(store).__qualname__}#{id(store):x}", instance_url(store)
     return share(key, _NoOptions(), lambda: _open(store, key, url, peer, data_dir), peer=peer)
+
+
+def probe_instance(store: Storage[Any], url: str, *, peer: bytes, data_dir: Path | None) -> Probe:
+    """Tells whether a store's files exist, without opening it. A store without a path is presumed to."""
+    if native_url(store) is not None:
+        assert isinstance(store, LogStore)
+        options = read_options(store.url, store.plugin.options)
+        return store.plugin.probe(store.url, options, data_dir=data_dir, peer=peer) or Probe(url)
+    with _typed_errors(store, url):
+        path, beside = path_of(store), _beside(store)
+        if path is None or beside is None:
+            return Probe(url)
+        probe = Probe(url, watermark=beside.watermark)
+        if path.is_dir() and not any(path.iterdir()):
+            return probe._replace(missing=f"{path} is empty")
+        # Some libraries, such as dbm, add suffixes to the path.
+        real = path.resolve()
+        files = {*real.parent.glob(f"{escape(real.name)}.*")}
+        files -= {*real.parent.glob(f"{escape(real.name)}.mosaik.*")}
+        return probe if files or path.exists() else absent(probe, path)
 
 
 class ClassPlugin:
@@ -120,6 +141,13 @@ class ClassPlugin:
         if not store.durable:
             key += f"#{peer.hex()}"
         return share(key, options, lambda: _open(store, key, shown, peer, data_dir), peer=peer)
+
+    def probe(
+        self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None, peer: bytes
+    ) -> Probe:
+        """See `EnginePlugin.probe`."""
+        store = self._construct(url, options, data_dir)
+        return probe_instance(store, self._shown(url, store), peer=peer, data_dir=data_dir)
 
     def owner(self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None) -> bytes:
         """See `EnginePlugin.owner`."""

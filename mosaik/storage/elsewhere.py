@@ -142,7 +142,8 @@ def _refusal(
 def _from_nothing(path: Path) -> str:
     return (
         ", or put a backup there with `mosaik log restore`, without --data-dir. Or, if the group goes on "
-        f"without this node, remove {path}: it begins with nothing, as a new replica"
+        f"without this node, remove {path} and run `mosaik log reset --data-dir {path.parent}`: it "
+        "begins with nothing, as a new replica"
     )
 
 

@@ -159,6 +159,16 @@ class EngineEnvironment(HeldEngine):
                 self._transact(engine, [Change(log=group, meta=log_record.encode(record))])
             return record is not None
 
+    def holds(self, group: bytes) -> bool:
+        """Return True if the store holds this group's log.
+
+        Raises:
+            CorruptEntry: the log's record is corrupt, or was lost.
+        """
+        with self._lock, self._mapped():
+            self._usable()
+            return self._records.find(bytes(group)) is not None
+
     def logs(self) -> list[LogIdentity]:
         with self._lock, self._mapped():
             self._usable()
@@ -315,7 +325,8 @@ class EngineEnvironment(HeldEngine):
             engine, fresh = self._unopened(group), None
             store, ours = self._succeeded(engine, group)
             with suppress(CorruptEntry):
-                fresh = fresh_record(self._records.identity(group), store)
+                old = self._records.get(group)
+                fresh = fresh_record(old.identity, store, old.hard_state.store)
             meta = log_record.encode(fresh) if fresh is not None else b""
             self._begin_anew(engine, Change(log=group, drop=True, meta=meta), ours)
             # Not before: should this be cut short, a damaged log without its mark would pass for whole.

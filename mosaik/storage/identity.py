@@ -18,6 +18,7 @@ from mosaik.primitives.errors import (
     StorageMismatch,
     StorageUnavailable,
 )
+from mosaik.primitives.membership import next_store_id
 from mosaik.storage.boot import boot_id
 from mosaik.storage.contract import LogIdentity, SyncMode
 from mosaik.storage.engine import Change, Engine
@@ -169,7 +170,8 @@ def _make(
         raise CorruptEntry(
             1,
             f"the store is empty, but its watermark {path} says that it held acknowledged entries or votes; "
-            f"restore the store, or remove that file to begin as a new replica",
+            f"restore the store, or remove that file and run `mosaik log reset --data-dir DIR` to begin as a "
+            "new replica",
             url=url,
         )
     record = StoreRecord(os.urandom(STORE_ID_SIZE), peer, url)
@@ -220,9 +222,10 @@ def _emptied(engine: Engine, key: bytes, record: StoreRecord, url: str) -> bytes
     return log_record.encode(fresh_record(old.identity, record.store))
 
 
-def fresh_record(identity: LogIdentity, store: bytes) -> LogRecord:
-    """A log that never held anything, with a store id of its own."""
-    hard_state = HardState(store=os.urandom(STORE_ID_SIZE))
+def fresh_record(identity: LogIdentity, store: bytes, replaces: bytes = b"") -> LogRecord:
+    """An empty log with a new store id, which is a successor of ``replaces`` if that is given."""
+    random = os.urandom(STORE_ID_SIZE)
+    hard_state = HardState(store=next_store_id(replaces, random) if replaces else random)
     return LogRecord(store=store, identity=identity, hard_state=hard_state)
 
 
@@ -236,7 +239,8 @@ def _check_store(
         raise CorruptEntry(
             0,
             f"its watermark {path} is missing, so what was acknowledged cannot be told; restore it "
-            f"together with the store, or remove the store and let this node join as a new replica",
+            f"together with the store, or remove the store and run `mosaik log reset --data-dir DIR` to let "
+            "this node join as a new replica",
             url=url,
         )
     if watermark.header.store != record.store:

@@ -20,7 +20,7 @@ __all__ = ["LMDB_CURE", "check_metas"]
 
 #: What to do about damage.
 LMDB_CURE: Final = (
-    "restore the store from a backup, or remove it and let this node join as a new replica"
+    "restore the store from a backup, or remove it and run `mosaik log reset --data-dir DIR`"
 )
 
 _MAGIC: Final = 0xBEEFC0DE

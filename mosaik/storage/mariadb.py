@@ -111,6 +111,9 @@ class MariaDB:
         connection.exec_driver_sql("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
         return str(connection.execute(select(func.database())).scalar())
 
+    def check_session(self, connection: Connection, url: str) -> None:
+        """Not checked: behind a proxy, the store's epoch alone keeps a second writer out."""
+
     def lock(self, connection: Connection, name: str) -> bool:
         from sqlalchemy import func, select
 

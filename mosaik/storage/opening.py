@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import logging
+import os
 import shutil
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -22,7 +23,13 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 
 from mosaik.primitives.descriptors import track_files
-from mosaik.primitives.errors import ConfigError, MosaikError, StorageFull, StorageUnavailable
+from mosaik.primitives.errors import (
+    ConfigError,
+    MosaikError,
+    StorageError,
+    StorageFull,
+    StorageUnavailable,
+)
 from mosaik.storage.contract import StorageEnvironment, SyncMode
 from mosaik.storage.directory import make_directory, sync_directory
 from mosaik.storage.elsewhere import claim_elsewhere
@@ -31,7 +38,7 @@ from mosaik.storage.environment import EngineEnvironment
 from mosaik.storage.forked import close, keep
 from mosaik.storage.identity import RENEWED, claim, is_worthless, read_owner, require_trusted
 from mosaik.storage.lock import StoreLock
-from mosaik.storage.plugin import EnginePlugin, Layout, Place, Schema
+from mosaik.storage.plugin import EnginePlugin, Layout, Place, Probe, Schema
 from mosaik.storage.record import FORMAT
 from mosaik.storage.recover import is_whole
 from mosaik.storage.shared import share
@@ -40,6 +47,7 @@ from mosaik.storage.watermark import Watermark
 
 __all__ = [
     "Beside",
+    "absent",
     "driver_needed",
     "engine_environment",
     "engine_store_format",
@@ -47,6 +55,7 @@ __all__ = [
     "engine_store_size",
     "examine_engine_store",
     "open_engine_store",
+    "probe_engine_store",
 ]
 
 O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
@@ -94,7 +103,7 @@ def open_engine_store(
         path = _locate(plugin, url, data_dir)
         place = Place(url=StorageURL.of_path(plugin.scheme, path, url.query), path=path)
         key = f"{plugin.scheme}:{path}"
-        beside = Beside.of(path, plugin.layout)
+        beside = _beside(plugin, url, data_dir)
     shown = url.text() if place.path is None else f"{plugin.scheme}://{place.path}"
 
     def connect() -> Engine:
@@ -127,6 +136,40 @@ def open_engine_store(
     return share(key, options, open_, peer=peer)
 
 
+def probe_engine_store(
+    plugin: EnginePlugin[O], url: StorageURL, *, data_dir: Path | None, peer: bytes
+) -> Probe | None:
+    """See `EnginePlugin.probe`."""
+    if plugin.layout is Layout.NOWHERE:
+        return None
+    named, path = _named_path(plugin, url, data_dir), _locate(plugin, url, data_dir)
+    shown = StorageURL.of_path(plugin.scheme, named, url.query).text()
+    try:
+        beside = _beside(plugin, url, data_dir)
+        probe = Probe(shown, watermark=beside.watermark)
+        if not path.exists():
+            return absent(probe, named)
+        with suppress(StorageError):  # opening reports a corrupt or foreign watermark
+            if is_worthless(beside.watermark, peer, shown):
+                return probe._replace(unsynced=True)
+        if path.is_dir():
+            empty = all(each in beside for pattern in plugin.files for each in path.glob(pattern))
+        else:
+            empty = not path.stat().st_size
+    except OSError as error:
+        raise _refusal(error, shown) from error
+    return probe._replace(missing=f"{named} is empty") if empty else probe
+
+
+def absent(probe: Probe, path: Path) -> Probe:
+    """Complete the probe of a store whose path does not exist."""
+    for link in (path, *path.parents):
+        if link.is_symlink() and not link.exists():
+            why = f"{link} is a symbolic link to {link.readlink()}, which does not exist"
+            return probe._replace(missing=why, dangling=True)
+    return probe._replace(missing=f"{path} does not exist")
+
+
 def examine_engine_store(
     plugin: EnginePlugin[O], url: StorageURL, *, data_dir: Path | None
 ) -> None:
@@ -134,7 +177,7 @@ def examine_engine_store(
     if plugin.inspect is None or plugin.layout is Layout.NOWHERE:
         return
     path = _locate(plugin, url, data_dir)
-    beside = Beside.of(path, plugin.layout)
+    beside = _beside(plugin, url, data_dir)
     if not (path.exists() and beside.found):
         return
     lock = StoreLock(beside.lock)
@@ -185,7 +228,7 @@ def _held(
         else:
             path = _locate(plugin, url, data_dir)
             place, shown = Place(url=url, path=path), f"{plugin.scheme}://{path}"
-            beside = Beside.of(path, plugin.layout)
+            beside = _beside(plugin, url, data_dir)
             if not path.exists():
                 raise StorageUnavailable("there is no store", url=shown)
             if not beside.found:
@@ -365,7 +408,30 @@ def _release(
             lock.release()
 
 
-def _locate(plugin: EnginePlugin[O], url: StorageURL, data_dir: Path | None) -> Path:
+def _beside(plugin: EnginePlugin[O], url: StorageURL, data_dir: Path | None) -> Beside:
+    """Where a store's lock and watermark are. They stay with the link if only the store's file was moved.
+
+    Raises:
+        StorageUnavailable: files of the engine, such as a write-ahead log, stayed with the link too.
+    """
+    named, path = _named_path(plugin, url, data_dir), _locate(plugin, url, data_dir)
+    at_target, at_link = Beside.of(path, plugin.layout), Beside.of(named, plugin.layout)
+    if plugin.layout is not Layout.FILE or not os.path.islink(named):
+        return at_target
+    if at_target.watermark.exists() or not at_link.watermark.exists():
+        return at_target
+    for left in named.parent.glob(f"{escape(named.name)}-*"):
+        if left.is_file() and left.stat().st_size:
+            raise StorageUnavailable(
+                f"the store was moved without {left}, which may hold acknowledged entries; move that "
+                f"file to {path}{left.name.removeprefix(named.name)}",
+                url=str(url),
+            )
+    return at_link
+
+
+def _named_path(plugin: EnginePlugin[O], url: StorageURL, data_dir: Path | None) -> Path:
+    """The store's path before symbolic links are resolved."""
     path = url.file_path()
     if path is None:
         if data_dir is None:
@@ -374,6 +440,11 @@ def _locate(plugin: EnginePlugin[O], url: StorageURL, data_dir: Path | None) -> 
                 f"(data_dir, or --data-dir), or a URL such as {plugin.scheme}:///var/lib/app/raft{plugin.suffix}"
             )
         path = data_dir / (plugin.scheme + plugin.suffix)
+    return path
+
+
+def _locate(plugin: EnginePlugin[O], url: StorageURL, data_dir: Path | None) -> Path:
+    path = _named_path(plugin, url, data_dir)
     try:
         return path.resolve()
     except (OSError, RuntimeError) as error:

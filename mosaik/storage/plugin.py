@@ -34,6 +34,7 @@ __all__ = [
     "Layout",
     "Place",
     "Plugin",
+    "Probe",
     "Schema",
     "WrapperPlugin",
 ]
@@ -133,6 +134,24 @@ class Schema(NamedTuple):
     newest: str
 
 
+class Probe(NamedTuple):
+    """What can be told about a store without opening or creating it.
+
+    Attributes:
+        url: the store's complete URL, with any password hidden.
+        missing: why there is no store; empty if there is one.
+        dangling: the path leads through a symbolic link whose target does not exist.
+        unsynced: it was open with ``sync=os`` when the machine stopped, so opening will empty it.
+        watermark: where its watermark belongs.
+    """
+
+    url: str
+    missing: str = ""
+    dangling: bool = False
+    unsynced: bool = False
+    watermark: Path | None = None
+
+
 class Place(msgspec.Struct, frozen=True, kw_only=True):
     """Where an engine is to open its store.
 
@@ -211,6 +230,19 @@ class EnginePlugin(Generic[O]):
         )  # it loads more than a plugin's table needs
 
         return open_engine_store(self, url, options, data_dir=data_dir, peer=peer)
+
+    def probe(
+        self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes
+    ) -> Probe | None:
+        """Tell whether the store exists, without creating anything; None if only opening can tell.
+
+        Raises:
+            StorageUnavailable: its location cannot be read.
+        """
+        from mosaik.storage.opening import probe_engine_store
+
+        del options
+        return probe_engine_store(self, url, data_dir=data_dir, peer=peer)
 
     def examine(self, url: StorageURL, *, data_dir: Path | None) -> None:
         """Looks at a closed store in a way that no damage can make end the process; see ``inspect``.

@@ -1,9 +1,15 @@
-"""PostgreSQL, through psycopg 3."""
+"""PostgreSQL, through psycopg 3.
+
+A store needs a server session of its own: its settings and its advisory lock belong to the session. Poolers
+refuse or silently drop settings that are sent as startup options, so they are set after connecting and then
+read back. A pooler that shares sessions among clients is refused.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import closing, suppress
 from hashlib import blake2s
 from typing import TYPE_CHECKING, Any, Final
 
@@ -20,10 +26,19 @@ __all__ = ["Postgres", "PostgresOptions", "postgresql"]
 
 #: What durability rests on; https://www.postgresql.org/docs/current/runtime-config-wal.html
 _SHOWN: Final = ("fsync", "synchronous_commit", "full_page_writes", "data_checksums")
+_VERIFIED: Final = ("search_path", "synchronous_commit", "default_transaction_isolation")
 #: With these a commit has been written and flushed here when it returns; the rest is about standbys.
 _FLUSHED: Final = {"on", "local", "remote_write", "remote_apply"}
 #: disk_full and out_of_memory are refusals; only the first is about room for the batch.
 _DISK_FULL: Final = "53100"
+#: Seconds that a second connection waits for a free session of the pool.
+_PROBE_TIMEOUT: Final = 1.0
+_PROBE_ROUNDS: Final = 8
+_SHARED_SESSIONS: Final = (
+    "the connection pooler uses transaction pooling or statement pooling, but a store needs a session of "
+    "its own for its lock and its settings; use session pooling (in PgBouncer: pool_mode = session for "
+    "this database or user), or connect to PostgreSQL directly"
+)
 
 
 class PostgresOptions(ServerOptions, frozen=True, kw_only=True):
@@ -41,6 +56,10 @@ class PostgresOptions(ServerOptions, frozen=True, kw_only=True):
 
 class Postgres:
     """Implements `Server`."""
+
+    def __init__(self) -> None:
+        #: The server process of the session, if it is reached through a pooler.
+        self._pooled_backend: int | None = None
 
     def connect(self, url: StorageURL, options: PostgresOptions, store: str) -> Engine:
         from sqlalchemy import create_engine, event
@@ -76,7 +95,7 @@ class Postgres:
             "keepalives_idle": 10,
             "application_name": f"mosaik {store}"[:63],
             "client_encoding": "utf8",
-            "options": " ".join(f"-c {name}={_escaped(value)}" for name, value in settings.items()),
+            "autocommit": True,
         }
         if options.sslmode:
             arguments["sslmode"] = options.sslmode
@@ -92,7 +111,16 @@ class Postgres:
         def connect(
             _: object, record: object, args: Sequence[Any], known: dict[str, Any]
         ) -> object:
-            return impatient.connect(*args, **known)
+            driver = impatient.connect(*args, **known)
+            try:
+                self._pooled_backend = _pooled_backend(
+                    driver, lambda: _impatient(_PROBE_TIMEOUT).connect(*args, **known), url.text()
+                )
+                _configure(driver, settings, url.text())
+            except BaseException:  # whatever it was, the connection is closed
+                driver.close()
+                raise
+            return driver
 
         event.listen(engine, "do_connect", connect)
         return engine
@@ -119,6 +147,13 @@ class Postgres:
                 url=url,
             )
         return f"{database}\0{schema}"
+
+    def check_session(self, connection: Connection, url: str) -> None:
+        if self._pooled_backend is None:
+            return
+        backend = connection.exec_driver_sql("SELECT pg_backend_pid()").scalar()
+        if backend != self._pooled_backend:
+            raise StorageUnavailable(_SHARED_SESSIONS, url=url)
 
     def lock(self, connection: Connection, name: str) -> bool:
         from sqlalchemy import func, select
@@ -173,6 +208,60 @@ class Postgres:
         return getattr(error, "sqlstate", None) == _DISK_FULL
 
 
+def _backend(driver: psycopg.Connection[Any]) -> int:
+    """The id of the server process that runs this connection's next statement."""
+    [(pid,)] = driver.execute("SELECT pg_backend_pid()", prepare=False).fetchall()
+    return int(pid)
+
+
+def _pooled_backend(
+    driver: psycopg.Connection[Any], connect: Callable[[], psycopg.Connection[Any]], url: str
+) -> int | None:
+    """Return the session's server process if a pooler is in between, and None for a direct connection.
+
+    No query tells a client the pool mode, and a lone client gets the same session every time. So a second
+    client takes turns with the first: a pooler that shares sessions gives it the first one's, or moves one of
+    them. This changes nothing in sessions that other applications may use next.
+
+    Raises:
+        StorageUnavailable: the pooler shares sessions.
+    """
+    import psycopg
+
+    own = _backend(driver)
+    if own == driver.info.backend_pid:  # a pooler invents the process id of the startup message
+        return None
+    mine, theirs = {own}, set[int]()
+    # A pool without a free session does not answer; `Postgres.check_session` covers that case.
+    with suppress(psycopg.OperationalError), closing(connect()) as second:
+        for _ in range(_PROBE_ROUNDS):
+            theirs |= {_backend(second), _backend(second)}  # twice, in case sessions rotate
+            mine.add(_backend(driver))
+    if len(mine) > 1 or len(theirs) > 1 or own in theirs:
+        raise StorageUnavailable(_SHARED_SESSIONS, url=url)
+    return own
+
+
+def _configure(driver: psycopg.Connection[Any], settings: Mapping[str, object], url: str) -> None:
+    """Set the session's settings, and verify those that the schema and durability depend on.
+
+    Raises:
+        StorageUnavailable: one of them did not take effect.
+    """
+    driver.execute(
+        "SELECT set_config(name, value, false) FROM unnest(%s::text[], %s::text[]) AS s(name, value)",
+        ([*settings], [str(value) for value in settings.values()]),
+    )
+    for name in _VERIFIED:
+        [(found,)] = driver.execute("SELECT current_setting(%s)", (name,)).fetchall()
+        if found != settings.get(name, found):
+            raise StorageUnavailable(
+                f"{name} was set to {settings[name]}, but the session has {found}; a pooler or proxy in "
+                "between must use session pooling and keep the session's settings",
+                url=url,
+            )
+
+
 def _impatient(seconds: float) -> type[psycopg.Connection[Any]]:
     """Connections that give up when the server does not answer.
 
@@ -209,11 +298,6 @@ def _impatient(seconds: float) -> type[psycopg.Connection[Any]]:
 
 def _number(name: str) -> int:
     return int.from_bytes(blake2s(name.encode(), digest_size=8).digest(), "big", signed=True)
-
-
-def _escaped(value: object) -> str:
-    """As libpq's ``options`` wants it: a blank ends an argument unless a backslash stands before it."""
-    return str(value).replace("\\", "\\\\").replace(" ", "\\ ")
 
 
 postgresql: Final = ServerPlugin(

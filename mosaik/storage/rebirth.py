@@ -31,7 +31,14 @@ from mosaik.primitives.digest import Digest
 from mosaik.primitives.durable import Anchor, HardState
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.errors import ConfigError
-from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
+from mosaik.primitives.membership import (
+    Configuration,
+    Member,
+    Replica,
+    Role,
+    configuration_codec,
+    next_store_id,
+)
 from mosaik.storage.backup import read_runs
 from mosaik.storage.contract import LogIdentity, StorageEnvironment
 from mosaik.storage.plan import STORE_ID_SIZE
@@ -45,10 +52,13 @@ def is_founded(head: LogHead) -> bool:
     return bool(head.hard_state.history) and 0 < head.hard_state.founded <= head.tail.index
 
 
-def reborn(head: LogHead, peer: bytes) -> LogHead:
-    """The head of a log as a new replica of this peer is to have it; empty if it was not founded."""
+def reborn(head: LogHead, peer: bytes, replaces: bytes = b"") -> LogHead:
+    """The head of a log as a new replica of this peer is to have it; empty if it was not founded.
+
+    Its store id is a successor of ``replaces``, by default of the head's own.
+    """
     old = head.hard_state
-    store = os.urandom(STORE_ID_SIZE)
+    store = next_store_id(replaces or old.store, os.urandom(STORE_ID_SIZE))
     identity = LogIdentity(
         group=head.identity.group, peer=peer, key=head.identity.key, parts=head.identity.parts
     )
@@ -113,6 +123,7 @@ def restore_log(
     peer: bytes,
     *,
     new_history: bool = False,
+    replaces: bytes = b"",
     report: Report | None = None,
 ) -> LogHead:
     """Makes a log of a backup in a store that has none of its group. It is quarantined until it is finished.
@@ -122,6 +133,7 @@ def restore_log(
         head: the log's, as it stands there.
         peer: the node that the store belongs to.
         new_history: found it anew, with this replica as its only voter.
+        replaces: see `reborn`.
         report: is called with the number of entries written since the last call.
 
     Returns:
@@ -130,7 +142,7 @@ def restore_log(
     Raises:
         ConfigError: it cannot begin a new history. StorageError: the store refuses it.
     """
-    made = reborn(head, peer)
+    made = reborn(head, peer, replaces)
     if new_history:
         found_anew(made, 0)  # what is wrong with that is said before anything is written
     log = begin_log(environment, made)

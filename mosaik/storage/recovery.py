@@ -32,7 +32,7 @@ import msgspec
 from mosaik.primitives.cursor import Cursor
 from mosaik.primitives.durable import Anchor
 from mosaik.primitives.errors import ConfigError, CorruptEntry, StorageMismatch
-from mosaik.primitives.membership import Role
+from mosaik.primitives.membership import Role, next_store_id
 from mosaik.storage.backup import cut_head
 from mosaik.storage.closed import engine_of, opened_closed
 from mosaik.storage.environment import EngineEnvironment
@@ -195,7 +195,9 @@ def make_plan(
         peer=best.survivor.peer,
         store=best.survivor.store,
         chosen=best.survivor.url,
-        new_store=os.urandom(STORE_ID_SIZE).hex(),
+        new_store=next_store_id(
+            bytes.fromhex(best.survivor.store), os.urandom(STORE_ID_SIZE)
+        ).hex(),
         survivors=survivors,
         lost=_named(lost),
         heirs=_named(heirs),

@@ -20,9 +20,9 @@ import msgspec
 from mosaik.primitives.digest import DIGEST_SIZE
 from mosaik.primitives.errors import ConfigError, StorageUnavailable, UnknownScheme
 from mosaik.primitives.nearest import nearest
-from mosaik.storage.class_plugin import ClassPlugin, open_instance
+from mosaik.storage.class_plugin import ClassPlugin, instance_url, open_instance, probe_instance
 from mosaik.storage.contract import GroupLog, StorageEnvironment
-from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, AnyPlugin, Schema
+from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, AnyPlugin, Probe, Schema
 from mosaik.storage.protocol import Storage
 from mosaik.storage.url import StorageURL, check_option_names, option_names, read_options
 
@@ -33,6 +33,7 @@ __all__ = [
     "load_plugin",
     "open_existing",
     "open_storage",
+    "probe_storage",
     "storage_size",
 ]
 
@@ -113,6 +114,26 @@ def open_storage(
     url = StorageURL.parse(where) if isinstance(where, str) else where
     plugin, url, options = _resolve(url)
     return plugin.open(url, options, data_dir=directory, peer=bytes(peer))
+
+
+def probe_storage(
+    where: str | StorageURL | Storage[Any], *, peer: bytes, data_dir: Path
+) -> Probe | None:
+    """Tell whether a store exists, without creating anything; None if its backend cannot tell. Blocks.
+
+    Raises:
+        UnknownScheme, ConfigError, StorageUnavailable: as for `open_storage`.
+    """
+    if not isinstance(where, str | StorageURL):
+        return probe_instance(where, instance_url(where), peer=peer, data_dir=data_dir)
+    plugin, url, options = _resolve(StorageURL.parse(where) if isinstance(where, str) else where)
+    if _wraps(plugin):
+        return probe_storage(url, peer=peer, data_dir=data_dir)
+    probe = getattr(plugin, "probe", None)
+    if probe is None:
+        return None
+    found: Probe | None = probe(url, options, data_dir=data_dir.absolute(), peer=bytes(peer))
+    return found
 
 
 def examine_storage(

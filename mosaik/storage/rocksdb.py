@@ -93,8 +93,8 @@ class RocksdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 def _damaged(message: str, url: str) -> StorageError:
     return CorruptEntry(
         0,
-        f"RocksDB reports damage: {message}; restore the store from a backup, or remove it and let this "
-        f"node join as a new replica",
+        f"RocksDB reports damage: {message}; restore the store from a backup, or remove it and run "
+        "`mosaik log reset --data-dir DIR`",
         url=url,
     )
 

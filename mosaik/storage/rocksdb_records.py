@@ -50,7 +50,7 @@ def require_whole(directory: Path, url: str) -> None:
         raise CorruptEntry(
             0,
             "RocksDB's file CURRENT is gone, which names the newest MANIFEST; put it back, or restore the "
-            "store from a backup, or remove the directory and let this node join as a new replica",
+            "store from a backup, or remove the directory and run `mosaik log reset --data-dir DIR`",
             url=url,
         )
 
@@ -98,8 +98,8 @@ def check_records(directory: Path, url: str) -> bool:
 def _damaged(name: str, what: str, url: str) -> CorruptEntry:
     return CorruptEntry(
         0,
-        f"RocksDB's {name} {what}; restore the store from a backup, or remove it and let this node join as a "
-        "new replica",
+        f"RocksDB's {name} {what}; restore the store from a backup, or remove it and run "
+        "`mosaik log reset --data-dir DIR`",
         url=url,
     )
 

@@ -67,6 +67,14 @@ class Server(Protocol):
         """
         ...
 
+    def check_session(self, connection: Connection, url: str) -> None:
+        """Verify that the connection still runs in the session that it began with.
+
+        Raises:
+            StorageUnavailable: a pooler has given it another one.
+        """
+        ...
+
     def lock(self, connection: Connection, name: str) -> bool:
         """Tries to get the lock of this name for the session."""
         ...

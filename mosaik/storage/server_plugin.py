@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from hashlib import blake2s
 from pathlib import Path
@@ -10,11 +11,11 @@ from typing import Any, Final
 import msgspec
 
 from mosaik.primitives.digest import short
-from mosaik.primitives.errors import ConfigError
+from mosaik.primitives.errors import ConfigError, StorageUnavailable
 from mosaik.storage.contract import Capability, StorageEnvironment
-from mosaik.storage.plugin import EnginePlugin, Layout, Place, Schema
+from mosaik.storage.plugin import EnginePlugin, Layout, Place, Probe, Schema
 from mosaik.storage.server import Server, ServerOptions
-from mosaik.storage.sql_server import ServerEngine, refusal
+from mosaik.storage.sql_server import ServerEngine, refusal, said
 from mosaik.storage.url import StorageURL
 
 __all__ = ["ServerPlugin"]
@@ -23,6 +24,8 @@ __all__ = ["ServerPlugin"]
 _LONGEST: Final = 3600
 #: The options that say which store it is; the others say how to get there.
 _WHICH: Final = ("schema", "store", "socket", "defaults_file")
+#: How PostgreSQL, PgBouncer and MariaDB refuse a connection to a dropped database. libpq gives no error code.
+_NO_DATABASE: Final = re.compile(r'database ".*" does not exist|no such database|Unknown database')
 
 
 def _schema(server: Server, url: StorageURL, options: ServerOptions) -> Schema:
@@ -37,6 +40,32 @@ def _schema(server: Server, url: StorageURL, options: ServerOptions) -> Schema:
             server.enter(connection, url.text())
             return Schema(schema.revision(connection) or "", schema.REVISIONS[-1])
     except SQLAlchemyError as error:
+        raise refusal(error, url.text()) from error
+    finally:
+        engine.dispose()
+
+
+def _why_missing(server: Server, url: StorageURL, options: ServerOptions) -> str:
+    """Why the database holds no such store; empty if it does. Takes no lock and writes nothing."""
+    from sqlalchemy import inspect, select
+    from sqlalchemy.exc import SQLAlchemyError
+
+    from mosaik.storage.schema import stores
+
+    engine = server.connect(url, options, options.store)
+    try:
+        with engine.connect() as connection:
+            try:
+                server.enter(connection, url.text())
+            except StorageUnavailable:
+                return "the schema does not exist"
+            if not inspect(connection).has_table(stores.name):
+                return f"the table {stores.name} does not exist"
+            named = select(stores.c.name).where(stores.c.name == options.store)
+            return "" if connection.execute(named).first() else f"{stores.name} has no such row"
+    except SQLAlchemyError as error:
+        if _NO_DATABASE.search(said(error)):
+            return "the database does not exist"
         raise refusal(error, url.text()) from error
     finally:
         engine.dispose()
@@ -84,6 +113,19 @@ class ServerPlugin(EnginePlugin[Any]):
         """See `EnginePlugin.open`; the store is named after the node unless the URL names it."""
         url, options = self._named(url, options, short(peer))
         return super().open(url, options, data_dir=data_dir, peer=peer)
+
+    def probe(self, url: StorageURL, options: Any, *, data_dir: Path | None, peer: bytes) -> Probe:
+        """See `EnginePlugin.probe`."""
+        from mosaik.storage.opening import driver_needed
+        from mosaik.storage.shared import is_open
+
+        with driver_needed(self, url.text()):
+            url, options = self._named(url, options, short(peer))
+            # Groups that share a store need no connection each; a pooler may have none to spare.
+            missing = (
+                "" if is_open(self.address(url)) else _why_missing(self._server(), url, options)
+            )
+        return Probe(url.text(), missing, watermark=self.notes(url, data_dir))
 
     def owner(self, url: StorageURL, options: Any, *, data_dir: Path | None) -> bytes:
         """See `EnginePlugin.owner`; the URL has to name the store."""

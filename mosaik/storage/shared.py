@@ -23,7 +23,7 @@ from mosaik.storage.contract import (
 )
 from mosaik.storage.forked import Guard
 
-__all__ = ["SharedEnvironment", "share"]
+__all__ = ["SharedEnvironment", "is_open", "share"]
 
 C = TypeVar("C")
 
@@ -94,6 +94,13 @@ def share(
                 f"{_differences(opened.options, options)}. Groups that share a store give the same ones"
             )
         return SharedEnvironment(key, opened)
+
+
+def is_open(key: str) -> bool:
+    """Return True if this process has a usable opening of the store with this key. Blocks."""
+    with _door(key):
+        opened = _table.get(key)
+        return opened is not None and not _is_over(opened.environment)
 
 
 def _is_over(environment: StorageEnvironment) -> bool:

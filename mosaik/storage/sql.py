@@ -59,8 +59,8 @@ _SYNCHRONOUS: Final = {0: "OFF", 1: "NORMAL", 2: "FULL", 3: "EXTRA"}
 _SHOWN: Final = ("locking_mode", "page_size")
 _LOST: Final = (
     "SQLite's write-ahead log is damaged before its end, and what it held there had been acknowledged, a "
-    "vote perhaps; restore the store from a backup, or remove it, with the files beside it, and let this "
-    "node join as a new replica"
+    "vote perhaps; restore the store from a backup, or remove it, with the files beside it, and run "
+    "`mosaik log reset --data-dir DIR` to let this node join as a new replica"
 )
 #: SQLite integers are signed; indices beyond this cannot be asked for.
 _LAST: Final = (1 << 63) - 1

@@ -291,6 +291,7 @@ class ServerEngine:
 
     def check(self) -> None:
         with self._mapped():
+            self._server.check_session(self._connection, self._url)
             epoch = self._connection.execute(self._say.epoch).scalar()
         if epoch != self.epoch:
             raise self._superseded()
@@ -318,6 +319,7 @@ class ServerEngine:
         say = self._connection.exec_driver_sql
         say("BEGIN")
         try:
+            self._server.check_session(self._connection, self._url)
             yield
         except BaseException:  # an interrupted transaction, too, is taken back
             with suppress(Exception):  # where the session is gone, so is what it had begun

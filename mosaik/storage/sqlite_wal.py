@@ -138,8 +138,8 @@ def require_database(database: Path, url: str) -> None:
         raise CorruptEntry(
             0,
             f"the database {database} is gone or empty, and its log {log.name} is there; put it back, or "
-            "restore the store from a backup, or remove it, with the files beside it, and let this node join "
-            "as a new replica",
+            "restore the store from a backup, or remove it, with the files beside it, and run "
+            "`mosaik log reset --data-dir DIR`",
             url=url,
         )
 

@@ -395,7 +395,7 @@ def _read_pair(content: bytes, position: int, path: Path) -> _Pair:
         raise CorruptEntry(
             0,
             f"both copies of a mark in {path} are damaged, so what was acknowledged cannot be told; "
-            f"remove the store and let this node join as a new replica",
+            f"remove the store and run `mosaik log reset --data-dir DIR`",
         )
     return pair
 

@@ -108,6 +108,12 @@ class Identity:
         try:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
+            if isinstance(error, FileExistsError) and (link := Path(error.filename)).is_symlink():
+                raise IdentityError(
+                    f"the data directory {directory} is not there: {link} is a symbolic link to "
+                    f"{link.readlink()}, which is not a directory; mount its volume or, for a new node, "
+                    "create that directory"
+                ) from error
             raise IdentityError(
                 f"the data directory {directory} cannot be made: {error.strerror}; "
                 "choose another data_dir or change the permissions"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib.util
-import re
 from pathlib import Path
 
 import pytest
@@ -72,8 +71,8 @@ async def test_a_changed_parameter_never_starts_an_empty_log(backend: str, tmp_p
 
 
 @pytest.mark.parametrize("other", ["sqlite", "lmdb", "memory"])
-async def test_who_begins_an_empty_log_in_another_store_is_told_of_the_old_one(
-    backend: str, other: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+async def test_join_is_refused_after_the_backend_was_changed(
+    backend: str, other: str, tmp_path: Path
 ) -> None:
     if other == backend:
         pytest.skip("that is the same store")
@@ -81,27 +80,11 @@ async def test_who_begins_an_empty_log_in_another_store_is_told_of_the_old_one(
         async with join(network, backend) as group:
             await group.when().online()
             await group.execute(Counter.Increment(7))
-        assert "Another one" not in caplog.text
         async with join(network, other) as changed:
-            await changed.when().online()
-        assert re.search(rf"Another one, of \d+ entries, is in {tmp_path}/{backend}", caplog.text)
-        caplog.clear()
-        async with join(network, other, GroupKey.generate()) as new:
-            await new.when().online()
-        assert "Another one" not in caplog.text, "another group has left nothing behind"
-
-
-async def test_who_goes_back_to_an_older_store_is_told_of_the_newer_one(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    async with Network("test", data_dir=tmp_path) as network:
-        for url, commands in (("older", 1), ("newer", 9), ("older", 1)):
-            async with join(network, f"sqlite://{tmp_path}/{url}.db") as group:
-                await group.when().online()
-                await group.execute_many([Counter.Increment(1)] * commands)
-    told = [record.getMessage() for record in caplog.records if "Another one" in record.message]
-    assert len(told) == 2, "of the first store, and of the second"
-    assert "newer.db" in told[1]
+            with pytest.raises(GroupTerminated, match=f"expected in {backend}://{tmp_path}"):
+                await changed.when().online()
+        async with join(network, other, GroupKey.generate()) as another_group:
+            await another_group.when().online()
 
 
 async def test_another_node_s_store_is_refused(tmp_path: Path) -> None:

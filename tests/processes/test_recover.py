@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from mosaik.cli import main
 from mosaik.machines import Map
 from mosaik.storage import list_backends
 from mosaik.storage.recovery import apply_plan, make_plan
@@ -43,6 +44,7 @@ async def test_one_of_three_goes_on_and_the_others_join_it(tmp_path: Path) -> No
     for node in (second, third):
         for file in node.data_dir.glob("sqlite.db*"):
             file.unlink()
+        assert main(["log", "reset", "--data-dir", str(node.data_dir), "--yes"]) == 0
 
     url = f"sqlite://{left.data_dir}/sqlite.db"
     plan = await asyncio.to_thread(make_plan, [url])

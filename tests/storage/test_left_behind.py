@@ -1,27 +1,43 @@
-"""Which other store of a node has its log."""
+"""Finding a log in the other stores of a data directory that has no manifest."""
 
 from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
 
-from mosaik.storage import open_storage
-from mosaik.storage.closed import engine_of
-from mosaik.storage.left_behind import left_behind
+from msgspec.structs import replace
+
+from mosaik.primitives.errors import UnexpectedStore
+from mosaik.storage import LogIdentity, open_storage
+from mosaik.storage.left_behind import refuse_left_behind
+from mosaik.storage.manifest import Manifest
 from tests.storage.stores import require
 from tests.storage.support import PEER, entries, identity
 
 
-def test_only_a_log_of_the_same_node_and_group_is_found(tmp_path: Path) -> None:
+def test_only_a_log_of_the_same_node_and_key_is_found(tmp_path: Path) -> None:
     """A directory may hold the store of a key that was replaced, or of a second node."""
     require("sqlite")
-    with closing(open_storage(f"sqlite://{tmp_path}/old.db", peer=PEER)) as environment:
+    old = f"sqlite://{tmp_path}/old.db"
+    with closing(open_storage(old, peer=PEER)) as environment:
         environment.log(identity()).append(entries(3))
-        store = engine_of(environment).record.store
-    found = left_behind(tmp_path, identity(), bytes(16))
-    assert found == (str(tmp_path / "old.db"), 3)
-    assert left_behind(tmp_path, identity(peer=b"q" * 32), bytes(16)) is None
-    assert left_behind(tmp_path, identity("another"), bytes(16)) is None
-    assert left_behind(tmp_path, identity(), store) is None, "it is the one in use"
+
+    def found(wanted: LogIdentity, url: str = "lmdb", *, durable: bool = True) -> str | None:
+        try:
+            refuse_left_behind(Manifest(tmp_path), wanted, url, None, durable=durable)
+        except UnexpectedStore as error:
+            return error.expected
+        return None
+
+    assert found(identity()) == old
+    assert found(replace(identity(), group=b"n" * 32), durable=False) == old, "its id has changed"
+    other_machine = replace(identity(), group=b"n" * 32, parts={"machine": "another"})
+    assert found(other_machine) == old
+    assert found(other_machine, durable=False) is None
+    assert found(identity(peer=b"q" * 32)) is None
+    assert found(identity("another")) is None
+    assert found(identity(), old) is None, "it is the one in use"
     (tmp_path / "old.db").unlink()
-    assert left_behind(tmp_path, identity(), bytes(16)) is None
+    assert found(identity()) == old, "only the watermark tells of it"
+    (tmp_path / "old.db.watermark").unlink()
+    assert found(identity()) is None

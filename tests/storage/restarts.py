@@ -1,0 +1,61 @@
+"""A single node that is started again and again, and the commands that its errors print."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shlex
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik import ConsensusConfig, GroupKey, GroupTerminated, Network
+from mosaik.cli import main
+from mosaik.machines import Counter
+from mosaik.primitives.errors import UnexpectedStore
+
+__all__ = ["KEY", "OTHER_KEY", "add", "join", "refusal", "run_remedy"]
+
+KEY = GroupKey.from_secret("a key for the tests of the manifest")
+OTHER_KEY = GroupKey.from_secret("another key for the tests of the manifest")
+
+
+def join(
+    network: Network, storage: Any, *, key: GroupKey = KEY, machine: Any = None, **settings: Any
+) -> Any:
+    """Join a group of one node that counts."""
+    times = {"heartbeat_interval": 0.01, "election_timeout": 0.03, "election_timeout_jitter": 0.01}
+    config = ConsensusConfig.from_mapping({**times, "bootstrap_delay": 0.01, **settings})
+    builder = network.groups().with_key(key).with_consensus_config(config)
+    stage = builder.with_state_machine(machine or Counter())
+    return (stage if storage is None else stage.with_log_storage(storage)).join()
+
+
+def add(data_dir: Path, storage: Any, **options: Any) -> int:
+    """Start the node, add one, and stop it; return the count."""
+
+    async def run() -> int:
+        async with (
+            asyncio.timeout(60),
+            Network("test", data_dir=data_dir) as network,
+            join(network, storage, **options) as group,
+        ):
+            await group.when().online()
+            return int((await group.execute(Counter.Increment(1))).result)
+
+    return asyncio.run(run())
+
+
+def refusal(data_dir: Path, storage: Any, **options: Any) -> UnexpectedStore:
+    """Start the node, and return why its join failed."""
+    with pytest.raises(GroupTerminated) as ended:
+        add(data_dir, storage, **options)
+    assert isinstance(ended.value.__cause__, UnexpectedStore), ended.value
+    return ended.value.__cause__
+
+
+def run_remedy(error: Exception, command: str) -> None:
+    """Run ``mosaik log copy`` or ``mosaik log reset`` exactly as the error prints it."""
+    [printed] = re.findall(rf"`mosaik (log {command} [^`]+)`", str(error))
+    assert main([*shlex.split(printed), *(["--yes"] if command == "reset" else [])]) == 0

@@ -1,0 +1,66 @@
+"""A node whose store on a database server was dropped does not start an empty log."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from mosaik.storage import StorageURL
+from tests.storage.restarts import add, refusal, run_remedy
+
+pytest.importorskip("sqlalchemy")
+
+from tests.storage.servers import ServerSubject
+
+
+@pytest.fixture
+def own(subject: ServerSubject) -> Iterator[ServerSubject]:
+    """A schema or database that the test may drop."""
+    made = ServerSubject(subject.kind, subject.origin)
+    yield made
+    made.drop()
+
+
+def test_dropped_tables_are_refused_until_the_printed_reset(
+    own: ServerSubject, tmp_path: Path
+) -> None:
+    assert add(tmp_path, own.base) == 1
+    tables = f"SELECT table_name FROM information_schema.tables WHERE table_schema = '{own.space}'"
+    for (table,) in own.say(tables):
+        own.say(f"DROP TABLE {table}")
+    error = refusal(tmp_path, own.base)
+    assert "mosaik_stores does not exist" in error.found
+    assert not own.say(tables)
+    run_remedy(error, "reset")
+    assert add(tmp_path, own.base) == 1
+
+
+@pytest.mark.slow
+def test_dropped_schema_or_database_is_refused(own: ServerSubject, tmp_path: Path) -> None:
+    add(tmp_path, own.base)
+    own.drop()
+    assert "does not exist" in refusal(tmp_path, own.base).found
+
+
+@pytest.mark.slow
+def test_changed_store_name_is_refused_until_the_printed_copy(
+    own: ServerSubject, tmp_path: Path
+) -> None:
+    if StorageURL.parse(own.base).password:
+        pytest.skip("printed commands have no password, and this server needs one")
+    add(tmp_path, own.base)
+    run_remedy(refusal(tmp_path, f"{own.base}&store=renamed"), "copy")
+    assert add(tmp_path, f"{own.base}&store=renamed") == 2
+
+
+@pytest.mark.slow
+def test_directory_without_manifest_remembers_its_server(
+    own: ServerSubject, tmp_path: Path
+) -> None:
+    add(tmp_path, own.base)
+    shutil.rmtree(tmp_path / "manifest")
+    assert "database server" in str(refusal(tmp_path, "sqlite", heartbeat_interval=0.011))
+    assert add(tmp_path, own.base) == 2

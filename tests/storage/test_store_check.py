@@ -1,0 +1,381 @@
+"""A node never starts an empty log by accident, and every printed remedy works."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import shutil
+import threading
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from mosaik import GroupTerminated, Network
+from mosaik.cli import main
+from mosaik.machines import Counter
+from mosaik.primitives.digest import Digest
+from mosaik.primitives.errors import IdentityError, StorageFull, StorageMismatch
+from mosaik.primitives.membership import is_successor, next_store_id
+from mosaik.storage import InMemoryLogStore, LmdbLogStore, open_storage
+from mosaik.storage.manifest import Manifest, ManifestEntry, without_secrets
+from mosaik.transport.identity import KEY_NAME, read_key_file
+from tests.storage.restarts import KEY, OTHER_KEY, add, join, refusal, run_remedy
+from tests.storage.stores import require
+from tests.storage.user_stores import CountingLmdb, DictStore
+
+
+class OtherCounter(Counter):
+    def signature(self) -> Digest:
+        return Digest("another counter")
+
+
+@pytest.fixture(autouse=True)
+def _backends() -> None:
+    require("sqlite")
+    require("lmdb")
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Path:
+    return tmp_path / "data dir"  # printed commands must be quoted
+
+
+def store_of(node: Path, backend: str) -> Path:
+    return node / ("sqlite.db" if backend == "sqlite" else backend)
+
+
+def test_unmounted_volume_is_refused_untouched_and_works_once_it_is_back(
+    durable_backend: str, node: Path, tmp_path: Path
+) -> None:
+    volume, away = tmp_path / "volume", tmp_path / "away"
+    url = f"{durable_backend}://{volume}/raft"
+    assert add(node, url) == 1
+    volume.rename(away)
+    volume.mkdir()
+    error = refusal(node, url)
+    assert (error.expected, f"{volume}/raft does not exist" in error.found) == (url, True)
+    assert refusal(node, url, key=OTHER_KEY).expected == url, "a new group creates no store either"
+    assert not [*volume.iterdir()]
+    away.replace(volume)
+    assert add(node, url) == 2
+
+
+def test_store_behind_a_link_is_accepted_and_a_dangling_link_refused(
+    durable_backend: str, node: Path, tmp_path: Path
+) -> None:
+    add(node, durable_backend)
+    link, target = store_of(node, durable_backend), tmp_path / "target"
+    link.rename(target)
+    link.symlink_to(target)
+    assert add(node, durable_backend) == 2
+    target.rename(tmp_path / "away")
+    assert "symbolic link" in refusal(node, durable_backend).found
+    shutil.rmtree(node / "manifest")  # as written by a version without one
+    assert "symbolic link" in refusal(node, durable_backend).found
+    assert not target.exists()
+    (tmp_path / "away").rename(target)
+    assert add(node, durable_backend) == 3
+
+
+def test_sqlite_file_moved_without_its_wal_is_refused(node: Path, tmp_path: Path) -> None:
+    add(node, "sqlite")
+    (node / "sqlite.db").rename(tmp_path / "moved.db")
+    (node / "sqlite.db").symlink_to(tmp_path / "moved.db")
+    (node / "sqlite.db-wal").write_bytes(b"what a killed node leaves")
+    with pytest.raises(GroupTerminated, match=f"move that file to {tmp_path}/moved.db-wal"):
+        add(node, "sqlite")
+
+
+def test_dangling_data_directory_is_refused(node: Path, tmp_path: Path) -> None:
+    node.symlink_to(tmp_path / "unmounted")
+    for data_dir in (node, node / "below"):
+        with pytest.raises(IdentityError, match=r"symbolic link.*mount its volume"):
+            add(data_dir, "sqlite")
+    assert not (tmp_path / "unmounted").exists()
+
+
+def test_moved_data_directory_and_moved_store_keep_working(node: Path, tmp_path: Path) -> None:
+    add(node, "lmdb")
+    moved = node.rename(tmp_path / "moved")
+    assert add(moved, "lmdb") == 2
+    (moved / "lmdb").rename(tmp_path / "elsewhere")
+    assert add(moved, f"lmdb://{tmp_path}/elsewhere") == 3
+    assert refusal(moved, "lmdb").expected == f"lmdb://{tmp_path}/elsewhere"
+
+
+def test_deleted_store_starts_empty_only_after_the_printed_reset(
+    durable_backend: str, node: Path
+) -> None:
+    add(node, durable_backend)
+    add(node, durable_backend, key=OTHER_KEY)
+    store = store_of(node, durable_backend)
+    for path in [*store.iterdir()] if store.is_dir() else [store]:
+        if not path.name.startswith("mosaik."):  # the watermark stays
+            path.unlink()
+    run_remedy(refusal(node, durable_backend), "reset")
+    assert add(node, durable_backend) == 1
+    assert "holds no log" in refusal(node, durable_backend, key=OTHER_KEY).found
+    refusal(node, "memory")  # a reset permits one empty start
+
+
+@pytest.mark.parametrize("url", ["lmdb", "sqlite", "memory"])
+def test_reset_accepts_the_url_of_a_store_that_does_not_exist(url: str, node: Path) -> None:
+    add(node, "lmdb")
+    shutil.rmtree(node / "lmdb")
+    assert main(["log", "reset", url, "--data-dir", str(node), "--yes"]) == 0
+    assert add(node, url) == 1
+
+
+def test_reset_without_a_store_or_an_entry_is_an_error(node: Path) -> None:
+    assert main(["log", "reset", "--yes"]) != 0
+    assert main(["log", "reset", "--data-dir", str(node), "--yes"]) != 0
+
+
+@pytest.mark.parametrize("manifest", [True, False], ids=["recorded", "older-directory"])
+def test_changed_url_is_refused_until_the_printed_copy(manifest: bool, node: Path) -> None:
+    add(node, "sqlite")
+    if not manifest:
+        shutil.rmtree(node / "manifest")
+    assert "memory" in refusal(node, None).found, "the line that names the store was lost"
+    error = refusal(node, "lmdb", heartbeat_interval=0.011)  # the group's id has changed too
+    assert not (node / "lmdb").exists()
+    run_remedy(error, "copy")
+    assert add(node, "lmdb") == 2
+    assert "older copy" in refusal(node, "sqlite").found
+    assert main(["log", "reset", "sqlite", "--data-dir", str(node), "--yes"]) == 0
+    assert "an empty log" in refusal(node, "sqlite").found, "the source was only cleaned up"
+    assert add(node, "lmdb") == 3
+
+
+def test_older_directory_starts_empty_after_the_printed_reset(node: Path) -> None:
+    add(node, "sqlite")
+    shutil.rmtree(node / "manifest")
+    run_remedy(refusal(node, "lmdb"), "reset")
+    assert add(node, "lmdb") == 1
+
+
+def test_copy_is_known_to_be_stale_before_the_node_closes(node: Path, tmp_path: Path) -> None:
+    add(node, "lmdb")
+    shutil.copytree(node / "lmdb", tmp_path / "before")
+
+    async def run() -> None:
+        async with Network("test", data_dir=node) as network, join(network, "lmdb") as group:
+            await group.when().online()
+            await group.execute(Counter.Increment(1))
+            shutil.copytree(node, tmp_path / "killed")
+            await group.execute(Counter.Increment(1))
+
+    asyncio.run(run())
+    assert "older copy" in refusal(tmp_path / "killed", f"lmdb://{tmp_path}/before").found
+    assert "older copy" in refusal(node, f"lmdb://{tmp_path}/killed/lmdb").found, "of the same term"
+
+
+def test_store_from_before_a_reset_is_refused(node: Path, tmp_path: Path) -> None:
+    add(node, "lmdb")
+    shutil.copytree(node / "lmdb", tmp_path / "old")
+    assert main(["log", "reset", f"lmdb://{node}/lmdb", "--yes"]) == 0  # without --data-dir
+    assert add(node, "lmdb") == 1
+    shutil.rmtree(node / "lmdb")
+    (tmp_path / "old").rename(node / "lmdb")
+    error = refusal(node, "lmdb")
+    assert "another replica's log" in error.found
+    run_remedy(error, "reset")
+    assert add(node, "lmdb") == 1
+
+
+def test_store_of_another_node_is_refused_and_not_offered_for_reset(
+    node: Path, tmp_path: Path
+) -> None:
+    add(node, "lmdb")
+    add(tmp_path / "other", "lmdb")
+    error = refusal(node, f"lmdb://{tmp_path}/other/lmdb")
+    assert "another node" in error.found
+    run_remedy(error, "reset")
+    assert add(tmp_path / "other", "lmdb") == 2
+
+
+def test_changed_machine_with_a_missing_store_is_refused(node: Path, tmp_path: Path) -> None:
+    add(node, "lmdb")
+    assert add(node, "sqlite", machine=OtherCounter()) == 1, "in another store it is independent"
+    assert add(node, "lmdb") == 2
+    other = tmp_path / "other"
+    add(other, "lmdb")
+    shutil.rmtree(other / "lmdb")
+    refusal(other, "lmdb", machine=OtherCounter())
+    peer = read_key_file(other / KEY_NAME).peer
+    open_storage("lmdb", peer=peer, data_dir=other).close()
+    assert "holds no log" in refusal(other, "lmdb", machine=OtherCounter()).found
+
+
+def test_changed_parameter_is_still_named(node: Path) -> None:
+    add(node, "lmdb")
+    with pytest.raises(GroupTerminated, match=r"heartbeat_interval was.*rebind") as ended:
+        add(node, "lmdb", heartbeat_interval=0.011)
+    assert type(ended.value.__cause__) is StorageMismatch
+
+
+def test_opened_store_given_as_an_instance_is_checked(node: Path, tmp_path: Path) -> None:
+    add(node, "lmdb")
+    peer = read_key_file(node / KEY_NAME).peer
+    with closing(open_storage(f"lmdb://{tmp_path}/empty", peer=peer)) as empty:
+        assert "holds no log" in refusal(node, empty).found
+        assert empty.logs() == []
+    with closing(open_storage("lmdb", peer=peer, data_dir=node)) as right:
+        assert add(node, right) == 2
+
+
+def test_application_store_on_an_unmounted_volume_is_refused(node: Path, tmp_path: Path) -> None:
+    volume = tmp_path / "volume"
+    assert add(node, CountingLmdb(volume / "raft")) == 1
+    volume.rename(tmp_path / "away")
+    assert "does not exist" in refusal(node, CountingLmdb(volume / "raft")).found
+    assert not volume.exists()
+    (tmp_path / "away").rename(volume)
+    assert add(node, CountingLmdb(volume / "raft")) == 2
+    shutil.rmtree(volume / "raft")
+    run_remedy(refusal(node, CountingLmdb(volume / "raft")), "reset")
+    assert add(node, CountingLmdb(volume / "raft")) == 1
+
+
+def test_application_store_without_a_path_is_refused_when_empty(node: Path) -> None:
+    store = DictStore()
+    assert add(node, store) == 1
+    assert "holds no log" in refusal(node, DictStore()).found
+    assert "in memory" in refusal(node, InMemoryLogStore()).found
+    assert add(node, store) == 2
+    run_remedy(refusal(node, DictStore()), "reset")
+    assert add(node, DictStore()) == 1
+
+
+def test_relative_path_in_another_working_directory_is_refused(
+    node: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    add(node, LmdbLogStore("raft"))
+    monkeypatch.chdir(node)
+    assert refusal(node, LmdbLogStore("raft")).expected == f"lmdb://{tmp_path}/raft"
+
+
+@pytest.mark.parametrize("content", [b"", b"\xff\xfe", b'{"format": 2}', b"[" * 100_000])
+def test_corrupt_entry_is_refused_until_it_is_deleted(content: bytes, node: Path) -> None:
+    add(node, "lmdb")
+    [path] = (node / "manifest").iterdir()
+    path.write_bytes(content)
+    assert str(path) in str(refusal(node, "lmdb"))
+    refusal(node, "memory")
+    path.unlink()
+    assert add(node, "lmdb") == 2
+    assert path.exists()
+
+
+def test_log_is_not_used_before_its_entry_is_durable(
+    node: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(_: int) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    with monkeypatch.context() as patch:
+        patch.setattr("mosaik.storage.manifest.sync_directory", full)
+        with pytest.raises(GroupTerminated) as ended:
+            add(node, "lmdb")
+        assert isinstance(ended.value.__cause__, StorageFull)
+    shutil.rmtree(node / "manifest")  # as after a crash: the log exists, its entry does not
+    assert add(node, "lmdb") == 1
+    monkeypatch.setattr("mosaik.storage.manifest.sync_directory", full)
+    assert add(node, "lmdb") == 2, "only its progress cannot be recorded"
+
+
+def test_manifest_is_written_off_the_event_loop_and_not_per_command(
+    node: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    threads: list[threading.Thread] = []
+    put = Manifest.put
+
+    def watched(self: Manifest, entry: ManifestEntry) -> None:
+        threads.append(threading.current_thread())
+        put(self, entry)
+
+    monkeypatch.setattr(Manifest, "put", watched)
+    add(node, "lmdb")
+    assert 0 < len(threads) <= 3
+    assert threading.current_thread() not in threads
+
+
+def test_any_store_is_accepted_after_leave(node: Path) -> None:
+    async def leave() -> None:
+        async with Network("test", data_dir=node) as network, join(network, "lmdb") as group:
+            await group.when().online()
+            await group.leave(end_history=True)
+
+    add(node, "lmdb")
+    asyncio.run(leave())
+    assert add(node, "sqlite") == 1
+
+
+def test_unsynced_store_starts_empty_after_a_machine_crash(
+    node: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url = f"lmdb://{tmp_path}/store?sync=os"
+
+    async def crash() -> None:
+        async with Network("test", data_dir=node) as network, join(network, url) as group:
+            await group.when().online()
+            shutil.copytree(tmp_path / "store", tmp_path / "crashed")
+
+    add(node, url, key=OTHER_KEY)
+    asyncio.run(crash())
+    shutil.rmtree(tmp_path / "store")
+    monkeypatch.setattr("mosaik.storage.identity.boot_id", lambda: b"n" * 16)
+    refusal(node, url)  # a reboot does not excuse a missing volume
+    (tmp_path / "crashed").rename(tmp_path / "store")
+    assert [add(node, url), add(node, url, key=OTHER_KEY)] == [1, 1]
+
+
+@pytest.mark.parametrize("resets", [0, 2], ids=["same-replica", "backup-of-an-earlier-replica"])
+def test_restored_store_is_accepted(resets: int, node: Path, tmp_path: Path) -> None:
+    backup, url = str(tmp_path / "backup"), f"lmdb://{tmp_path}/restored"
+    add(node, "lmdb")
+    assert main(["log", "backup", f"lmdb://{node}/lmdb", backup]) == 0
+    for _ in range(resets):
+        assert main(["log", "reset", f"lmdb://{node}/lmdb", "--yes"]) == 0
+        add(node, "lmdb")
+    data_dir = ["--data-dir", str(node)] if resets else []
+    assert main(["log", "restore", backup, url, "--new-history", "--yes", *data_dir]) == 0
+    assert add(node, url) == 2
+    assert "another replica's log" in refusal(node, "lmdb").found
+
+
+def test_rebind_to_another_machine_moves_the_entry(node: Path, tmp_path: Path) -> None:
+    add(node, "lmdb")
+    KEY.write_file(tmp_path / "group.key")
+    (tmp_path / "mosaik.toml").write_text(
+        f'[network]\nname = "test"\ndata_dir = "{node}"\n[storage]\nurl = "lmdb"\n[group]\n'
+        f'key_file = "group.key"\nmachine = "{__name__}:OtherCounter"\n'
+    )
+    assert main(["log", "rebind", "--config", str(tmp_path / "mosaik.toml")]) == 0
+    assert len(Manifest(node).entries()) == 1
+    refusal(node, "memory", machine=OtherCounter())
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "postgresql://app:hunter2@db/raft?schema=app",
+        "mine://db/raft?password=hunter2",
+        "tee+lmdb:///raft?second=postgresql://app:hunter2%40db/raft",
+        "Store(host=db password=hunter2)",
+    ],
+)
+def test_recorded_url_has_no_password(url: str) -> None:
+    assert "hunter2" not in without_secrets(url)
+
+
+def test_store_id_successors_are_ordered_across_the_counter_s_end() -> None:
+    first = b"a" * 8 + b"\xff" * 8
+    second, sibling = next_store_id(first, b"b" * 8), next_store_id(first, b"c" * 8)
+    assert len(second) == 16
+    assert is_successor(second, first)
+    assert is_successor(next_store_id(second, b"d" * 8), first)
+    assert not any(is_successor(each, second) for each in (first, second, sibling, b"e" * 16))
