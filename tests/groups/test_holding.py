@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from mosaik.groups import hold
+from mosaik.groups.outcome import Pending
 from mosaik.groups.pipeline import MAX_FLIGHT
 from mosaik.primitives.cursor import Index, IndexRange
 from mosaik.primitives.errors import GroupTerminated, Offline, OutcomeUnknown
@@ -105,7 +108,7 @@ async def test_refused_command_is_not_resent_after_a_later_one_was_accepted() ->
 
 async def test_flight_behind_a_failed_one_is_not_held() -> None:
     scene = Scene()
-    calls, tokens = [], []
+    calls, tokens = list[Pending[Any]](), list[int]()
     for name in ("one", "two", "three"):
         calls.append(scene.give(name))
         tokens.append(scene.send())

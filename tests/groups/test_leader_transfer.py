@@ -68,7 +68,10 @@ async def test_leader_change_under_load_applies_every_command_once(world: World,
     writers = asyncio.gather(*(submit_until(stop, group) for group in staying))
     await groups[0].when().committed().reaches(groups[0].applied + 50)
     term = groups[0].term
-    own = [groups[0].execute_many([ONE] * 700), groups[0].query(Counter.Value())]
+    own: list[asyncio.Future[Any]] = [
+        groups[0].execute_many([ONE] * 700),
+        groups[0].query(Counter.Value()),
+    ]
     await getattr(groups[0], how.split(maxsplit=1)[0])()
     await until(lambda: all(group.term > term for group in staying))
     stop.set()
@@ -125,10 +128,19 @@ async def test_command_succeeds_when_the_new_leader_s_commit_overtakes_the_answe
     await close_all(groups)
 
 
-async def test_closing_the_node_while_a_handle_closes_completes_the_transfer(world: World) -> None:
+async def test_closing_the_node_while_a_handle_closes_completes_the_transfer(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
     groups = await cluster(world)
     node, term = next(n for n in world.nodes if n.peer == groups[0].leader), groups[0].term
-    await asyncio.gather(groups[0].close(), node.groups.close())
+    with monkeypatch.context() as patch:
+        delayed = [delay(patch, follower, groups[0]) for follower in groups[1:3]]
+        closing = asyncio.gather(groups[0].close(), node.groups.close())
+        await turns(50)
+        assert not groups[0]._running.over, "no follower has taken over yet"
+    for deliver in (*delayed[0], *delayed[1]):
+        deliver()
+    await closing
     assert groups[0].term > term
     await close_all(groups)
 

@@ -72,9 +72,12 @@ async def test_online_includes_the_backlog_and_resolves_under_steady_writes(
 async def test_inspect_reports_offline_until_the_log_is_applied(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    def stalled(target: int, began: float | None = None) -> None:
+        """Applies nothing."""
+
     group = join(await world.node())
     with monkeypatch.context() as patch:
-        patch.setattr(group._replica.applier, "advance", lambda *_: None)
+        patch.setattr(group._replica.applier, "advance", stalled)
         await until(lambda: group.commit_index > 1)
         report = await group.inspect()
         assert (report.online, report.applied, report.committed) == (False, 0, group.commit_index)
