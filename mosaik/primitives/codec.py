@@ -78,6 +78,13 @@ class Codec(Generic[T]):
             unknown = next(_unknown(self._info), None)
         except (TypeError, NameError) as error:
             raise CodecError(f"{of!r} cannot be encoded: {error}") from error
+        except KeyError as error:  # how msgspec reports an attrs field without an annotation
+            raise CodecError(f"{of!r} cannot be encoded: annotate the field {error}") from error
+        except RecursionError as error:
+            raise CodecError(
+                f"{of!r} cannot be encoded: it contains a recursive type alias; let the recursion pass "
+                "through a msgspec.Struct or a dataclass"
+            ) from error
         if unknown is not None:
             raise CodecError(
                 f"{unknown.__module__}.{unknown.__qualname__} cannot be encoded; make it a msgspec.Struct "

@@ -54,6 +54,8 @@ def require_encodable(of: Any) -> None:
     try:
         Codec[Any](of)
     except CodecError as error:
+        if isinstance(error.__cause__, KeyError | RecursionError):
+            raise  # msgspec cannot inspect the parts either
         places = list(_places(of))
         for check in (_unknown_class, _rejected):
             for path, part in places:

@@ -3,6 +3,7 @@
 import enum
 import itertools
 import math
+import sys
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -137,6 +138,26 @@ def test_sequence_is_accepted_where_it_is_never_decoded() -> None:
 def test_undefined_name_in_an_annotation_is_a_codec_error() -> None:
     with pytest.raises(CodecError, match=r"Missing.*module level"):
         require_round_trip(msgspec.defstruct("Order", [("note", "Missing")]))
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="the type statement needs Python 3.12")
+def test_type_alias_is_followed_and_a_recursive_one_is_refused() -> None:
+    names: dict[str, Any] = {}
+    exec("type Pair[T] = tuple[int, T]; type Json = int | list[Json]", names)
+    with pytest.raises(CodecError, match=r"at \[1\]: a Sequence"):
+        require_round_trip(names["Pair"][Sequence[int]])
+    with pytest.raises(CodecError, match="recursive type alias"):
+        require_round_trip(names["Json"])
+
+
+def test_private_attrs_field_is_refused() -> None:
+    attrs = pytest.importorskip("attrs")
+    account = attrs.make_class("Account", {"_balance": attrs.field(default=0)})
+    with pytest.raises(CodecError, match="annotate the field '_balance'"):
+        require_round_trip(account)
+    account.__annotations__ = {"_balance": int}
+    with pytest.raises(CodecError, match=r"Account\._balance is not encoded"):
+        require_round_trip(of(list, account))
 
 
 def test_map_refuses_a_lossy_value_type_and_accepts_identifiers() -> None:
