@@ -78,7 +78,7 @@ class Codec(Generic[T]):
             unknown = next(_unknown(self._info), None)
         except (TypeError, NameError) as error:
             raise CodecError(f"{of!r} cannot be encoded: {error}") from error
-        except KeyError as error:  # how msgspec reports an attrs field without an annotation
+        except KeyError as error:  # msgspec 0.22, for an attrs field without an annotation
             raise CodecError(f"{of!r} cannot be encoded: annotate the field {error}") from error
         except RecursionError as error:
             raise CodecError(

@@ -7,7 +7,6 @@ a location. What only a value can reveal is checked by `mosaik.primitives.arriva
 
 from __future__ import annotations
 
-import dataclasses
 import typing
 from collections import abc
 from collections.abc import Iterator, Mapping
@@ -148,13 +147,9 @@ def _is_union(part: Any) -> bool:
 
 
 def _has_fields(cls: Any) -> bool:
-    return isinstance(cls, type) and (
-        issubclass(cls, msgspec.Struct)
-        or dataclasses.is_dataclass(cls)
-        or hasattr(cls, "__attrs_attrs__")
-        or hasattr(cls, "__total__")  # a TypedDict
-        or (issubclass(cls, tuple) and hasattr(cls, "_fields"))
-    )
+    """Whether it is a struct, a dataclass, an attrs class, a TypedDict or a named tuple."""
+    marks = ("__struct_fields__", "__dataclass_fields__", "__attrs_attrs__", "__total__", "_fields")
+    return any(hasattr(cls, mark) for mark in marks) and isinstance(cls, type)
 
 
 def _places(of: Any) -> Iterator[_Place]:

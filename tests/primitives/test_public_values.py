@@ -98,7 +98,9 @@ def sample(of: Any) -> Any:
     if origin in (dict, abc.Mapping):
         return {sample(args[0]): sample(args[1])}
     if origin in (tuple, list, set, frozenset, abc.Sequence):
-        return (list if origin is abc.Sequence else origin)(sample(a) for a in args if a is not ...)
+        container: Any = get_origin(of)
+        items = [sample(each) for each in args if each is not ...]
+        return items if inspect.isabstract(container) else container(items)
     if issubclass(origin, enum.Enum):
         return next(iter(origin))
     if issubclass(origin, Digest):
@@ -108,20 +110,20 @@ def sample(of: Any) -> Any:
     return b"bytes" if origin is bytes else built(origin)
 
 
-def built(cls: type[Any]) -> Any:
-    if issubclass(cls, BaseException):
-        if not inspect.isfunction(cls.__init__):
-            return cls("a message")
-        hints = get_type_hints(cls.__init__)
-    else:
-        assert issubclass(cls, msgspec.Struct | tuple) or dataclasses.is_dataclass(cls), cls
-        hints = get_type_hints(cls)
-    return cls(**{name: sample(hints[name]) for name in inspect.signature(cls).parameters})
+def built(cls: Any) -> Any:
+    is_error = BaseException in cls.__mro__
+    if is_error and not inspect.isfunction(cls.__init__):
+        return cls("a message")
+    hints = get_type_hints(cls.__init__ if is_error else cls)
+    names = inspect.signature(cls).parameters
+    assert names.keys() <= hints.keys(), f"add a {cls.__name__} to SAMPLES"
+    return cls(**{name: sample(hints[name]) for name in names})
 
 
 def content(value: Any) -> Any:
     """All that a value holds, with the class of each part: equality alone takes a PeerId for bytes."""
-    cls, parts = value.__class__, getattr(value, "__dict__", {})
+    cls = value.__class__
+    parts: dict[Any, Any] = getattr(value, "__dict__", {})
     if isinstance(value, enum.Enum):
         return value
     if issubclass(cls, BaseException):
@@ -131,7 +133,7 @@ def content(value: Any) -> Any:
     elif cls is SignedPeerEntry:
         parts = {"entry": value.entry, "raw": value.raw}
     elif issubclass(cls, list | tuple):
-        parts = {**parts, **dict(enumerate(value))}
+        parts = {**parts, **dict(enumerate[Any](value))}
     elif not dataclasses.is_dataclass(cls):
         return cls, value, parts
     else:
