@@ -27,6 +27,7 @@ from mosaik.primitives.errors import ConfigError, MosaikError, StorageUnavailabl
 from mosaik.storage.adapter import RemoteStorageEngine, StorageEngine
 from mosaik.storage.contract import Capability, StorageEnvironment
 from mosaik.storage.directory import make_directory
+from mosaik.storage.forked import store_files
 from mosaik.storage.identity import read_owner
 from mosaik.storage.lock import StoreLock
 from mosaik.storage.log_stores import LogStore, native_url
@@ -264,7 +265,15 @@ def _open(
     ) -> StorageEnvironment:
         if beside is not None:
             make_directory(beside.lock.parent)
-        return engine_environment(connect, key=key, url=url, peer=peer, beside=beside, notes=notes)
+        return engine_environment(
+            connect,
+            key=key,
+            url=url,
+            peer=peer,
+            beside=beside,
+            notes=notes,
+            is_engine_file=store_files(path_of(store)),
+        )
 
     with _typed_errors(store, url), ExitStack() as undo:
         beside = _beside(store)

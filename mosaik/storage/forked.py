@@ -18,12 +18,18 @@ from __future__ import annotations
 import ctypes
 import os
 import weakref
+from collections.abc import Callable, Sequence
+from fnmatch import fnmatchcase
+from pathlib import Path
 from threading import RLock
 from typing import Final
 
 from mosaik.storage.engine import Engine
 
-__all__ = ["Guard", "close", "keep"]
+__all__ = ["Guard", "close", "keep", "store_files"]
+
+#: What engines append to the name of a store's file for the files that they keep open.
+_SIDECARS: Final = ("", "-wal", "-shm", "-journal", ".wal", ".db")
 
 #: By identity, since an engine need be neither hashable nor weakly referable.
 _open: Final[dict[int, Engine]] = {}
@@ -62,6 +68,27 @@ def close(engine: Engine) -> None:
         engine.close()
     finally:
         _open.pop(id(engine), None)
+
+
+def store_files(store: Path | None, patterns: Sequence[str] = ("*",)) -> Callable[[Path], bool]:
+    """Returns a test for the resolved paths of a store's files; see `mosaik.primitives.descriptors`.
+
+    Args:
+        store: the store's file or directory; None if it has no files.
+        patterns: the names of the engine's files in a directory. The application's may lie next to them.
+    """
+    if store is None:
+        return lambda _: False
+    root = store.resolve()
+    names = {f"{root}{each}" for each in _SIDECARS}
+
+    def matches(path: Path) -> bool:
+        if str(path) in names:
+            return True
+        inside = path.relative_to(root).parts if path.is_relative_to(root) else ()
+        return bool(inside) and any(fnmatchcase(inside[0], each) for each in patterns)
+
+    return matches
 
 
 def _leave_to_parent() -> None:

@@ -20,11 +20,13 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
+from mosaik.primitives.descriptors import track_files
 from mosaik.primitives.errors import ConfigError, StorageClosed, StorageMismatch
 from mosaik.storage.adapter import WINDOW
 from mosaik.storage.contract import SyncMode
 from mosaik.storage.directory import make_directory
 from mosaik.storage.engine import Change, Engine
+from mosaik.storage.forked import store_files
 from mosaik.storage.lock import StoreLock
 from mosaik.storage.memory import MemoryEngine
 from mosaik.storage.opening import Beside, driver_needed
@@ -135,6 +137,7 @@ class LogStore:
         lock = Beside.of(path, plugin.layout).lock
         make_directory(lock.parent)
         resources.callback(StoreLock(lock).release)
+        resources.callback(track_files(store_files(path, plugin.files)))
         options = read_options(self.url, plugin.options)
         with driver_needed(plugin, self.url.text()):
             engine = plugin.connect(Place(url=self.url, path=path), options)

@@ -13,8 +13,6 @@ import os
 import shutil
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
-from fnmatch import fnmatchcase
-from functools import partial
 from glob import escape
 from itertools import count
 from pathlib import Path
@@ -35,7 +33,7 @@ from mosaik.storage.directory import make_directory, sync_directory
 from mosaik.storage.elsewhere import claim_elsewhere
 from mosaik.storage.engine import CountsOpenings, Engine, SetsAside
 from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.forked import close, keep
+from mosaik.storage.forked import close, keep, store_files
 from mosaik.storage.identity import RENEWED, claim, is_worthless, read_owner, require_trusted
 from mosaik.storage.lock import StoreLock
 from mosaik.storage.plugin import EnginePlugin, Layout, Place, Probe, Schema
@@ -61,8 +59,6 @@ __all__ = [
 O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
 _logger = logging.getLogger(__name__)
 _numbers: Final = count(1)
-#: What engines append to the name of a store's file for the files that they keep open.
-_SIDECARS: Final = ("", "-wal", "-shm", "-journal", ".wal")
 
 
 class Beside(NamedTuple):
@@ -126,7 +122,7 @@ def open_engine_store(
                 peer=peer,
                 beside=beside,
                 notes=notes,
-                is_engine_file=partial(_is_engine_file, plugin, place.path),
+                is_engine_file=store_files(place.path, plugin.files),
             )
         except MosaikError:
             raise
@@ -238,7 +234,7 @@ def _held(
                     url=shown,
                 )
             held.callback(StoreLock(beside.lock).release)
-            held.callback(track_files(partial(_is_engine_file, plugin, path)))
+            held.callback(track_files(store_files(path, plugin.files)))
             require_trusted(beside.watermark, shown)
         try:
             yield place, shown
@@ -246,19 +242,6 @@ def _held(
             raise
         except Exception as error:  # as above
             raise _refusal(error, shown) from error
-
-
-def _is_engine_file(plugin: EnginePlugin[O], store: Path | None, path: Path) -> bool:
-    """Whether a path belongs to the engine of a store. The application's files may lie next to these."""
-    if store is None:
-        return False
-    if plugin.layout is Layout.FILE:
-        return any(str(path) == f"{store}{each}" for each in _SIDECARS)
-    if not path.is_relative_to(store):
-        return False
-    return path == store or any(
-        fnmatchcase(path.relative_to(store).parts[0], each) for each in plugin.files
-    )
 
 
 def _require_ours(place: Place, beside: Beside, files: Sequence[str], shown: str) -> None:

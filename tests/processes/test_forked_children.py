@@ -11,6 +11,7 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -18,8 +19,11 @@ import pytest
 from mosaik import GroupKey
 from mosaik.machines import Counter
 from mosaik.primitives.descriptors import new_socket, track_socket, tracking
+from mosaik.storage import SqliteLogStore
+from mosaik.storage.class_plugin import open_instance
 from tests.processes.forking import descriptors
 from tests.storage.stores import ROOT, require
+from tests.storage.support import PEER
 from tests.storage.test_forked import forked
 
 slow = pytest.mark.slow
@@ -54,6 +58,35 @@ def test_child_keeps_an_application_socket_that_reuses_a_number() -> None:
     with socket.socket() as application:
         assert application.fileno() == number
         assert forked(lambda: descriptors()[number])() == repr(descriptors()[number])
+
+
+def test_child_keeps_no_file_of_a_user_store_with_a_path(tmp_path: Path) -> None:
+    class Wrapper:
+        """Keeps a file of its own open at its path, and the log elsewhere."""
+
+        durable = True
+        path = tmp_path / "raft"
+
+        def __init__(self) -> None:
+            self._inner = inner = SqliteLogStore(tmp_path / "inner.db")
+            self.state, self.read, self.write = inner.state, inner.read, inner.write
+
+        def open(self) -> None:
+            self._inner.open()
+            self._file = self.path.open("wb")
+
+        def close(self) -> None:
+            self._file.close()
+            self._inner.close()
+
+    def files() -> list[str]:
+        return sorted(name for name in descriptors().values() if name.startswith(str(tmp_path)))
+
+    require("sqlite")
+    application = tmp_path / "raft.log"
+    with closing(open_instance(Wrapper(), peer=PEER, data_dir=None)), application.open("w"):
+        assert {str(Wrapper.path), str(tmp_path / "inner.db")} <= set(files())
+        assert forked(files)() == repr([str(application)])
 
 
 def test_fork_waits_for_a_socket_that_another_thread_is_registering() -> None:
