@@ -17,7 +17,7 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any
 
-from mosaik import ConsensusConfig, Group, GroupKey, Network
+from mosaik import ConsensusConfig, Consistency, Group, GroupKey, Network
 from mosaik.cli.node_server import serving_operator
 from mosaik.cli.node_socket import connected_socket
 from mosaik.machines import Counter
@@ -137,7 +137,7 @@ async def main(how: str, url: str, root: Path) -> None:
         await require_wakeups()
         await other.when().online()
         assert (await other.execute(Counter.Increment(1))).result == 2
-        assert await group.query(Counter.Value(), "strong") == 2
+        assert await group.query(Counter.Value(), Consistency.STRONG) == 2
 
 
 async def require_wakeups() -> None:
