@@ -20,7 +20,7 @@ PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
 #: Its programs are run as programs, see `test_readme`.
 PROGRAMS = ROOT / "README.md"
 #: Every fence says what it holds; these are not Python and are not run.
-NOT_RUN = {"text", "console", "toml", "mermaid", "bash"}
+NOT_RUN = {"text", "console", "toml", "yaml", "mermaid", "bash"}
 FENCE = re.compile(r"^ {0,3}```(.*)$", re.MULTILINE)
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ +(.+)$", re.MULTILINE)
