@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from mosaik import GroupMismatch, GroupTerminated, Network
+from mosaik import Consistency, GroupMismatch, GroupTerminated, Network
 from mosaik.config import Config
 from mosaik.groups import ConsensusConfig, Group, GroupConfig, GroupKey, Observer
 from mosaik.groups.comparison import Comparisons
@@ -137,7 +137,7 @@ async def test_other_parameters_fail_join_and_running_node_logs_once(
             "max_missed_heartbeats": ("3", "10"),
             "bootstrap_delay": ("0.0 s", "0.1 s"),
         }
-    assert "max_missed_heartbeats is 3 here and 10 there" in str(error)
+        assert "max_missed_heartbeats is 3 here and 10 there" in str(error)
     assert (await running.execute(Counter.Increment(1))).result == 8
     assert caplog.text.count("max_missed_heartbeats is 10 here and 3 there") == 1
 
@@ -163,7 +163,7 @@ async def test_mismatch_does_not_fail_node_whose_own_group_is_slow_to_answer(nod
     await leave_time(LONG_ENOUGH)
     nodes.hub.heal()
     await late.when().online()
-    assert await late.query(Counter.Value(), "strong") == 7
+    assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
 
 async def test_two_nodes_without_log_and_other_parameters_both_fail(nodes: Nodes) -> None:
@@ -273,7 +273,7 @@ async def test_new_node_waits_for_peer_that_is_opening_its_store(
     opened.set()
     assert not bootstrapped
     await late.when().online()
-    assert await late.query(Counter.Value(), "strong") == 7
+    assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
 
 async def test_new_node_waits_for_unreachable_member_in_catalog(nodes: Nodes) -> None:
@@ -287,7 +287,7 @@ async def test_new_node_waits_for_unreachable_member_in_catalog(nodes: Nodes) ->
     assert not has_log(late)
     nodes.hub.heal()
     await late.when().online()
-    assert await late.query(Counter.Value(), "strong") == 7
+    assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
 
 @pytest.mark.usefixtures("short_claim_timeout")
@@ -301,7 +301,7 @@ async def test_node_refused_by_bootstrap_node_waits_for_its_ticket(
     assert not has_log(late)
     network.discovery().add_ticket(Ticket(KIND, b"v"))
     await late.when().online()
-    assert await late.query(Counter.Value(), "strong") == 7
+    assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
 
 # -- bootstrap addresses ----------------------------------------------------------------------------
@@ -320,7 +320,7 @@ async def test_node_waits_for_unanswered_bootstrap_address_and_then_joins(
     assert caplog.text.count(f"waiting for an answer from a bootstrap address ({address})") == 1
     nodes.hub.listening[address] = listener
     await late.when().online()
-    assert await late.query(Counter.Value(), "strong") == 7
+    assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
 
 @pytest.mark.parametrize("source", ["code", "environment"])
