@@ -334,6 +334,7 @@ class Group(Generic[C, Q, R]):
         A pause changes nothing for the others but that this replica is silent: it hands leadership
         over first and keeps its vote, unless the leader replaces it with a learner or removes it from an even
         number of voters. A replica on memory storage leaves instead, unless it is the last voter.
+        A voter without which a learner could not be promoted first waits up to 12 heartbeats for that.
         Closing once more only waits until the first has come to its end.
         """
         if self._pid != os.getpid():

@@ -62,6 +62,7 @@ from mosaik.primitives.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
+from mosaik.primitives.membership import Role
 
 __all__ = ["MAX_FAILURES", "RunningGroup"]
 
@@ -77,6 +78,8 @@ _LONGEST_PAUSE: Final = 10.0
 _DOUBLINGS: Final = 8
 #: Seconds between two looks at whether a store on a server is still this node's.
 _LOOK_EVERY: Final = 1.0
+#: Heartbeats for which a closing voter waits for a promotion. A replacement takes about five.
+_PROMOTION_HEARTBEATS: Final = 12
 #: Opening again would find the same.
 _HOPELESS: Final = (StorageMismatch, StorageFormatTooNew, InvalidBatch)
 #: Nothing is wrong with what the store holds: a server is away, or its connection was lost; another process
@@ -379,10 +382,44 @@ class RunningGroup:
         if self.over:
             return
         try:
+            await self._await_promotion()
             await self._finish_calls()
             await self._hand_over()
         finally:
             self._request_stop()
+
+    async def _await_promotion(self) -> None:
+        """Waits a limited time while stopping would cost the quorum that a learner's promotion needs.
+
+        In a rolling replacement the next voter may be stopped as soon as the last successor is online, which
+        is a few heartbeats before it votes. The group would then never elect a leader again.
+        """
+        interval = self.config.consensus.heartbeat_interval
+        deadline = self._loop.time() + _PROMOTION_HEARTBEATS * interval
+        while not self.over and self._promotion_needs_this_voter():
+            if self._loop.time() >= deadline:
+                log.warning("%s: closes although the other voters have no quorum", self.config)
+                return
+            await asyncio.sleep(interval / 4)  # no one event covers both the log and the bonds
+
+    def _promotion_needs_this_voter(self) -> bool:
+        view = self.replica.view
+        if view is None:
+            return False
+        configuration = view.configuration
+        voters = [voter.peer for voter in configuration.voters]
+        others = sum(map(self.bonds.contains_peer, voters))
+        # With this voter there is a quorum, and without it there is none.
+        if self.node.peer not in voters or not others or others != len(voters) // 2:
+            return False
+        if configuration.settings is not None and configuration.settings.max_voters < 3:
+            return False  # no promotion lets the others go on without it
+        return any(
+            member.role is Role.LEARNER
+            and not (member.observer or (member.volatile and configuration.durable))
+            and self.bonds.contains_peer(member.replica.peer)
+            for member in configuration.members
+        )
 
     async def _finish_calls(self) -> None:
         """Gives the commands and queries that are open now up to ``forward_timeout`` to finish."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import AsyncIterator
 
@@ -92,3 +93,18 @@ async def test_durable_member_whose_store_turned_volatile_is_refused(world: Worl
         with pytest.raises(GroupTerminated, match="joined as a durable replica") as ended:
             await group.when().online()
     assert isinstance(ended.value.__cause__, ConfigError)
+
+
+async def test_voters_replaced_as_soon_as_each_successor_is_online_keep_the_quorum(
+    world: World,
+) -> None:
+    _, old = await formed(world, dead_voter_timeout=NEVER)
+    new: list[CounterGroup] = []
+    for count, group in enumerate(old, 1):
+        await group.close()
+        config = fast(bootstrap_expect=3, dead_voter_timeout=NEVER)
+        new.append(join(await world.node(), config=config))
+        await asyncio.wait_for(new[-1].when().online(), 10)
+        assert (await new[-1].execute(Counter.Increment(1))).result == count
+    await new[-1].when().voter()
+    await close_all(new)
