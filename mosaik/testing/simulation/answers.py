@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from itertools import pairwise, zip_longest
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -77,6 +77,8 @@ class Answers:
         self.acknowledged: list[_Acknowledged] = []
         self._encode: Final = msgspec.msgpack.Encoder().encode
         self._weak: list[_Weak] = []
+        #: By cluster id: acknowledged commands that carry a value which no other command has.
+        self._unique: dict[bytes, list[bytes]] = defaultdict(list)
         #: Which command was told to be at an index of a history.
         self._at: dict[tuple[bytes, int], int] = {}
 
@@ -111,6 +113,8 @@ class Answers:
         )
         self.simulation.ledger.counts["acknowledged"] += 1
         self.acknowledged.append(told)
+        if not isinstance(errand.input, Map.Remove):
+            self._unique[told.history].append(told.payload)
 
     def read_weakly(self, node: SimNode, low: int, key: str, value: int | None) -> None:
         """A node answers a weak read; low: up to where it had applied when it was asked."""
@@ -136,6 +140,7 @@ class Answers:
             Violation: something was lost, reordered, or not linearizable.
         """
         self._in_order()
+        self._committed_once()
         for told in self.acknowledged:
             self._require_committed(told)
         replayed: dict[bytes, Replay] = {}
@@ -195,6 +200,19 @@ class Answers:
             f"{node.name} applied {len(machine.told)} commands up to {applied}, and {len(due)} were due; "
             f"what it was told of one, and what is so: {differ}",
         )
+
+    def _committed_once(self) -> None:
+        """An acknowledged command is in the log once, however often its node had to send it."""
+        ledger = self.simulation.ledger
+        for history, payloads in self._unique.items():
+            # A session's commands have a header, so their retries are not counted.
+            copies = Counter(entry.payload for entry in ledger.history(history).chain)
+            for payload in payloads:
+                ledger.require(
+                    copies[payload] <= 1,
+                    Property.ACKNOWLEDGED,
+                    f"{payload!r} was submitted once and is committed {copies[payload]} times",
+                )
 
     def _in_order(self) -> None:
         """What one handle was told is done was applied in the order in which it was asked for."""

@@ -241,7 +241,9 @@ def _ask_last(simulation: Simulation) -> int:
     askers = dict(enumerate(simulation.nodes, simulation.scenario.clients))
     keys = sorted({str(each.key) for each in recorded.operations()})
     asked: list[tuple[int, Any]] = [(asker, Map.Get(key)) for asker, key in product(askers, keys)]
-    asked.append((simulation.chance.choice(list(askers)), Map.Insert("last", 1)))
+    asked.append(
+        (simulation.chance.choice(list(askers)), Map.Insert("last", simulation.clients.asked))
+    )
     for asker, what in asked:
         if askers[asker].serving:
             simulation.clients.ask(asker, askers[asker], what)

@@ -137,7 +137,7 @@ def later_commands_go_on(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(shipped, "_doom", doom)
 
 
-@bug(Property.LINEARIZABLE, seeds=20)
+@bug(Property.ACKNOWLEDGED, seeds=20, faults={"break link": 0.3})
 def an_unanswered_command_is_sent_again(patch: pytest.MonkeyPatch) -> None:
     """A broken link is taken for an orderly shutdown, so a command is applied twice."""
     patch.setattr(Pipeline, "unreachable", Pipeline.departed)
