@@ -10,8 +10,9 @@ what else the node knows in a `Gate`:
 * *Closed*: a peer may run the group and has not been asked yet. Either the first dial of a bootstrap address
   is still under way, or the peer's entry lists the group or another one of its family (see `comparison`).
   Any node can list any group, and entries outlive their nodes, so this closes the gate only during the first
-  `CLAIM_TIMEOUT` seconds. The exception is a node at a bootstrap address: the operator named it, so the gate
-  stays closed while it is connected and has not failed to prove the key.
+  `CLAIM_TIMEOUT` seconds. There are two exceptions. The operator named the nodes at the bootstrap addresses,
+  so the gate stays closed while one is connected and has not failed to prove the key. And a node that lacks
+  the group's tickets is refused by every member, so it waits for all such peers until it has them.
 * *Closed for good*: a peer proved that it runs the same machine under the same key with other parameters or
   validators. The node may still join its own group. If no peer offers that, it fails with `GroupMismatch`.
 
@@ -23,6 +24,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from typing import Final
 
 from mosaik.consensus import Gate, View, Waiting
@@ -31,7 +33,7 @@ from mosaik.groups.config import GroupConfig, Observer
 from mosaik.groups.mesh import Mesh
 from mosaik.groups.node import Node
 from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import GroupMismatch
+from mosaik.primitives.errors import GroupMismatch, InvalidTicket
 from mosaik.primitives.membership import GroupSettings
 
 __all__ = ["CLAIM_TIMEOUT", "BootstrapGuard"]
@@ -58,6 +60,7 @@ class BootstrapGuard:
         self._mismatch: GroupMismatch | None = None
         self._gate = Gate()
         self._claimants: list[PeerId] = []
+        self._had_no_log = False
         self._logged: set[str] = set()
         self._settings: GroupSettings | None = None
 
@@ -92,9 +95,17 @@ class BootstrapGuard:
         return self._gate
 
     def _claims(self, status: BootstrapStatus, *, early: bool) -> list[PeerId]:
-        if not early and not status.peers:
-            return []
-        return [peer for peer in self._mesh.claimants() if early or peer in status.peers]
+        claimants = self._mesh.claimants()
+        if early or not claimants or not self._has_tickets():
+            return claimants
+        return [peer for peer in claimants if peer in status.peers]
+
+    def _has_tickets(self) -> bool:
+        try:
+            self._config.authorize_peer(self._node.entry().entry, time.time())
+        except InvalidTicket:
+            return False
+        return True
 
     def stepped(self, view: View) -> None:
         """Looks at the replica after a step.
@@ -105,9 +116,13 @@ class BootstrapGuard:
         news = self._mesh.comparisons.take_news()
         if view.waiting is not None:
             self._mismatch = self._mismatch or next(iter(news), None)
+            self._had_no_log = True
             self._without_log(view.waiting)
             return
         self._mismatch = None
+        if self._had_no_log:
+            self._had_no_log = False
+            self._report_ignored_claims(view)
         for mismatch in news:
             log.warning("%s: %s. This node has a log and goes on", self._config, mismatch)
         settings = view.configuration.settings
@@ -132,7 +147,7 @@ class BootstrapGuard:
         if waited < _DELAYS_BEFORE_WARNING * consensus.bootstrap_delay + consensus.election_timeout:
             return
         if self._claimants:
-            peers = ", ".join(peer.short for peer in self._claimants[:5])
+            peers = _listed(self._claimants)
             self._warn_once(
                 "claimed",
                 f"not bootstrapping yet: waiting for a handshake with {peers}, which may run this group. "
@@ -140,6 +155,16 @@ class BootstrapGuard:
             )
         elif waiting.expected > 1 and not isinstance(consensus.leadership, Observer):
             self._warn_once("expected", _too_few(waiting, waited, consensus.bootstrap_expect or 1))
+
+    def _report_ignored_claims(self, view: View) -> None:
+        """Warns if the replica has just become an initial voter although unverified peers list the group."""
+        bootstraps = any(voter.peer == self._node.peer for voter in view.configuration.voters)
+        if bootstraps and (claimants := self._mesh.claimants()):
+            self._warn_once(
+                "ignored",
+                f"bootstrapping after no handshake with {_listed(claimants)}, which may run this group. If "
+                "so, there are two groups now; check that the announced addresses are reachable",
+            )
 
     def _compare_settings(self, settings: GroupSettings) -> None:
         consensus = self._config.consensus
@@ -156,6 +181,10 @@ class BootstrapGuard:
         if topic not in self._logged:
             self._logged.add(topic)
             log.warning("%s: %s", self._config, text)
+
+
+def _listed(peers: list[PeerId]) -> str:
+    return ", ".join(peer.short for peer in peers[:5])
 
 
 def _too_few(waiting: Waiting, waited: float, own: int) -> str:

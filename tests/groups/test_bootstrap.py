@@ -304,6 +304,35 @@ async def test_node_refused_by_bootstrap_node_waits_for_its_ticket(
     assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
 
+@pytest.mark.usefixtures("short_claim_timeout")
+async def test_node_without_ticket_waits_for_members_behind_a_relay(
+    nodes: Nodes, caplog: pytest.LogCaptureFixture
+) -> None:
+    await nodes.running(requires=b"v")
+    relay = await nodes.start(nodes.first)
+    await until(lambda: nodes.first.peer in relay.discovery().catalog())
+    network = await nodes.start(relay)
+    late = nodes.join(network, requires=b"v")
+    await until(lambda: "this node has a valid ticket" in caplog.text or has_log(late))
+    assert not has_log(late)
+    network.discovery().add_ticket(Ticket(KIND, b"v"))
+    await late.when().online()
+    assert await late.query(Counter.Value(), Consistency.STRONG) == 7
+
+
+@pytest.mark.usefixtures("short_claim_timeout")
+async def test_node_that_stops_waiting_for_unreachable_member_warns(
+    nodes: Nodes, caplog: pytest.LogCaptureFixture
+) -> None:
+    await nodes.running()
+    relay = await nodes.start(nodes.first)
+    await until(lambda: nodes.first.peer in relay.discovery().catalog())
+    secret = SecretKey.generate()
+    nodes.hub.separate(secret.peer, nodes.first.peer)
+    await nodes.join(await nodes.start(relay, identity=secret)).when().online()
+    assert caplog.text.count(f"no handshake with {nodes.first.peer.short}") == 1
+
+
 # -- bootstrap addresses ----------------------------------------------------------------------------
 
 
