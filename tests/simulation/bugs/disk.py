@@ -69,7 +69,7 @@ def every_disk_is_empty_when_the_faults_end(patch: pytest.MonkeyPatch) -> None:
     Property.ONE_VOTE,
     Property.ONE_HISTORY,
     Property.LIFE_FORWARD,
-    seeds=20,
+    seeds=60,
     faults={"wipe": 4.0},
 )
 def a_wiped_disk_votes_under_its_old_name(patch: pytest.MonkeyPatch) -> None:
