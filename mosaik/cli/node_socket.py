@@ -88,8 +88,8 @@ def connected_socket(data_dir: Path) -> socket.socket:
             return connection
     except (FileNotFoundError, ConnectionRefusedError, NotADirectoryError) as error:
         raise DialError(
-            f"no `mosaik node` runs in {data_dir}: a node within another program answers to that program "
-            "only, and `mosaik log` reads the store of one that is stopped"
+            f"no `mosaik node` runs in {data_dir}. For a stopped node, use `mosaik log`. A node that is "
+            "embedded in another program has no control socket"
         ) from error
     except (OSError, IdentityError) as error:
         raise DialError(f"the node in {data_dir} cannot be asked: {error}") from error

@@ -157,9 +157,10 @@ class Call:
     def unknown(self, why: str) -> None:
         """Nobody here can tell whether the next command is done."""
         if not self.pending.done():
-            self.pending.set_exception(
-                OutcomeUnknown(f"done or not done: {why}; look before you repeat", self.commands)
+            message = (
+                f"outcome unknown: {why}. The command may have been applied; check before retrying"
             )
+            self.pending.set_exception(OutcomeUnknown(message, self.commands))
 
     def ends(self, error: Callable[[], MosaikError]) -> None:
         """The group ended before the next command was decided."""

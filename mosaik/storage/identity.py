@@ -333,8 +333,9 @@ def check_parts(asked: LogIdentity, stored: LogIdentity, url: str) -> None:
         )
     raise StorageMismatch(
         f"this store holds the log of group {short(stored.group)} under the same key, and {part} was "
-        f"{old!r} and now is {new!r}. Put it back, or, if the change is wanted at every node, run "
-        f"`mosaik log rebind` at each of them while it is stopped",
+        f"{old!r} and now is {new!r}. Restore the old value, or stop every node that has a log with "
+        f"the old value and run `mosaik log rebind` on it. If this node never joined the group, you can "
+        f"instead start it with a new data directory and an empty store",
         part=part,
         url=url,
     )

@@ -173,8 +173,9 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
         """
         if self.host:
             raise ConfigError(
-                f"{self} names the host {self.host!r}; a path begins with a third slash: "
-                f"{self.scheme}:///{self.host}{self.path}"
+                f"{self} names the host {self.host!r}; a file store needs an absolute path after the "
+                f"two slashes, as in {self.scheme}:///{self.host}{self.path}. For a store in the node's "
+                f"data directory, write only {self.scheme!r}"
             )
         return Path(self.path) if self.path else None
 
