@@ -15,11 +15,17 @@ checksum and is rewritten by every batch. The store therefore needs no query but
 *Missing entries.* An index that the state record lists and the store does not return is presented as an
 empty row. The framework then reports or repairs it like any other corrupt entry; it never sees a log that
 is merely shorter.
+
+*Other writers.* A store without a path has no lock, and the protocol has no conditional write. Its owner is
+in the state record, which keeps out every node that opens it later. Nodes that find it empty at the same time
+each write a claim, wait, and read it back, so that only the last writer goes on (Fischer's protocol). That
+relies on timing, so the state record is also compared before every commit.
 """
 
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import count
@@ -45,6 +51,9 @@ WINDOW: Final = 1 << 48
 MAX_GROUPS: Final = 1024
 #: Entries that one call of `Storage.read` asks for, at most.
 _MAX_READ: Final = 4096
+#: A claim waits this many seconds, plus a multiple of the time that it took to write, for competing claims.
+_CLAIM_DELAY: Final = 0.02
+_CLAIM_WRITES: Final = 5
 
 
 class _Log(msgspec.Struct, frozen=True, array_like=True):
@@ -108,10 +117,11 @@ class StorageEngine:
         )
         self._store = StoreThread(store, url)
         try:
-            self._state = self._load() or _State(os.urandom(8).hex())
+            self._found = self._load()
         except BaseException:  # the store is closed in every case
             self._store.close()
             raise
+        self._state = self._found or _State(os.urandom(8).hex())
         self._logs = {log.key: log for log in self._state.logs}
         self._epoch = self._state.epoch + 1
 
@@ -166,7 +176,7 @@ class StorageEngine:
             draft.apply(change)
         state = self._next_state(tuple(draft.logs.values()))
         entries = list(draft.entries.items())
-        self._store.write(Batch(delete=draft.delete, entries=entries, state=_codec.encode(state)))
+        self._write(Batch(delete=draft.delete, entries=entries, state=_codec.encode(state)))
         self._state, self._logs = state, draft.logs
 
     def describe(self) -> Description:
@@ -174,6 +184,12 @@ class StorageEngine:
 
     def close(self) -> None:
         self._store.close()
+
+    def _write(self, batch: Batch) -> None:
+        self._store.write(batch)
+
+    def _claim(self) -> None:
+        """Makes sure that no other node starts on this new store. Here the lock does that."""
 
     def _load(self) -> _State | None:
         blob = self._store.state()
@@ -185,6 +201,7 @@ class StorageEngine:
     def _test_new_store(self) -> None:
         if self._store.read(1, 1):
             raise CorruptEntry(0, "the store holds entries, but no state record", url=self._url)
+        self._claim()
 
         def next_state() -> bytes:
             self._state = self._next_state(())
@@ -211,10 +228,28 @@ class RemoteStorageEngine(StorageEngine):
         """Writes nothing: the store's owner is not checked yet, and it may be another running node."""
 
     def check(self) -> None:
-        if self._logs and self._load() != self._state:
+        if self._logs:
+            self._require_state(self._state)
+
+    def _write(self, batch: Batch) -> None:
+        self._require_state(self._state)
+        super()._write(batch)
+
+    def _claim(self) -> None:
+        began = time.monotonic()
+        self._require_state(self._found)
+        state = self._next_state(())
+        self._store.write(Batch(state=_codec.encode(state)))
+        self._found = self._state = state
+        time.sleep(_CLAIM_DELAY + _CLAIM_WRITES * (time.monotonic() - began))
+        # No state at all is the store's own fault, which the self-test explains.
+        self._require_state(state, None)
+
+    def _require_state(self, *expected: _State | None) -> None:
+        if self._load() not in expected:
             raise StorageLocked(
                 "the store's state record is not the one that this node wrote last; another process "
-                "writes to the store, or it was restored",
+                "writes to the store, or it was restored; give each node a store of its own",
                 url=self._url,
             )
 

@@ -19,6 +19,7 @@ from mosaik.primitives.durable import Anchor, WriteBatch
 from mosaik.primitives.errors import (
     ConfigError,
     CorruptEntry,
+    StorageError,
     StorageFull,
     StorageLocked,
     StorageMismatch,
@@ -269,6 +270,42 @@ def test_check_notices_a_second_writer_of_a_store_without_a_path() -> None:
         store.record = other.record
         with pytest.raises(StorageLocked, match="another process"):
             engine_of(environment).check()
+
+
+def test_commit_does_not_overwrite_a_second_writer_of_a_store_without_a_path() -> None:
+    store, other = DictStore(), DictStore()
+    fill(store, 3)
+    other.record, other.entries = store.record, store.entries
+    with opened(store) as environment:
+        log = environment.log(identity())
+        fill(other, 1)
+        store.record, written = other.record, dict(other.entries)
+        with pytest.raises(StorageError, match="another process"):
+            log.append(entries(2, log.tail))
+    assert (store.record, store.entries) == (other.record, written)
+
+
+@pytest.mark.parametrize("late", [False, True], ids=["before", "during"])
+def test_new_store_without_a_path_is_refused_if_another_node_claims_it(late: bool) -> None:
+    rival = DictStore()
+    fill(rival, 1)
+
+    class Contested(DictStore):
+        """The rival's batch arrives right after this node's first read, or after its first write."""
+
+        def state(self) -> bytes | None:
+            found = super().state()
+            if not late:
+                self.record = rival.record
+            return found
+
+        def write(self, batch: Batch) -> None:
+            assert late, "the rival's store was overwritten"
+            super().write(batch)
+            self.record = rival.record
+
+    with pytest.raises(StorageLocked, match="a store of its own"):
+        opened(Contested())
 
 
 # -- sharing and indexes ----------------------------------------------------------------------------
