@@ -124,9 +124,20 @@ def _lossy(part: Any) -> str:
                 f"the private attrs field {cls.__name__}.{attribute.name} is not encoded; rename it "
                 "without the underscore"
             )
+    if _has_fields(cls) and _is_compared_by_identity(cls):
+        return (
+            f"{cls.__name__} is compared by identity, so no value would arrive equal; remove eq=False or "
+            "define __eq__"
+        )
     if isinstance(cls, type) and issubclass(cls, msgspec.Struct):
         return _lost_unset(cls)
     return ""
+
+
+def _is_compared_by_identity(cls: type[Any]) -> bool:
+    if issubclass(cls, msgspec.Struct):
+        return not cls.__struct_config__.eq and cls.__eq__ is msgspec.Struct.__eq__
+    return getattr(cls, "__eq__", None) is object.__eq__
 
 
 def _lost_unset(cls: type[msgspec.Struct]) -> str:

@@ -6,7 +6,7 @@ import math
 import sys
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from decimal import Decimal
 from pathlib import Path
@@ -97,6 +97,8 @@ REFUSED: list[tuple[Any, str]] = [
     (Digest | str, "tag=True"),
     (First | Second, "tag=True"),
     (Base | Any, "remove Any"),
+    (msgspec.defstruct("Handle", [("id", int)], eq=False), "Handle is compared by identity"),
+    (make_dataclass("Token", [("id", int)], eq=False), "Token is compared by identity"),
     (LostUnset, "LostUnset.limit would not arrive"),
 ]
 PLACES: list[tuple[Callable[[Any], Any], str]] = [
@@ -134,6 +136,14 @@ def test_lossy_type_is_refused_at_any_depth_with_path_and_remedy(bad: Any, remed
 )
 def test_ordinary_type_is_accepted(good: Any) -> None:
     require_round_trip(good)
+
+
+def test_class_with_its_own_equality_is_accepted() -> None:
+    def same_id(one: Any, other: Any) -> bool:
+        return bool(one.id == other.id)
+
+    for make in (msgspec.defstruct, make_dataclass):
+        require_round_trip(make("Own", [("id", int)], eq=False, namespace={"__eq__": same_id}))
 
 
 def test_sequence_is_accepted_where_it_is_never_decoded() -> None:
