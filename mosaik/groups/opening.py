@@ -34,14 +34,13 @@ from mosaik.storage import (
     Storage,
     StorageEnvironment,
     Writer,
-    open_storage,
 )
 from mosaik.storage.class_plugin import instance_url
 from mosaik.storage.environment import EngineEnvironment
 from mosaik.storage.identity import check_given
 from mosaik.storage.log_stores import native_url
 from mosaik.storage.protocol import require_storage
-from mosaik.storage.store_check import StoreCheck
+from mosaik.storage.store_check import StoreCheck, open_unrecorded
 from mosaik.storage.url import StorageURL, in_memory
 
 __all__ = [
@@ -366,7 +365,7 @@ async def _open_writer(choice: StorageChoice, node: Node, check: StoreCheck | No
         raise ConfigError("no storage was chosen; resolve() the choice first")
     if not isinstance(chosen, GroupLog | StorageEnvironment):
         return await Writer.open(
-            partial(check.open, chosen) if check else partial(open_storage, chosen, peer=node.peer)
+            partial(check.open, chosen) if check else partial(open_unrecorded, chosen, node.peer)
         )
     return Writer(chosen.environment if isinstance(chosen, GroupLog) else chosen)
 

@@ -38,7 +38,15 @@ from mosaik.storage.record import FORMAT
 from mosaik.storage.shared import share
 from mosaik.storage.url import StorageURL, read_options
 
-__all__ = ["ClassPlugin", "class_url", "instance_url", "open_instance", "probe_instance", "python"]
+__all__ = [
+    "ClassPlugin",
+    "class_url",
+    "instance_url",
+    "open_instance",
+    "opens_by_url",
+    "probe_instance",
+    "python",
+]
 
 _PYTHON: Final = "python"
 
@@ -67,6 +75,26 @@ def instance_url(store: Storage[Any]) -> str:
     name = f"{type(store).__module__}:{type(store).__qualname__}"
     path = path_of(store)
     return StorageURL(scheme=_PYTHON, path=str(path or ""), query={"class": name}).text()
+
+
+def opens_by_url(url: StorageURL) -> bool:
+    """Returns False if a ``python://`` URL may not lead to the store that it describes.
+
+    The URL of an instance holds its ``path`` attribute, which the constructor may have derived from other
+    arguments. The class is not constructed to find out, because that might create files.
+    """
+    if url.scheme != _PYTHON:
+        return True
+    name = url.query.get("class", "")
+    if name.startswith("__main__:"):
+        return False
+    try:
+        cls = _import_class(name)
+        location = _location_of(cls)
+        inspect.signature(cls).bind(url.path)
+    except (MosaikError, TypeError, ValueError):
+        return False
+    return bool(url.host) or (location is not None and location.name == "path")
 
 
 def open_instance(store: Storage[Any], *, peer: bytes, data_dir: Path | None) -> StorageEnvironment:

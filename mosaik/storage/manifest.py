@@ -36,6 +36,10 @@ _MAX_SIZE: Final = 64 * 1024
 _SECRET_OPTION: Final = re.compile(r"pass|pwd|secret|token|key|credential", re.IGNORECASE)
 #: The options that select a store within a database; the others only say how to open it.
 _SELECTING_OPTIONS: Final = ("schema", "store", "class")
+#: The servers for which that is known. Any option of another server may select a store.
+_KNOWN_SERVERS: Final = ("postgresql", "mariadb")
+#: Stands for the data directory in a stored URL, so that the URL stays right when the directory is moved.
+_DATA_DIR: Final = "://{data_dir}/"
 
 _Id = Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$")]
 
@@ -72,6 +76,7 @@ class Manifest:
     def __init__(self, data_dir: Path) -> None:
         self.data_dir: Final = data_dir
         self._directory: Final = data_dir / _DIRECTORY
+        self._prefix: Final = StorageURL.of_path("", data_dir.absolute()).text() + "/"
 
     def get(self, identity: LogIdentity) -> ManifestEntry | None:
         """Return the entry of the log with this identity's key and state machine, if there is one.
@@ -99,6 +104,7 @@ class Manifest:
         """Write an entry durably, replacing the one with the same key and state machine."""
         path = self._path(entry.key, entry.machine)
         draft = path.with_suffix(".tmp")
+        entry = msgspec.structs.replace(entry, url=entry.url.replace(self._prefix, _DATA_DIR, 1))
         with _mapped(path, "written"):
             make_directory(self._directory)
             with draft.open("wb") as file:
@@ -153,7 +159,7 @@ class Manifest:
             except FileNotFoundError:
                 return None
         try:
-            return msgspec.json.decode(content, type=ManifestEntry)
+            entry = msgspec.json.decode(content, type=ManifestEntry)
         except (ValueError, msgspec.DecodeError) as error:
             raise UnexpectedStore(
                 f"{path} records which store holds this group's log, but it is corrupt or was written by "
@@ -161,6 +167,7 @@ class Manifest:
                 "and that its volume is mounted, then delete the file; the next start writes it again",
                 found="a corrupt manifest entry",
             ) from error
+        return msgspec.structs.replace(entry, url=entry.url.replace(_DATA_DIR, self._prefix, 1))
 
 
 @contextmanager
@@ -196,5 +203,7 @@ def _location(url: str) -> object:
     except ConfigError:
         return url
     path = os.path.realpath(parsed.path) if parsed.path and not parsed.host else parsed.path
-    selecting = [parsed.query.get(name) for name in _SELECTING_OPTIONS]
-    return parsed.scheme.rpartition("+")[2], parsed.host, parsed.port, path, selecting
+    scheme = parsed.scheme.rpartition("+")[2]
+    names = parsed.query if parsed.host and scheme not in _KNOWN_SERVERS else _SELECTING_OPTIONS
+    selecting = {name: parsed.query.get(name) for name in names}
+    return scheme, parsed.host, parsed.port, path, selecting

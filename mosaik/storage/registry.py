@@ -117,7 +117,7 @@ def open_storage(
 
 
 def probe_storage(
-    where: str | StorageURL | Storage[Any], *, peer: bytes, data_dir: Path
+    where: str | StorageURL | Storage[Any], *, peer: bytes, data_dir: Path | None
 ) -> Probe | None:
     """Tell whether a store exists, without creating anything; None if its backend cannot tell. Blocks.
 
@@ -132,7 +132,8 @@ def probe_storage(
     probe = getattr(plugin, "probe", None)
     if probe is None:
         return None
-    found: Probe | None = probe(url, options, data_dir=data_dir.absolute(), peer=bytes(peer))
+    directory = data_dir.absolute() if data_dir is not None else None
+    found: Probe | None = probe(url, options, data_dir=directory, peer=bytes(peer))
     return found
 
 

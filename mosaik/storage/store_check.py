@@ -20,7 +20,7 @@ A copy has the store id of its source, so the entry also holds a lower bound of 
 raised when the log is opened, when its term first changes, and when it is closed. Commits do not update it,
 so it misses a copy taken since then; peers detect such a rollback (`mosaik.consensus.floors`).
 
-Every method blocks. Without a data directory nothing is recorded and nothing is checked.
+Every method blocks. Without a data directory nothing is recorded, and only a dangling link is refused.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ from mosaik.primitives.errors import (
     UnexpectedStore,
 )
 from mosaik.primitives.membership import is_successor
+from mosaik.storage.class_plugin import opens_by_url
 from mosaik.storage.closed import engine_of
 from mosaik.storage.contract import Capability, GroupLog, LogIdentity, StorageEnvironment
 from mosaik.storage.forked import Guard
@@ -53,7 +54,7 @@ from mosaik.storage.protocol import Storage
 from mosaik.storage.registry import open_storage, probe_storage
 from mosaik.storage.url import StorageURL, in_memory
 
-__all__ = ["StoreCheck"]
+__all__ = ["StoreCheck", "open_unrecorded"]
 
 _logger = logging.getLogger(__name__)
 
@@ -68,6 +69,20 @@ def _lock_of(data_dir: Path, host: str = "") -> Guard:
     """
     with _locks_lock:
         return _locks.setdefault((data_dir, host), Guard())
+
+
+def open_unrecorded(where: str | Storage[Any], peer: bytes) -> StorageEnvironment:
+    """Open the store of a node without a data directory.
+
+    Raises:
+        UnexpectedStore: its path leads through a dangling symbolic link.
+        StorageError, ConfigError: as `open_storage`.
+    """
+    if not (isinstance(where, str) and StorageURL.parse(where).host):
+        probe = probe_storage(where, peer=peer, data_dir=None)
+        if probe is not None and probe.dangling:
+            raise _dangling(probe)
+    return open_storage(where, peer=peer)
 
 
 class StoreCheck:
@@ -152,6 +167,15 @@ class StoreCheck:
         for other in self._manifest.with_key(self._identity.key):
             if other.machine != found.machine and _is_same_replica(other, found):
                 self._manifest.remove(other)  # the log was rebound to another state machine
+            elif other.machine != found.machine and not other.reset and not any(found.progress):
+                # Not refused: groups with one key and different machines are independent.
+                _logger.warning(
+                    "group %s starts with an empty log in %s. This node has a log with the same key and "
+                    "another state machine in %s; to continue that log, see `mosaik log rebind`",
+                    short(self._identity.group),
+                    self._url,
+                    other.url,
+                )
 
     def refresh(self, log: GroupLog[Any]) -> None:
         """Record the log's progress. A failure is only logged, because the old entry stays true."""
@@ -188,7 +212,7 @@ class StoreCheck:
     def _entry(self) -> ManifestEntry | None:
         """The entry to compare with. A store holds one log per key, whatever its state machine is."""
         own = self._manifest.get(self._identity)
-        if own is not None and not own.reset:
+        if (own is not None and not own.reset) or not _has_location(self._url):
             return own
         others = self._manifest.with_key(self._identity.key)
         here = (each for each in others if not each.reset and same_location(each.url, self._url))
@@ -223,13 +247,7 @@ class StoreCheck:
         if entries:
             _set_aside(probe.watermark)
         elif probe.dangling:
-            raise UnexpectedStore(
-                f"there is no store at {self._url}: {probe.missing}. Mount the volume. To start with "
-                "an empty log, create the link's target (an empty directory, or an empty file for a "
-                "store in one file) or remove the link",
-                expected=self._url,
-                found=probe.missing,
-            )
+            raise _dangling(probe)
         else:
             with _lock_of(self._manifest.data_dir):
                 refuse_left_behind(self._manifest, self._identity, self._url, probe, durable=True)
@@ -285,15 +303,32 @@ class StoreCheck:
         )
 
 
+def _dangling(probe: Probe) -> UnexpectedStore:
+    url = without_secrets(probe.url)
+    return UnexpectedStore(
+        f"there is no store at {url}: {probe.missing}. Mount the volume. To start with an empty log, "
+        "create the link's target (an empty directory, or an empty file for a store in one file) or "
+        "remove the link",
+        expected=url,
+        found=probe.missing,
+    )
+
+
+def _has_location(url: str) -> bool:
+    """Return False for a `Storage` instance without a path: all instances of its class have one URL."""
+    try:
+        parsed = StorageURL.parse(url)
+    except ConfigError:
+        return True
+    return bool(parsed.path or parsed.host)
+
+
 def _is_openable(*urls: str) -> bool:
     """Return False if the command line tools cannot open one of these stores by its URL."""
     try:
-        parsed = [StorageURL.parse(url) for url in urls]
+        return all(_has_location(url) and opens_by_url(StorageURL.parse(url)) for url in urls)
     except ConfigError:
         return False
-    classes = [url.query.get("class", "") for url in parsed]
-    importable = not any(name.startswith("__main__:") or "<" in name for name in classes)
-    return importable and all(url.path or url.host for url in parsed)
 
 
 def _is_durable(environment: StorageEnvironment) -> bool:

@@ -12,14 +12,16 @@ from pathlib import Path
 
 import pytest
 
+from examples.journal import Journal
 from mosaik import GroupTerminated, Network
 from mosaik.cli import main
 from mosaik.machines import Counter
 from mosaik.primitives.digest import Digest
 from mosaik.primitives.errors import IdentityError, StorageFull, StorageMismatch
 from mosaik.primitives.membership import is_successor, next_store_id
+from mosaik.primitives.peer import SecretKey
 from mosaik.storage import InMemoryLogStore, LmdbLogStore, open_storage
-from mosaik.storage.manifest import Manifest, ManifestEntry, without_secrets
+from mosaik.storage.manifest import Manifest, ManifestEntry, same_location, without_secrets
 from mosaik.transport.identity import KEY_NAME, read_key_file
 from tests.storage.restarts import KEY, OTHER_KEY, add, join, refusal, run_remedy
 from tests.storage.stores import require
@@ -247,6 +249,63 @@ def test_application_store_without_a_path_is_refused_when_empty(node: Path) -> N
     assert add(node, store) == 2
     run_remedy(refusal(node, DictStore()), "reset")
     assert add(node, DictStore()) == 1
+
+
+def test_one_key_with_two_machines_may_use_two_stores_without_a_path(node: Path) -> None:
+    one, two = DictStore(), DictStore()
+    for count in (1, 2):
+        assert add(node, one) == count
+        assert add(node, two, machine=OtherCounter()) == count
+    assert "holds no log" in refusal(node, DictStore(), machine=OtherCounter()).found
+
+
+def test_options_of_an_unknown_server_backend_may_select_the_store() -> None:
+    assert not same_location("redis://host/0?prefix=a", "redis://host/0?prefix=b")
+    assert same_location("postgresql://host/db?timeout=1", "postgresql://host/db?timeout=2")
+
+
+def test_new_machine_with_a_new_store_warns_about_the_log_of_its_key(
+    node: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    add(node, "sqlite")
+    for _ in range(2):
+        add(node, "lmdb", machine=OtherCounter())
+    [warning] = [each for each in caplog.messages if "another state machine" in each]
+    assert "sqlite.db" in warning
+
+
+def test_printed_copy_works_after_the_data_directory_was_moved(node: Path, tmp_path: Path) -> None:
+    assert add(node, "sqlite") == 1
+    moved = node.rename(tmp_path / "moved")
+    run_remedy(refusal(moved, "lmdb"), "copy")
+    assert add(moved, "lmdb") == 2
+
+
+class JournalInDirectory(Journal):
+    def __init__(self, directory: Path) -> None:
+        super().__init__(str(directory / "journal.db"))
+
+
+def test_copy_is_printed_only_for_a_class_that_is_constructed_from_its_path(node: Path) -> None:
+    assert add(node, "sqlite") == 1
+    assert "`mosaik log copy " not in str(refusal(node, JournalInDirectory(node)))
+    run_remedy(refusal(node, Journal(str(node / "journal.db"))), "copy")
+    assert add(node, JournalInDirectory(node)) == 2
+
+
+def test_dangling_link_is_refused_without_a_data_directory(tmp_path: Path) -> None:
+    (tmp_path / "raft").symlink_to(tmp_path / "volume" / "raft")
+
+    async def run() -> None:
+        async with (
+            Network("test", identity=SecretKey.generate()) as network,
+            join(network, LmdbLogStore(tmp_path / "raft")) as group,
+        ):
+            await group.when().online()
+
+    with pytest.raises(GroupTerminated, match="symbolic link"):
+        asyncio.run(run())
+    assert not (tmp_path / "volume").exists()
 
 
 def test_relative_path_in_another_working_directory_is_refused(
