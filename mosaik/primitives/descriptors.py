@@ -29,14 +29,22 @@ import os
 import select
 import signal
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
 from threading import RLock
 from typing import Any, Final
 from weakref import WeakSet
 
-__all__ = ["fork_count", "new_socket", "track_files", "track_loop", "track_socket", "tracking"]
+__all__ = [
+    "close_on_exec",
+    "fork_count",
+    "new_socket",
+    "track_files",
+    "track_loop",
+    "track_socket",
+    "tracking",
+]
 
 #: Held while a socket is created and registered, and during a fork. Do nothing under it that can block.
 #: Reentrant, because a signal handler may fork.
@@ -83,6 +91,13 @@ def track_loop(loop: asyncio.AbstractEventLoop) -> None:
         _loops.add(loop)
 
 
+def close_on_exec(path: Path) -> None:
+    """Keeps a file that a library has opened out of programs started by ``os.system`` or ``posix_spawn``."""
+    for descriptor in _open_files([path.resolve().__eq__]):
+        with suppress(OSError):  # it was closed
+            os.set_inheritable(descriptor, False)
+
+
 def fork_count() -> int:
     """How often this process has forked; for sockets that a driver creates in a blocking call."""
     with tracking:
@@ -103,13 +118,13 @@ def _open_sockets() -> list[int]:
     return found
 
 
-def _open_files() -> list[int]:
+def _open_files(tests: Collection[Callable[[Path], bool]]) -> list[int]:
     found: list[int] = []
     with suppress(OSError):  # without /proc the files stay open, which holds no lock
-        for name in os.listdir("/proc/self/fd") if _files else ():
+        for name in os.listdir("/proc/self/fd") if tests else ():
             with suppress(OSError):  # the listing's own descriptor is closed by now
                 target = os.readlink(f"/proc/self/fd/{name}").removesuffix(" (deleted)")
-                if target.startswith("/") and any(each(Path(target)) for each in _files.values()):
+                if target.startswith("/") and any(each(Path(target)) for each in tests):
                     found.append(int(name))
     return found
 
@@ -139,7 +154,7 @@ def _before_fork() -> None:
 
 def _in_child() -> None:
     tracking.release()
-    inherited, loops = _open_sockets() + _open_files(), list(_loops)
+    inherited, loops = _open_sockets() + _open_files(_files.values()), list(_loops)
     _sockets.clear()
     _files.clear()
     _loops.clear()

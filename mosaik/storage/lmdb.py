@@ -37,6 +37,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from mosaik.primitives.descriptors import close_on_exec
 from mosaik.primitives.errors import ConfigError, CorruptEntry, StorageFull, StorageUnavailable
 from mosaik.storage.anew import write_anew
 from mosaik.storage.contract import Capability, Description, SyncMode
@@ -121,7 +122,7 @@ class LmdbEngine:
             return self._connect(options)
 
     def _connect(self, options: LmdbOptions) -> lmdb.Environment:
-        return self._lmdb.open(
+        environment: lmdb.Environment = self._lmdb.open(
             str(self._path),
             map_size=options.map_size,
             max_dbs=2,
@@ -132,6 +133,8 @@ class LmdbEngine:
             lib_version=_ENGINE_0_9,
             mode=0o600,
         )
+        close_on_exec(self._data)  # LMDB does that for all its descriptors but one
+        return environment
 
     def _lengthen(self) -> None:
         """Gives the file all pages that it says are in use.

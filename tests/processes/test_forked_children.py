@@ -19,7 +19,7 @@ import pytest
 from mosaik import GroupKey
 from mosaik.machines import Counter
 from mosaik.primitives.descriptors import new_socket, track_socket, tracking
-from mosaik.storage import SqliteLogStore
+from mosaik.storage import SqliteLogStore, open_storage
 from mosaik.storage.class_plugin import open_instance
 from tests.processes.forking import descriptors
 from tests.storage.stores import ROOT, require
@@ -141,3 +141,12 @@ async def test_sigterm_to_a_worker_does_not_stop_mosaik_node(tmp_path: Path) -> 
         if node.returncode is None:
             node.terminate()
         await node.communicate()
+
+
+@pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
+def test_executed_program_inherits_no_file_of_a_store(backend: str, tmp_path: Path) -> None:
+    require(backend)
+    with closing(open_storage(backend, peer=PEER, data_dir=tmp_path)):
+        files = {fd: name for fd, name in descriptors().items() if name.startswith(str(tmp_path))}
+        assert files
+        assert not [name for fd, name in files.items() if os.get_inheritable(fd)]
