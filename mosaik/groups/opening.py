@@ -365,7 +365,9 @@ async def _open_writer(choice: StorageChoice, node: Node, check: StoreCheck | No
         raise ConfigError("no storage was chosen; resolve() the choice first")
     if not isinstance(chosen, GroupLog | StorageEnvironment):
         return await Writer.open(
-            partial(check.open, chosen) if check else partial(open_unrecorded, chosen, node.peer)
+            partial(check.open, chosen)
+            if check
+            else partial(open_unrecorded, chosen, peer=node.peer)
         )
     return Writer(chosen.environment if isinstance(chosen, GroupLog) else chosen)
 

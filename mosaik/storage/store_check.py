@@ -71,7 +71,7 @@ def _lock_of(data_dir: Path, host: str = "") -> Guard:
         return _locks.setdefault((data_dir, host), Guard())
 
 
-def open_unrecorded(where: str | Storage[Any], peer: bytes) -> StorageEnvironment:
+def open_unrecorded(where: str | Storage[Any], *, peer: bytes) -> StorageEnvironment:
     """Open the store of a node without a data directory.
 
     Raises:

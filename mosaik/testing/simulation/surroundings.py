@@ -85,7 +85,7 @@ def surrounded(by: Surroundings) -> Generator[None]:
         (os, "urandom", by.entropy.randbytes),
         (os, "fdatasync", by.synced),
         (writer, "Worker", SimWorker),
-        (opening, "open_storage", by.open_storage),
+        (opening, "open_unrecorded", by.open_storage),
         (opening, "_NEWEST_ENTRIES", by.tail_entries),
         (running, "Consensus", by.core),
     ]
