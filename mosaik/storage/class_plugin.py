@@ -36,6 +36,7 @@ from mosaik.storage.plugin import API_VERSION, Layout, Probe, Schema
 from mosaik.storage.protocol import Storage, capabilities_of, path_of, require_storage
 from mosaik.storage.record import FORMAT
 from mosaik.storage.shared import share
+from mosaik.storage.store_thread import StoreMethodError
 from mosaik.storage.url import StorageURL, read_options
 
 __all__ = [
@@ -321,12 +322,13 @@ def _typed_errors(store: Storage[Any], url: str) -> Generator[None]:
         yield
     except MosaikError:
         raise
+    except StoreMethodError as error:
+        early = "thread" in str(error.__cause__) or "closed" in str(error.__cause__)
+        hint = ". Connect in open(), not in the constructor" if early else ""
+        raise StorageUnavailable(f"{error}{hint}", url=url) from error.__cause__
     except Exception as error:  # the application's store may raise anything
-        hint = ""
-        if "thread" in str(error) or "closed" in str(error):
-            hint = ". Connect in open(), not in the constructor"
         raise StorageUnavailable(
-            f"{type(store).__qualname__} cannot be opened: {error!r}{hint}", url=url
+            f"{type(store).__qualname__} cannot be opened: {error!r}", url=url
         ) from error
 
 

@@ -8,20 +8,30 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Future
+from inspect import getfile
 from queue import SimpleQueue
 from threading import Thread
+from traceback import extract_tb
 from typing import Any, Final, TypeVar
 
-from mosaik.primitives.errors import StorageUnavailable
+from mosaik.primitives.errors import MosaikError, StorageUnavailable
 from mosaik.storage.protocol import Batch, Storage
 
-__all__ = ["StoreThread"]
+__all__ = ["StoreMethodError", "StoreThread"]
 
 T = TypeVar("T")
+#: The frames between a caller and the store's method.
+_OWN_FILES: Final = (__file__, getfile(Future))
+
+
+class StoreMethodError(Exception):
+    """A method of a `Storage` raised ``__cause__``. Callers turn this into a `StorageError`."""
 
 
 class StoreThread:
-    """Opens a store and forwards calls to it. Each call blocks and raises what the store raises.
+    """Opens a store and forwards calls to it. Each call blocks.
+
+    A `MosaikError` of the store is raised as it is, any other exception as a `StoreMethodError`.
 
     Attributes:
         name: the name of the store's class, for messages.
@@ -45,19 +55,21 @@ class StoreThread:
 
     def state(self) -> bytes | None:
         """See `Storage.state`."""
-        found = self._call(self._store.state)
+        found = self._call("state", self._store.state)
         return None if found is None else self._bytes(found, "state() must return bytes or None")
 
     def read(self, first: int, last: int) -> dict[int, bytes]:
         """Returns the entries of `Storage.read` by index."""
         # A cursor or a generator has to be consumed on the store's thread, too.
-        pairs = self._call(lambda: [(index, data) for index, data in self._store.read(first, last)])
+        pairs = self._call(
+            "read", lambda: [(index, data) for index, data in self._store.read(first, last)]
+        )
         rule = "read() must return (index, bytes) pairs"
         return {index: self._bytes(data, rule) for index, data in pairs}
 
     def write(self, batch: Batch) -> None:
         """See `Storage.write`."""
-        self._call(lambda: self._store.write(batch))
+        self._call("write", lambda: self._store.write(batch))
 
     def reopen(self) -> None:
         """Closes the store and opens it again."""
@@ -73,13 +85,13 @@ class StoreThread:
             self._thread.join()
 
     def _connect(self) -> None:
-        self._call(self._store.open)
+        self._call("open", self._store.open)
         self._open = True
 
     def _disconnect(self) -> None:
         if self._open:
             self._open = False
-            self._call(self._store.close)
+            self._call("close", self._store.close)
 
     def _bytes(self, value: object, rule: str) -> bytes:
         if not isinstance(value, bytes | bytearray | memoryview):
@@ -88,10 +100,18 @@ class StoreThread:
             )
         return bytes(value)  # pyright: ignore[reportUnknownArgumentType]
 
-    def _call(self, work: Callable[[], T]) -> T:
+    def _call(self, method: str, work: Callable[[], T]) -> T:
         result: Future[T] = Future()
         self._calls.put((work, result))
-        return result.result()
+        try:
+            return result.result()
+        except MosaikError:
+            raise
+        except Exception as error:  # the application's store may raise anything
+            what = (
+                f"{self.name}.{method}() raised {type(error).__name__}{_location(error)}: {error}"
+            )
+            raise StoreMethodError(what) from error
 
     def _run(self) -> None:
         while (call := self._calls.get()) is not None:
@@ -100,3 +120,9 @@ class StoreThread:
                 result.set_result(work())
             except BaseException as error:  # noqa: BLE001  # raised again in the calling thread
                 result.set_exception(error)
+
+
+def _location(error: Exception) -> str:
+    """The line of the store's method at which an exception arose; empty if the method had returned."""
+    frames = [each for each in extract_tb(error.__traceback__) if each.filename not in _OWN_FILES]
+    return f" at {frames[0].filename}:{frames[0].lineno}" if frames else ""

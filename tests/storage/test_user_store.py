@@ -161,6 +161,17 @@ def test_wrong_store_is_refused_before_it_holds_a_log(
     assert not [each for each in threading.enumerate() if cls.__name__ in each.name]
 
 
+@pytest.mark.parametrize("method", ["open", "state", "read", "write"])
+def test_exception_in_a_store_names_class_method_and_line(method: str) -> None:
+    def typo(self: Any, *_: object) -> None:
+        self.missing()
+
+    with pytest.raises(StorageUnavailable) as caught:
+        opened(type("Typo", (DictStore,), {method: typo})())
+    assert f"Typo.{method}() raised AttributeError" in str(caught.value)
+    assert f"{__file__}:{typo.__code__.co_firstlineno + 1}" in str(caught.value)
+
+
 # -- faults -----------------------------------------------------------------------------------------
 
 
