@@ -480,7 +480,10 @@ class Replica:
         else:
             # It was given up or dissolved, which happens only to one that never held a command
             # (docs/membership.md).
-            self.pipeline.discard("the history was given up; it never held a command")
+            self.pipeline.discard(
+                "this node found no leader to join, or its newly bootstrapped cluster was abandoned; "
+                "it keeps looking for the group"
+            )
         self.start_over()
 
     def start_over(self) -> None:

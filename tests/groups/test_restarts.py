@@ -130,8 +130,8 @@ async def test_a_read_of_a_history_that_ended_is_not_answered_from_the_next() ->
 @pytest.mark.parametrize(
     ("notices", "outcome", "why"),
     [
-        ([], Offline, "it never held a command"),
-        ([Notice.DISSOLVED], Offline, "it never held a command"),
+        ([], Offline, "this node found no leader to join, or its"),
+        ([Notice.DISSOLVED], Offline, "this node found no leader to join, or its"),
         ([Notice.HISTORY_LOST], HistoryLost, "ended in flight"),
     ],
 )
