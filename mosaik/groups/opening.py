@@ -38,6 +38,7 @@ from mosaik.storage import (
 from mosaik.storage.class_plugin import instance_url
 from mosaik.storage.environment import EngineEnvironment
 from mosaik.storage.identity import check_given
+from mosaik.storage.log import EngineLog
 from mosaik.storage.log_stores import native_url
 from mosaik.storage.protocol import require_storage
 from mosaik.storage.store_check import StoreCheck, open_unrecorded
@@ -297,7 +298,12 @@ class OpenedLog:
         """Finishes what was submitted and releases the store."""
         with suppress(StorageClosed):
             self._record_progress()
+            self._writer.run(self._release, lambda _: None)
         await self._writer.close()
+
+    def _release(self) -> None:
+        if isinstance(self._log, EngineLog):
+            self._log.slot.released = True
 
 
 def _as_storage_error(error: Exception) -> StorageError:
@@ -429,6 +435,8 @@ async def open_log(
             writer.store.upgrade_machine(identity, former)
         if check is not None:
             check.require_log(writer.environment)
+        if given is None and isinstance(writer.store, EngineEnvironment):
+            writer.store.rebind_unused(identity, check.require_expected if check else None)
         if damaged is None or _is_there(writer.environment, identity, damaged.index):
             return opened(distrusted=False)
         found = damaged

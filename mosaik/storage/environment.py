@@ -35,7 +35,7 @@ from mosaik.primitives.errors import (
 from mosaik.storage.contract import Description, GroupLog, LogIdentity
 from mosaik.storage.engine import Change, CountsOpenings, Engine
 from mosaik.storage.held import HeldEngine
-from mosaik.storage.identity import check_identity, check_parts, fresh_record, plain
+from mosaik.storage.identity import check_identity, check_parts, emptied_record, fresh_record, plain
 from mosaik.storage.log import EngineLog, LogSlot, Look
 from mosaik.storage.plan import Plan, plan
 from mosaik.storage.record import STORE_KEY, LogRecord, StoreRecord, log_record, store_record
@@ -103,6 +103,7 @@ class EngineEnvironment(HeldEngine):
                     slot = self._open(engine, identity)
                 self._slots[identity.group] = slot
             check_parts(identity, slot.identity, self.url)
+            slot.released = False
             return EngineLog(self, slot, decode)
 
     def first_damaged(self, identity: LogIdentity, index: int) -> int:
@@ -326,7 +327,7 @@ class EngineEnvironment(HeldEngine):
             store, ours = self._succeeded(engine, group)
             with suppress(CorruptEntry):
                 old = self._records.get(group)
-                fresh = fresh_record(old.identity, store, old.hard_state.store)
+                fresh = emptied_record(old, store, old.hard_state.store)
             meta = log_record.encode(fresh) if fresh is not None else b""
             self._begin_anew(engine, Change(log=group, drop=True, meta=meta), ours)
             # Not before: should this be cut short, a damaged log without its mark would pass for whole.
@@ -417,6 +418,35 @@ class EngineEnvironment(HeldEngine):
             self._upgrade(
                 identity, replace(identity, parts={**identity.parts, "machine": former.hex()})
             )
+
+    def rebind_unused(
+        self, identity: LogIdentity, require: Callable[[GroupLog[Any]], None] | None
+    ) -> None:
+        """Gives this identity to a never used log that differs only in parameters or validators.
+
+        Such a log has promised nothing; a join that its peers refused leaves one behind. It keeps its store
+        id, so the data directory's manifest stays right. Does nothing if there is none, or if it is in use.
+
+        Args:
+            require: is shown the log first, and raises if it must be left alone.
+        """
+        with self._lock:
+            self._usable()
+            check_identity(identity, self._record, self.url)
+            with self._mapped():
+                old = self._records.unused(plain(identity))
+            if old is None:
+                return
+            if (slot := self._slots.get(old)) is not None:
+                if not slot.released:
+                    return
+                slot.retired = True
+                del self._slots[old]
+            if require is not None:
+                require(self.look(old).log)
+            self.move(old, identity)
+        what = "%s: the log of group %s was never used, and now is that of group %s"
+        _logger.info(what, self.url, short(old), short(identity.group))
 
     def _upgrade(self, identity: LogIdentity, stored_as: LogIdentity) -> None:
         """Moves a log that an earlier version stored under another group id to the present id."""

@@ -9,6 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from mosaik.primitives.digest import DIGEST_SIZE, short
 from mosaik.primitives.durable import HardState
 from mosaik.primitives.errors import (
@@ -32,8 +34,10 @@ __all__ = [
     "check_identity",
     "check_parts",
     "claim",
+    "emptied_record",
     "fresh_record",
     "is_former_identity",
+    "is_unused",
     "is_worthless",
     "plain",
     "read_owner",
@@ -219,7 +223,7 @@ def _emptied(engine: Engine, key: bytes, record: StoreRecord, url: str) -> bytes
     except StorageError as error:
         _logger.warning("%s: the record of log %s is removed: %s", url, short(key), error)
         return b""
-    return log_record.encode(fresh_record(old.identity, record.store))
+    return log_record.encode(emptied_record(old, record.store))
 
 
 def fresh_record(identity: LogIdentity, store: bytes, replaces: bytes = b"") -> LogRecord:
@@ -227,6 +231,18 @@ def fresh_record(identity: LogIdentity, store: bytes, replaces: bytes = b"") -> 
     random = os.urandom(STORE_ID_SIZE)
     hard_state = HardState(store=next_store_id(replaces, random) if replaces else random)
     return LogRecord(store=store, identity=identity, hard_state=hard_state)
+
+
+def emptied_record(old: LogRecord, store: bytes, replaces: bytes = b"") -> LogRecord:
+    """Like `fresh_record`, in place of ``old``. Its revision keeps a used log from passing for unused."""
+    return replace(fresh_record(old.identity, store, replaces), revision=0 if is_unused(old) else 1)
+
+
+def is_unused(record: LogRecord) -> bool:
+    """Whether a record is as `fresh_record` made it: no entry, term, vote or proposal was ever written."""
+    return record == LogRecord(
+        record.store, record.identity, HardState(store=record.hard_state.store)
+    )
 
 
 def _check_store(
@@ -334,8 +350,7 @@ def check_parts(asked: LogIdentity, stored: LogIdentity, url: str) -> None:
     raise StorageMismatch(
         f"this store holds the log of group {short(stored.group)} under the same key, and {part} was "
         f"{old!r} and now is {new!r}. Restore the old value, or stop every node that has a log with "
-        f"the old value and run `mosaik log rebind` on it. If this node never joined the group, you can "
-        f"instead start it with a new data directory and an empty store",
+        f"the old value and run `mosaik log rebind` on it",
         part=part,
         url=url,
     )

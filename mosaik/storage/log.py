@@ -30,14 +30,16 @@ class LogSlot:
         state: as of the last commit.
         retired: the log was forgotten; its handles are of no more use.
         view: for looking only; it takes no batch.
+        released: the group that opened the log last has stopped.
     """
 
-    __slots__ = ("identity", "retired", "state", "view")
+    __slots__ = ("identity", "released", "retired", "state", "view")
 
     def __init__(self, identity: LogIdentity, state: LogState, *, view: bool = False) -> None:
         self.identity = identity
         self.state = state
         self.retired = False
+        self.released = False
         self.view = view
 
 

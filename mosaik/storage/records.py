@@ -15,7 +15,7 @@ from mosaik.primitives.entry import Damage, Entry
 from mosaik.primitives.errors import CorruptEntry, StorageFull
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change, Engine
-from mosaik.storage.identity import check_parts, is_former_identity
+from mosaik.storage.identity import check_parts, is_former_identity, is_unused
 from mosaik.storage.log import LogSlot
 from mosaik.storage.record import STORE_KEY, LogRecord, log_record
 from mosaik.storage.recover import (
@@ -190,6 +190,20 @@ class Records:
         """The id under which an earlier version stored this group's log; None if it did not."""
         held = (key for key in self.groups() if is_former_identity(self.identity(key), identity))
         return next(held, None)
+
+    def unused(self, identity: LogIdentity) -> bytes | None:
+        """The id of a never used log that has this key and machine, and other parameters or validators."""
+        if self.find(identity.group) is not None:
+            return None
+        for group in self.groups():
+            held = self.identity(group)
+            if (held.key, held.parts.get("machine")) == (
+                identity.key,
+                identity.parts.get("machine"),
+            ):
+                empty = self.mark(group) == Mark() and self._engine.last_row(group) is None
+                return group if empty and is_unused(self.get(group)) else None
+        return None
 
     def require_new(self, identity: LogIdentity) -> None:
         """Refuses to make a log that must not stand beside those that are there.

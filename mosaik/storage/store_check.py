@@ -145,6 +145,18 @@ class StoreCheck:
             found = f"{self._url} holds no log of this group"
             raise self._refusal(entry, found, copy=not environment.logs())
 
+    def require_expected(self, log: GroupLog[Any]) -> None:
+        """Refuse a log that is not the expected one.
+
+        Raises:
+            UnexpectedStore: it is another replica's log, or an older copy of the expected one.
+        """
+        expected = self._entry()
+        if expected is None or expected.reset:
+            return
+        if problem := _difference(expected, self._entry_for(log), suspect=log.suspect is not None):
+            raise self._refusal(expected, f"{self._url} holds {problem}", occupied=True)
+
     def accept(self, log: GroupLog[Any]) -> None:
         """Refuse a log that is not the expected one; record it otherwise.
 
@@ -152,14 +164,13 @@ class StoreCheck:
             UnexpectedStore: it is another replica's log, or an older copy of the expected one.
             StorageUnavailable, StorageFull: a new entry cannot be written.
         """
+        self.require_expected(log)
         expected, found = self._entry(), self._entry_for(log)
-        if expected is not None and not expected.reset:
-            if problem := _difference(expected, found, suspect=log.suspect is not None):
-                raise self._refusal(expected, f"{self._url} holds {problem}", occupied=True)
-            if (expected.store, expected.machine) == (found.store, found.machine):
-                self._recorded = expected
-                self.refresh(log)
-                return
+        live = expected if expected is not None and not expected.reset else None
+        if live is not None and (live.store, live.machine) == (found.store, found.machine):
+            self._recorded = live
+            self.refresh(log)
+            return
         if not _is_durable(log.environment):
             return
         self._manifest.put(found)
