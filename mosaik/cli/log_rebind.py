@@ -38,21 +38,29 @@ _SERVERS: Final = ("postgresql", "mariadb")
 @click.command()
 @click.argument("url", required=False)
 @click.option("--config", "path", type=click.Path(), help="The file of settings [./mosaik.toml].")
+@click.option("--data-dir", help="The node's data directory, in place of the settings' own.")
 @click.option("--allow-group-access", is_flag=True, help="Accept group-accessible key files.")
 @json_option
-def rebind(url: str | None, path: str | None, allow_group_access: bool, as_json: bool) -> None:
+def rebind(
+    url: str | None, path: str | None, data_dir: str | None, allow_group_access: bool, as_json: bool
+) -> None:
     """Carry the group's log in the closed store at URL, by default the settings' own, over to the parameters
     that the settings have now.
 
     Changed parameters make another group. Stop every node, change its settings, run this, and only then
     start them again: a node where it was not done does not find the others.
     """
-    config = load_config(path, {"network.allow_group_access": allow_group_access or None})
+    arguments = {
+        "network.data_dir": data_dir,
+        "network.allow_group_access": allow_group_access or None,
+    }
+    config = load_config(path, arguments)
     allow_group_access = config.network.allow_group_access
     url = url or config.storage.url
     if config.network.data_dir is None or url is None:
         raise ConfigError(
-            "the settings must name [network] data_dir, and [storage] url unless URL is given"
+            "the settings must name [network] data_dir unless --data-dir is given, and [storage] url "
+            "unless URL is given"
         )
     directory = Path(config.network.data_dir)
     if not (directory / KEY_NAME).exists():

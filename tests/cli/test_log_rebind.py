@@ -19,6 +19,7 @@ from mosaik.primitives.errors import StorageMismatch
 from mosaik.storage import LogIdentity, list_backends, open_storage
 from mosaik.tickets import Es256SigningKey
 from mosaik.transport.identity import Identity
+from tests.storage.restarts import KEY, add
 from tests.storage.stores import require
 
 SETTINGS = """
@@ -95,6 +96,18 @@ def test_tickets_that_are_asked_for_from_now_on_make_another_group(
     settings.write_text(text.replace("[consensus]", 'issuer_keys = ["issuer.pub"]\n[consensus]'))
     assert main(["log", "rebind", "--config", str(settings)]) == 0
     assert "ticket.0: not set -> " in capsys.readouterr().out
+
+
+def test_data_dir_option_overrides_the_settings(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    KEY.write_file(tmp_path / "group.key")
+    add(tmp_path / "other", "sqlite")
+    settings = tmp_path / "mosaik.toml"
+    settings.write_text(SETTINGS.format(storage="sqlite", key="group.key", heartbeat=0.5))
+    options = ["--config", str(settings), "--data-dir", str(tmp_path / "other")]
+    assert main(["log", "rebind", *options]) == 0
+    assert "heartbeat_interval: " in capsys.readouterr().out
 
 
 def test_settings_without_a_store_are_refused(
