@@ -20,6 +20,7 @@ import click
 
 import mosaik
 from mosaik.cli.lazy import Lazy, LazyGroup
+from mosaik.cli.local_classes import allow_local_stores
 from mosaik.primitives.errors import MosaikError
 
 __all__ = ["FAILED", "INTERRUPTED", "cli", "main"]
@@ -58,6 +59,7 @@ def cli() -> None:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the command line and answers its exit status."""
     try:
+        allow_local_stores(sys.argv[1:] if arguments is None else arguments)
         with _interrupted_by_sigterm():
             status = cli.main(arguments, prog_name="mosaik", standalone_mode=False)
     except click.ClickException as error:

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 import re
-import sys
 import textwrap
 from collections import Counter
 from collections.abc import Generator, Sequence
@@ -17,6 +15,7 @@ import click
 import msgspec
 
 from mosaik.cli.counting import counting
+from mosaik.cli.local_classes import search_working_directory
 from mosaik.primitives.errors import ConfigError
 from mosaik.primitives.nearest import did_you_mean
 from mosaik.storage.class_plugin import class_url
@@ -60,7 +59,7 @@ def check(
     from mosaik.testing.storage import check as fill_in
 
     if _CLASS.fullmatch(url):
-        sys.path.insert(0, os.getcwd())
+        search_working_directory()
         url = class_url(url, "{place}/store")
     subject, chosen = Subject(template_of(url)), _chosen(only)
     with counting("trying", len(chosen), "rules") as count, _quiet():

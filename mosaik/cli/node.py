@@ -9,8 +9,8 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import AsyncGenerator, Callable, Coroutine
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -21,11 +21,13 @@ import click
 from mosaik.cli.control import answer_requests
 from mosaik.cli.events import EventWriter
 from mosaik.cli.lazy import Lazy, LazyGroup
+from mosaik.cli.local_classes import allow_local_stores, search_working_directory
 from mosaik.config import PATH_VARIABLE, Config
 from mosaik.groups import ConsensusConfig, Group, GroupKey
+from mosaik.groups.running import ENDED
 from mosaik.machines import Map, StateMachine
 from mosaik.network import Network
-from mosaik.primitives.errors import ConfigError, LastVoter, OutcomeUnknown
+from mosaik.primitives.errors import ConfigError, GroupTerminated, LastVoter, OutcomeUnknown
 
 __all__ = ["DEFAULT_FILE", "group_parts", "load_config", "node", "run", "serve", "text_map"]
 
@@ -110,10 +112,39 @@ def node(
     writer = EventWriter() if events else None
     try:
         report = writer.report if writer is not None else _log_event
-        run(serve(config, report, reread=settings, control=control, trail=trail))
+        with _fatal_error_once():
+            run(serve(config, report, reread=settings, control=control, trail=trail))
     finally:
         if writer is not None:
             writer.close()
+
+
+@contextmanager
+def _fatal_error_once() -> Generator[None]:
+    """Hold back the log line of the error that ends the group, since the command prints that error last."""
+    logger = logging.getLogger("mosaik.groups")
+    held: list[logging.LogRecord] = []
+
+    def passes(record: logging.LogRecord) -> bool:
+        if record.msg != ENDED:
+            return True
+        held.append(record)
+        return False
+
+    logger.addFilter(passes)
+    printed = False
+    try:
+        yield
+    except GroupTerminated:
+        printed = True
+        raise
+    finally:
+        logger.removeFilter(passes)
+        for record in held:
+            if not printed:  # the node was stopping already, or failed in another way
+                logger.handle(record)
+            elif record.exc_info:
+                logger.error("the state machine raised an exception", exc_info=record.exc_info)
 
 
 def load_config(path: str | None, arguments: dict[str, Any]) -> Config:
@@ -124,7 +155,9 @@ def load_config(path: str | None, arguments: dict[str, Any]) -> Config:
     """
     if path is None and PATH_VARIABLE not in os.environ and Path(DEFAULT_FILE).is_file():
         path = DEFAULT_FILE
-    return Config.load(path, arguments=arguments)
+    config = Config.load(path, arguments=arguments)
+    allow_local_stores([config.storage.url or ""])
+    return config
 
 
 def run(main: Coroutine[Any, Any, T]) -> T:
@@ -305,8 +338,7 @@ def make_machine(name: str | None) -> StateMachine[Any, Any, Any]:
     if name is None:
         return text_map()
     module, _, attribute = name.partition(":")
-    # As ``python -m`` does: what is named may stand in the working directory.
-    sys.path.insert(0, os.getcwd())
+    search_working_directory()
     try:
         made: object = getattr(import_module(module), attribute)()
     except (ImportError, AttributeError, TypeError, ValueError) as error:

@@ -64,9 +64,12 @@ from mosaik.primitives.errors import (
 )
 from mosaik.primitives.membership import Role
 
-__all__ = ["MAX_FAILURES", "RunningGroup"]
+__all__ = ["ENDED", "MAX_FAILURES", "RunningGroup"]
 
 log = logging.getLogger("mosaik.groups")
+
+#: The log message of a group that ends with an error. Its handles raise that error too.
+ENDED: Final = "%s: ended: %s"
 
 #: A store that has failed so often in a row ends the group.
 MAX_FAILURES: Final = 3
@@ -170,7 +173,7 @@ class RunningGroup:
         except MosaikError as error:
             # Where in the application's own code it began is for who reads the log.
             began = error.__cause__ if isinstance(error, ApplyError) else None
-            log.error("%s: ended: %s", self.config, error, exc_info=began)  # noqa: TRY400 - the caller gets it
+            log.error(ENDED, self.config, error, exc_info=began)  # noqa: TRY400 - the caller gets it
             self._cause = error
         except Exception as error:  # whoever has a handle is told; nobody awaits this task
             log.exception("%s: ended by a bug in mosaik; please report it", self.config)

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import mosaik
+from examples import journal
 from mosaik.cli import main
 from tests.cli.stores import made
 
@@ -127,6 +128,7 @@ def test_a_node_that_cannot_run_says_why_in_one_line(
     last = done.stderr.splitlines()[-1]
     assert last.startswith("mosaik: ")
     assert message in last
+    assert done.stderr.count(message) == 1
     assert "Traceback" not in done.stderr
 
 
@@ -219,3 +221,38 @@ def test_root_leaves_the_store_of_another_user_alone(
         assert main(arguments) == 1
         assert "run this as that user: sudo -u " in capsys.readouterr().err
     assert sorted(tmp_path.iterdir()) == before
+
+
+@pytest.mark.slow
+def test_node_and_log_tools_import_a_store_class_from_the_working_directory(tmp_path: Path) -> None:
+    (tmp_path / "local.py").write_text(Path(journal.__file__).read_text())
+    (tmp_path / "mosaik.toml").write_text(
+        "[network]\nname = 'x'\ndata_dir = 'd'\n[group]\nkey_file = 'group.key'\n"
+        "[storage]\nurl = 'python://?class=local:Journal'"
+    )
+    main(["key", "generate", str(tmp_path / "group.key")])
+    # Unlike ``python -m``, the installed script does not have the working directory on its path.
+    script = {"PYTHONSAFEPATH": "1"}
+    with subprocess.Popen(
+        [sys.executable, "-m", "mosaik", "node", "--events"],
+        cwd=tmp_path,
+        env={**os.environ, **script},
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as node:
+        assert node.stdout is not None
+        online = any('"online"' in line for line in node.stdout)
+        node.terminate()
+    assert online
+    url = f"python://{tmp_path}/d/Journal?class=local:Journal"
+    for arguments in (["inspect", url], ["rebind"]):
+        done = run("log", *arguments, cwd=tmp_path, environ=script)
+        assert done.returncode == 0, done.stderr
+
+
+def test_node_prints_the_error_that_ended_its_group_once(tmp_path: Path) -> None:
+    (tmp_path / "mosaik.toml").write_text("[network]\nname = 'x'\n[group]\nkey_file = 'group.key'")
+    main(["key", "generate", str(tmp_path / "group.key")])
+    done = run("node", "--data-dir", "d", "--storage", "sqlit", cwd=tmp_path)
+    assert done.returncode == 1
+    assert done.stderr.count("did you mean sqlite?") == 1

@@ -1,0 +1,28 @@
+"""Lets the command line import an application's classes from the working directory."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Iterable
+from typing import Final
+
+__all__ = ["allow_local_stores", "search_working_directory"]
+
+_CLASS_URL: Final = re.compile(r"\bpython:.*[?&]class=")
+
+
+def search_working_directory() -> None:
+    """Look for modules in the working directory first, as ``python -m`` does."""
+    if (directory := os.getcwd()) not in sys.path:
+        sys.path.insert(0, directory)
+
+
+def allow_local_stores(texts: Iterable[str]) -> None:
+    """Search the working directory if one of these arguments or settings names a store class.
+
+    Other commands must not run code from the directory in which an operator happens to be.
+    """
+    if any(map(_CLASS_URL.search, texts)):
+        search_working_directory()
