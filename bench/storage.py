@@ -42,7 +42,7 @@ class Rates(NamedTuple):
 
 def run(*, runs: int) -> str:
     """Measures each contestant in turn, several times over; a table in Markdown."""
-    backends = [each for each in list_backends() if not (each.wraps or each.remote)]
+    backends = [b for b in list_backends() if not (b.wraps or b.remote or b.delegates)]
     contestants: dict[str, Callable[[Path, Batches], Rates]] = {FLOOR: _file}
     contestants |= {each.scheme: _store(each.scheme) for each in backends if each.importable}
     samples: dict[tuple[int, str], list[Rates]] = {}

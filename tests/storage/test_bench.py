@@ -13,5 +13,5 @@ def test_every_backend_is_a_row_and_wrappers_are_none(monkeypatch: pytest.Monkey
     rows = [line.split("|")[1].strip() for line in storage.run(runs=1).splitlines()[2:]]
     assert rows[0] == storage.FLOOR
     assert set(rows[1:]) == {
-        each.scheme for each in list_backends() if not (each.wraps or each.remote)
+        each.scheme for each in list_backends() if not (each.wraps or each.remote or each.delegates)
     }
