@@ -70,6 +70,7 @@ def test_a_failure_is_not_forgotten_on_the_same_code(monkeypatch: pytest.MonkeyP
     assert later.done == [0, 1, 2]
 
 
+@pytest.mark.slow
 def test_only_what_a_part_uses_makes_it_begin_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -123,6 +123,7 @@ def test_one_file_holds_one_key(tmp_path: Path) -> None:
     load_verifying_key(tmp_path / "one")
 
 
+@pytest.mark.slow
 def test_a_reader_that_reads_no_more_keeps_no_node_from_ending() -> None:
     program = (
         "from mosaik.cli.events import EventWriter\n"

@@ -117,6 +117,7 @@ def test_what_is_broken_is_shrunk_and_can_be_seen_again(
     assert "shrunk" not in alone
 
 
+@pytest.mark.slow
 def test_a_script_that_counts_its_seeds_may_ask_for_one(run: Run) -> None:
     status, out, _ = run("--seeds", "1", "--seed", "3", "--workers", "1", "--json")
     assert status == 0
@@ -189,6 +190,7 @@ def test_who_is_interrupted_begins_no_other_seed() -> None:
     assert left_behind() <= before
 
 
+@pytest.mark.slow
 def test_too_much_destroyed_is_refused(run: Run) -> None:
     status, out, _ = run("--seed", "3", "--beyond")
     assert status == 0

@@ -310,6 +310,7 @@ def altered(case: Case) -> Iterator[Case]:
     yield case._replace(refusal="" if case.refusal else ALL_VOTERS_GONE)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("story", CHAPTERS, ids=lambda story: story[0].where)
 def test_another_expectation_is_not_met(story: Sequence[Case]) -> None:
     *before, last = story

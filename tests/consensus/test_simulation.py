@@ -126,6 +126,7 @@ def test_a_group_that_stays_dead_is_noticed() -> None:
     assert Property.LIVENESS in found
 
 
+@pytest.mark.slow
 def test_a_repaired_tail_that_never_catches_up_is_noticed() -> None:
     """What a suspect replica confirms does not count, but has to make room in the leader's window."""
     damage = replace(

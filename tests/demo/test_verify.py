@@ -114,6 +114,7 @@ def test_a_key_is_never_sent_twice() -> None:
     assert len(set(keys)) == 6
 
 
+@pytest.mark.slow
 def test_the_standard_library_is_real_data() -> None:
     records = {record.key: record.value for record in library_records()}
     assert len(records) > 500

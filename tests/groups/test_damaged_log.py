@@ -240,6 +240,7 @@ async def test_an_only_voter_cuts_nothing_that_was_acknowledged(
     assert sites[0].disk.cache.keys() == before.keys()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("given_back", [False, True])
 async def test_a_disk_that_keeps_nothing_ends_the_group(
     world: World, monkeypatch: pytest.MonkeyPatch, given_back: bool

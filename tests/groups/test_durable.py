@@ -70,6 +70,7 @@ async def test_a_changed_parameter_never_starts_an_empty_log(backend: str, tmp_p
         assert isinstance(ended.value.__cause__, StorageMismatch)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("other", ["sqlite", "lmdb", "memory"])
 async def test_join_is_refused_after_the_backend_was_changed(
     backend: str, other: str, tmp_path: Path

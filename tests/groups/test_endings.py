@@ -108,6 +108,7 @@ def test_an_interrupted_replica_does_not_go_on(monkeypatch: pytest.MonkeyPatch) 
     loop.close()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("whose", ["ours", "the machine's", "the machine's, and no `Exception`"])
 @pytest.mark.parametrize("replayed", [False, True])
 async def test_an_error_in_a_later_turn_of_applying_ends_the_group(
@@ -343,6 +344,7 @@ async def test_closing_waits_for_the_end_however_often_it_is_asked(world: World)
     await close_all(groups)
 
 
+@pytest.mark.slow
 async def test_a_departure_that_was_given_up_ends_the_group_when_it_comes(world: World) -> None:
     nodes, stores, groups = await formed(world)
     leaving = next(i for i, group in enumerate(groups) if not group.is_leader)

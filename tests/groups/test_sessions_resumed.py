@@ -72,6 +72,7 @@ async def test_a_number_that_no_session_has_is_refused_and_spoils_nothing(world:
         assert (await session.execute(ADD(1))).result == 1
 
 
+@pytest.mark.slow
 async def test_who_waits_in_a_session_is_told_that_the_history_is_lost(world: World) -> None:
     """Two of three nodes on memory storage forget everything, while the third has commands under way."""
     nodes = [await world.node(durable=False) for _ in range(3)]

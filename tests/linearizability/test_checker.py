@@ -109,6 +109,7 @@ def test_keys_know_nothing_of_each_other() -> None:
     assert failure.key == "a"
 
 
+@pytest.mark.slow
 def test_ten_thousand_operations_on_a_hundred_keys() -> None:
     """Five at a time run on one key. And then one read among them is made stale."""
     history = History()
@@ -199,6 +200,7 @@ def operations(draw: st.DrawFn, endless: int = 1) -> Operation:
 histories = st.lists(operations(), max_size=6)
 
 
+@pytest.mark.slow
 @settings(max_examples=600, deadline=None)
 @given(histories)
 def test_it_agrees_with_the_definition(history: list[Operation]) -> None:
@@ -292,6 +294,7 @@ def test_checker_stops_at_the_first_refuted_key() -> None:
     assert failure.key == "a"
 
 
+@pytest.mark.slow
 def test_comparing_with_what_was_reached_counts_as_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Many sets of payments come to the same sum, and each new one is compared with all of them."""
     monkeypatch.setattr(checker, "_STEPS", 200_000)

@@ -46,6 +46,7 @@ def test_the_limit_is_exact(core: Any, mapped: bool) -> None:
     assert not too_deep(encode([core, *aside[1:]]))
 
 
+@pytest.mark.slow
 def test_any_value_is_measured_as_it_is() -> None:
     rng = random.Random(7)
     leaves: list[Any] = [

@@ -96,6 +96,7 @@ async def announces(network: Network, to: Network, *addresses: str) -> None:
         pytest.fail(f"announced {seen[0]}, not {addresses}")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("listen", [EVERYWHERE, "[::]:4433"])
 @pytest.mark.parametrize("dead_end", [False, True], ids=["no default route", "default elsewhere"])
 async def test_wildcard_nodes_announce_the_addresses_that_reach_each_other(

@@ -107,6 +107,7 @@ async def test_a_node_that_is_killed_while_it_starts_can_start_again(
             await node.serves()
 
 
+@pytest.mark.slow
 async def test_a_node_has_its_wrapper_and_its_own_machine(
     engine: DockerClient, tmp_path: Path
 ) -> None:

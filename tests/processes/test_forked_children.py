@@ -29,6 +29,7 @@ from tests.storage.test_forked import forked
 slow = pytest.mark.slow
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("loop", "how", "backend"),
     [

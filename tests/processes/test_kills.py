@@ -16,7 +16,7 @@ from tests.processes import kills
 KILLS = {"sqlite": 7, "lmdb": 7, "rocksdb": 6}
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", KILLS)
 async def test_nothing_is_lost_and_every_history_has_an_order(backend: str, tmp_path: Path) -> None:
     row = next(each for each in list_backends() if each.scheme == backend)

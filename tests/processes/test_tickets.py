@@ -106,6 +106,7 @@ async def club(tmp_path: Path) -> AsyncIterator[Club]:
         yield made
 
 
+@pytest.mark.slow
 async def test_outsiders_never_get_in(club: Club) -> None:
     await club.refuses()  # it has no ticket yet
     club.give(club.guest, Es256SigningKey.random(), 3600)

@@ -45,6 +45,7 @@ from tests.simulation.telling import Watched, asked_under_load, busier
 ROOT = Path(__file__).resolve().parents[2]
 
 
+@pytest.mark.slow
 def test_a_fault_that_does_nothing_does_not_count() -> None:
     """Newcomers that the scenario does not have are drawn, and never come."""
     drawn = replace(scenario_of(1), faults={"newcomer": 1.0, "crash": 4.0}, newcomers=1)
@@ -58,6 +59,7 @@ def test_replicas_read_what_has_left_their_memory() -> None:
     assert run_seed(1, drawn).counts["fetches"]
 
 
+@pytest.mark.slow
 def test_each_client_asks_for_one_thing_at_a_time() -> None:
     drawn = replace(scenario_of(3), faults={"isolate leader": 3.0})
     simulation = Simulation(3, drawn).run()
@@ -139,6 +141,7 @@ def test_a_run_that_is_too_short_to_reach_enough_says_so() -> None:
     assert not summary.passed
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_a_failing_seed_is_shown_again_and_shrunk() -> None:
     # It shows within seconds, and each of the many tries ends there.

@@ -138,6 +138,7 @@ run_of = settings(
 )
 
 
+@pytest.mark.slow
 @run_of
 @given(history=histories, asked=questions)
 def test_it_equals_a_table(durable_backend: str, history: list[Any], asked: list[Any]) -> None:

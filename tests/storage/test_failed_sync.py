@@ -71,6 +71,7 @@ def test_the_same_process_opens_it_again(durable_backend: str, tmp_path: Path) -
     the_same_process_opens_it_again(durable_backend, tmp_path)
 
 
+@pytest.mark.slow
 def test_a_statement_that_is_not_let_go_is_caught(tmp_path: Path) -> None:
     """SQLite keeps a connection open and locked, closed or not, while a statement of it is held."""
     with pytest.raises(AssertionError):

@@ -421,6 +421,7 @@ WRAPPED = Subject("slow+faulty+full+lmdb://{place}/a?delay=0&after=1GiB")
 TEED = Subject("tee+lmdb://{place}/a?second=sqlite%3A//{place}/b.db")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", FUNCTIONAL, ids=[rule.id for rule in FUNCTIONAL])
 @pytest.mark.parametrize("subject", [WRAPPED, TEED], ids=["wrapped", "tee"])
 def test_a_wrapped_store_keeps_the_contract(rule: Rule, subject: Subject) -> None:

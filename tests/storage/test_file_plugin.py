@@ -85,6 +85,7 @@ async def test_a_group_keeps_its_log_in_it(tmp_path: Path) -> None:
     assert tmp_path.joinpath("file.log").exists()
 
 
+@pytest.mark.slow
 def test_its_own_tests_pass() -> None:
     command = [
         sys.executable,

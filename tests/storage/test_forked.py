@@ -45,6 +45,7 @@ else:
 """
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("how", ["exit", "return", "drop"])
 def test_a_child_that_ends_takes_nothing_with_it(
     durable_backend: str, how: str, tmp_path: Path

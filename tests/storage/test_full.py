@@ -61,6 +61,7 @@ def numbers(lines: Sequence[str], word: str) -> list[int]:
     return [int(line.split()[-1]) for line in lines if line.startswith(word)]
 
 
+@pytest.mark.slow_variants
 def test_a_full_disk_refuses_until_there_is_room(
     durable_backend: str, small: tuple[Path, Resize]
 ) -> None:
@@ -84,6 +85,7 @@ def test_a_full_disk_refuses_until_there_is_room(
     holds(durable_backend, place, given)
 
 
+@pytest.mark.slow
 def test_a_refusal_that_counts_as_done_is_caught(small: tuple[Path, Resize]) -> None:
     require("sqlite")
     place, resize = small
@@ -95,6 +97,7 @@ def test_a_refusal_that_counts_as_done_is_caught(small: tuple[Path, Resize]) -> 
         holds("sqlite", place, given)
 
 
+@pytest.mark.slow_variants
 def test_a_directory_without_permission_is_named(durable_backend: str, tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
     mine = tmp_path / "mine"

@@ -229,6 +229,7 @@ def test_another_node_does_not_take_over_a_store_that_a_restart_made_worthless(
     open_disk(disk, tmp_path, sync=SyncMode.OS).close()
 
 
+@pytest.mark.slow_variants
 def test_what_a_power_failure_left_of_an_unsynced_store_is_not_shown_to_its_engine(
     durable_backend: str, tmp_path: Path, boots: _Boots
 ) -> None:

@@ -217,6 +217,7 @@ def test_a_mutant_that_cannot_be_opened_is_not_caught() -> None:
     assert not any(caught(result, says) for result in found for _, says in CAUGHT_BY.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mutant", "id_", "says"), CAUGHT_TOO)
 def test_other_rules_catch_it_too(mutant: str, id_: str, says: str) -> None:
     requires(id_)
@@ -234,6 +235,7 @@ def test_the_sound_store_is_not(id_: str) -> None:
     assert result.outcome is Outcome.KEPT, result.detail
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("way", "id_"), SOUND_TOO)
 def test_another_way_to_be_sound_is_none_to_be_broken(way: str, id_: str) -> None:
     requires(id_)
@@ -285,6 +287,7 @@ def no_tracer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(trace, "_missing", lambda: "strace is not installed")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_tracer")
 def test_without_a_tracer_half_a_commit_is_met_by_chance() -> None:
     results = (tried(f"{SOUND}-half-commits", "KILL-01", seed) for seed in range(2))

@@ -24,6 +24,7 @@ def subject(rule: Rule) -> Subject:
     return LMDB
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 def test_the_bug_is_found(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
     rule = RULES[bug.rule]
@@ -34,6 +35,7 @@ def test_the_bug_is_found(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
     assert bug.says in result.detail
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("id_", sorted({bug.rule for bug in BUGS}))
 def test_without_a_bug_none_is_found(id_: str) -> None:
     result = try_rule(RULES[id_], subject(RULES[id_]))

@@ -76,6 +76,7 @@ def test_a_database_whose_name_is_damaged_is_not_made_anew(data: Path) -> None:
     assert opens(data) == COUNT
 
 
+@pytest.mark.slow
 def test_an_earlier_state_is_not_taken_for_the_newest(data: Path) -> None:
     """LMDB would write over the real one with its next transaction."""
     content = data.read_bytes()

@@ -18,6 +18,7 @@ TRIED = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("required", "found"), [("", "skipped"), ("shared-data,strace", "failed")])
 def test_without_a_tracer(required: str, found: str, tmp_path: Path) -> None:
     require("lmdb")

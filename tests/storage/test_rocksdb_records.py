@@ -151,6 +151,7 @@ def test_nor_is_it_at_the_end_of_a_log_that_another_one_follows(tmp_path: Path) 
     assert check_records(tmp_path, "rocksdb:")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("of", ["log", "MANIFEST"])
 def test_a_refused_opening_leaves_what_is_behind_a_damaged_length(tmp_path: Path, of: str) -> None:
     """Of the last record only the watermark can tell that it was no interrupted write."""
@@ -174,6 +175,7 @@ def test_a_refused_opening_leaves_what_is_behind_a_damaged_length(tmp_path: Path
         assert sound.log(identity()).last().index == 200
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("written", [False, True])
 def test_what_an_opening_dropped_outlives_a_kill(tmp_path: Path, written: bool) -> None:
     """It comes back, or is kept for people once the store was written to."""
@@ -226,6 +228,7 @@ def test_what_rocksdb_can_tell_is_left_to_it(made: Path, tmp_path: Path) -> None
         check_records(place, "rocksdb:")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("remedy", [True, False])
 def test_a_damaged_file_of_settings_does_not_end_the_process(tmp_path: Path, remedy: bool) -> None:
     """RocksDB's driver reads it although it is given others; one bit in it may be a SIGSEGV."""

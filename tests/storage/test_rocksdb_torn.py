@@ -108,6 +108,7 @@ def test_rot_is_not_taken_for_a_gap(tmp_path: Path) -> None:
             open_storage(f"rocksdb://{tmp_path / 'store'}", peer=PEER)
 
 
+@pytest.mark.slow
 def test_a_gap_that_was_written_behind_had_been_synced(tmp_path: Path) -> None:
     """A disk that forgets a page of an acknowledged write, which the next one proves."""
     log, before = died(tmp_path / "store", 200)

@@ -55,7 +55,7 @@ def voters(subject: ServerSubject, tmp_path: Path) -> list[Voter]:
     return made
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_all_that_is_left_is_served_again(
     voters: list[Voter], tmp_path: Path, capsys: Capsys
 ) -> None:

@@ -57,6 +57,7 @@ os.waitpid(-1, 0)
 """
 
 
+@pytest.mark.slow
 def test_a_child_does_not_keep_the_store_of_a_node_that_was_killed(url: str) -> None:
     """As a worker of multiprocessing, which has a copy of the session's socket."""
     process = subprocess.Popen(

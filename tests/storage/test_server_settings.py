@@ -164,6 +164,7 @@ def await_setting(mine: ServerSubject, name: str, value: str) -> None:
         pass
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("kind", "name", "value", "lost"), UNSYNCED)
 def test_a_server_that_does_not_sync_is_believed(
     mine: ServerSubject,

@@ -24,6 +24,7 @@ def own(subject: ServerSubject) -> Iterator[ServerSubject]:
     made.drop()
 
 
+@pytest.mark.slow_variants
 def test_dropped_tables_are_refused_until_the_printed_reset(
     own: ServerSubject, tmp_path: Path
 ) -> None:

@@ -64,6 +64,7 @@ def test_tables_that_were_being_made_when_the_process_was_killed_are_made(
     survives_an_opening(fresh, tmp_path)
 
 
+@pytest.mark.slow_variants
 def test_tables_with_content_and_without_a_revision_are_left_alone(
     fresh: ServerSubject, tmp_path: Path
 ) -> None:
@@ -74,6 +75,7 @@ def test_tables_with_content_and_without_a_revision_are_left_alone(
     assert fresh.say("SELECT count(*) FROM mosaik_rows") == [(1,)]
 
 
+@pytest.mark.slow
 def test_a_migration_that_was_killed_is_done_again(fresh: ServerSubject, tmp_path: Path) -> None:
     """It had made its table, and not yet said so. Whoever made it once is not in the way."""
     maker = open_storage(f"{fresh.base}&store=maker", peer=OTHER)
@@ -83,6 +85,7 @@ def test_a_migration_that_was_killed_is_done_again(fresh: ServerSubject, tmp_pat
     maker.close()
 
 
+@pytest.mark.slow
 def test_one_session_at_a_time_makes_the_tables(
     fresh: ServerSubject, monkeypatch: pytest.MonkeyPatch
 ) -> None:

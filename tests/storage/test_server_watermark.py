@@ -108,6 +108,7 @@ def node(subject: ServerSubject, tmp_path: Path) -> Node:
     return Node(subject, tmp_path)
 
 
+@pytest.mark.slow_variants
 def test_entries_that_the_server_lost_are_missed_every_time(node: Node) -> None:
     for _ in range(3):
         node.writes()
@@ -126,6 +127,7 @@ def test_what_one_opening_acknowledged_is_remembered_by_the_next(node: Node) -> 
         node.last()
 
 
+@pytest.mark.slow_variants
 def test_a_server_of_an_earlier_time_is_refused_every_time(node: Node) -> None:
     """It was opened three times since its backup was made."""
     node.writes()
@@ -291,6 +293,7 @@ def test_a_server_that_is_called_something_else_is_remembered(node: Node) -> Non
             node.last()
 
 
+@pytest.mark.slow
 def test_a_server_that_was_replaced_is_refused_when_it_comes_back(node: Node) -> None:
     """The standby went on under its own name, and what is under the old one has not heard of that. Or that
     was a copy on which somebody tried something: then the marks that are named say nothing."""

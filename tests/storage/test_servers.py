@@ -40,6 +40,7 @@ from mosaik.storage.sql_server import ServerEngine
 from tests.storage.servers import ServerSubject, engine_of
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", rules(), ids=[each.id for each in rules()])
 def test_every_rule_is_kept(rule: Rule, subject: ServerSubject) -> None:
     result = try_rule(rule, subject)
@@ -275,6 +276,7 @@ def test_a_newer_schema_is_refused_and_left_alone(subject: ServerSubject, url: s
         subject.say("UPDATE mosaik_version SET version_num = :now", now=now)
 
 
+@pytest.mark.slow_variants
 def test_an_older_schema_is_migrated(subject: ServerSubject, tmp_path: Path) -> None:
     fresh = ServerSubject(subject.kind, subject.origin)
     try:

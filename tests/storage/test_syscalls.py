@@ -42,10 +42,12 @@ def commits_are_synced(store: Path, trace: Trace) -> None:
         assert trace.unsynced(part, store) == []
 
 
+@pytest.mark.slow_variants
 def test_a_commit_is_synced_before_it_is_acknowledged(durable_backend: str) -> None:
     commits_are_synced(*run(durable_backend))
 
 
+@pytest.mark.slow
 def test_a_store_that_syncs_nothing_is_caught() -> None:
     require("lmdb")
     store, trace = run("lmdb", bug="syncs nothing")
@@ -85,6 +87,7 @@ def test_a_new_store_has_its_name_before_it_acknowledges(durable_backend: str) -
     names_are_synced(*run(durable_backend))
 
 
+@pytest.mark.slow
 def test_a_directory_that_is_not_synced_is_caught() -> None:
     require("sqlite")
     store, trace = run("sqlite", bug="forgets directories")

@@ -212,6 +212,7 @@ async def test_it_ends_where_it_was_cut(source: StorageEnvironment, tmp_path: Pa
     assert check_backup(path).logs == (head,)
 
 
+@pytest.mark.slow
 async def test_no_flipped_bit_goes_unnoticed(source: StorageEnvironment, tmp_path: Path) -> None:
     founded(source, 4)
     path, changed = tmp_path / "log.backup", tmp_path / "changed"

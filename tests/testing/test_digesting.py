@@ -123,6 +123,7 @@ def test_others_do_not(one: object, other: object) -> None:
     assert digest_of(one) != digest_of(other)
 
 
+@pytest.mark.slow
 def test_the_order_of_a_set_does_not_count() -> None:
     """It differs between processes, and means nothing as long as nobody asks for it."""
     program = (

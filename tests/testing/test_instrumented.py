@@ -170,6 +170,7 @@ async def test_a_full_disk_refuses_and_goes_on_when_there_is_room(tmp_path: Path
         assert_nothing_lost(recorder.acknowledged, await cluster.logs(COMMANDS))
 
 
+@pytest.mark.slow
 async def test_a_slow_disk_is_slow(tmp_path: Path) -> None:
     async with made(tmp_path, nodes=1) as cluster:
         (node,) = cluster.nodes
@@ -180,6 +181,7 @@ async def test_a_slow_disk_is_slow(tmp_path: Path) -> None:
         assert asyncio.get_running_loop().time() - began >= 0.3
 
 
+@pytest.mark.slow
 async def test_a_cluster_that_does_not_start_leaves_nothing_open(tmp_path: Path) -> None:
     cluster = made(tmp_path, nodes=1, machine="nowhere:Nothing")
     with pytest.raises(ProcessEnded, match="'nowhere:Nothing' cannot be made"):
@@ -216,6 +218,7 @@ async def test_replicas_part_by_the_order_of_a_set_whatever_the_environment_says
     assert f"the replicas part at entry {index}, _Increment(by=7): " in str(error.value)
 
 
+@pytest.mark.slow
 async def test_a_machine_that_raises_on_one_node_alone_is_told_from_the_others(
     tmp_path: Path,
 ) -> None:
@@ -273,6 +276,7 @@ async def test_what_a_node_did_before_it_was_restarted_must_come_again(tmp_path:
     assert "_Increment(by=7): the answers differ, and the states differ in _value" in note
 
 
+@pytest.mark.slow
 async def test_a_machine_that_keeps_what_cannot_be_compared_is_refused(tmp_path: Path) -> None:
     (tmp_path / "closed.py").write_text(
         "import sqlite3\n"
@@ -288,6 +292,7 @@ async def test_a_machine_that_keeps_what_cannot_be_compared_is_refused(tmp_path:
             await assert_replicas_agree(cluster)
 
 
+@pytest.mark.slow
 async def test_a_question_that_changed_a_machine_fails_who_went_on(tmp_path: Path) -> None:
     (tmp_path / "asked.py").write_text(
         "from mosaik.machines import Counter\n"
@@ -320,6 +325,7 @@ async def test_a_question_that_changed_a_machine_fails_who_went_on(tmp_path: Pat
     assert re.match(said, note)
 
 
+@pytest.mark.slow
 async def test_answers_have_the_type_that_the_machine_gives_them(tmp_path: Path) -> None:
     (tmp_path / "scale.py").write_text(
         "import msgspec\n"
@@ -344,6 +350,7 @@ async def test_answers_have_the_type_that_the_machine_gives_them(tmp_path: Path)
         assert await node.query(Counter.Value()) == Reading(7, (b"a",))
 
 
+@pytest.mark.slow
 async def test_what_the_application_prints_and_starts_is_in_nobodys_way(tmp_path: Path) -> None:
     (tmp_path / "talkative.py").write_text(
         "import subprocess\n"

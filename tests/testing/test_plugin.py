@@ -59,6 +59,7 @@ def test_the_marker_is_registered_and_says_what_the_cluster_is(tmp_path: Path) -
     assert "@pytest.mark.mosaik(nodes=3, storage='sqlite', machine=..." in asked.stdout
 
 
+@pytest.mark.slow
 def test_what_a_tests_own_marker_leaves_open_its_module_says(tmp_path: Path) -> None:
     done = run(
         tmp_path,

@@ -107,6 +107,7 @@ async def test_no_attack_gets_a_bond_and_an_honest_node_does(door: Door) -> None
             assert (await group.execute(Counter.Increment(1))).result == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [*FITTING][::10])
 async def test_it_would_get_one_if_its_rule_were_forgotten(
     name: str, door: Door, monkeypatch: pytest.MonkeyPatch
