@@ -29,10 +29,10 @@ moment (as it does during a leadership transfer), or it shut down in order witho
 is *returned*. It goes back to the front of the queue once every flight in the air has been answered, and is
 sent again. Only a flight that is in no log is returned, so no command is applied twice. If the leader accepts
 a later flight instead, the order cannot be kept, and both fail. To make that rare, one flight at a time is
-sent until one is accepted. Commands that have been held for ``patience`` seconds fail as `Offline`.
+sent until one is accepted. Commands that have been held for ``timeout`` seconds fail as `Offline`.
 
 A leader that falls silent decides nothing. Once the stream's leader is not the leader any more, or has
-not answered, for ``patience`` seconds, its flights end as *unknown*. So they do when he lives and yet nothing
+not answered, for ``timeout`` seconds, its flights end as *unknown*. So they do when he lives and yet nothing
 is committed, as when the disks of most members are full; that may be a slow disk, and is waited for longer.
 
 Flights arrive one after the other, so his silence is counted from his answer to the one before; and it is no
@@ -65,7 +65,7 @@ MAX_BYTES_IN_AIR: Final = 16 * 1024 * 1024
 #: The next flight waits while so many bytes have no answer.
 _MAX_BYTES_UNANSWERED: Final = MAX_FLIGHT_BYTES
 
-#: So many times the patience may pass in which nothing at all is applied.
+#: So many timeouts may pass in which nothing at all is applied.
 _STANDSTILL: Final = 5
 #: Until something is applied, so many signs of a long message are an excuse for silence. There is one a
 #: heartbeat, and no end of them where a link breaks each time, and the same is sent again.
@@ -116,12 +116,12 @@ class Pipeline:
 
     Args:
         port: hands flights to the leader.
-        patience: seconds after which a silent leader makes an outcome unknown, and held commands fail.
+        timeout: seconds after which a silent leader makes an outcome unknown, and held commands fail.
     """
 
-    def __init__(self, port: Port, patience: float) -> None:
+    def __init__(self, port: Port, timeout: float) -> None:
         self._port = port
-        self._patience = patience
+        self._timeout = timeout
         self._queue: deque[Call] = deque()
         self._queued = 0
         #: Flights without an answer, and then the accepted ones; each in the order of their sending.
@@ -129,8 +129,8 @@ class Pipeline:
         self._accepted: deque[_Flight] = deque()
         #: Flights that were refused for the moment. Their commands count as queued.
         self._returned: list[_Flight] = []
-        self._hold = Hold(patience)
-        self._backoff = Backoff(patience)
+        self._hold = Hold(timeout)
+        self._backoff = Backoff(timeout)
         #: When held commands are sent again, or fail.
         self._retry_at = float("inf")
         #: The token of the flight whose answer was the next to come; 0 when the time for it begins anew.
@@ -170,8 +170,8 @@ class Pipeline:
         silent_since = self._astray_since
         if self._sent:
             silent_since = min(silent_since, self._sent[0].awaited_since)
-        still = self._still_since + _STANDSTILL * self._patience
-        return min(silent_since + self._patience, still)
+        still = self._still_since + _STANDSTILL * self._timeout
+        return min(silent_since + self._timeout, still)
 
     # -- towards the leader -------------------------------------------------------------------------
 
@@ -230,7 +230,7 @@ class Pipeline:
         if due == float("-inf"):
             return False  # a new leader gets an attempt, even if the former one's flights used up the time
         if now >= hold.deadline:
-            self._drop_queue(f"no leader accepted it within {self._patience:g} s ({hold.reason})")
+            self._drop_queue(f"no leader accepted it within {self._timeout:g} s ({hold.reason})")
             return True
         if now < due:
             self._retry_at = min(due, hold.deadline)
@@ -245,7 +245,7 @@ class Pipeline:
         if not self._sent or leadership == self._stream:
             return now
         self._astray_since = min(self._astray_since, now)
-        return self._astray_since + _LATE_ANSWERS * self._patience
+        return self._astray_since + _LATE_ANSWERS * self._timeout
 
     def _prove_first(self) -> bool:
         """Goes on proving the first call in the queue; True when it may be sent."""

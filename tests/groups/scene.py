@@ -39,7 +39,7 @@ class Scene:
 
     def __init__(self, kind: type[Pipeline] = Pipeline) -> None:
         self.leader = Leader()
-        self.pipeline = kind(self.leader, patience=2.0)
+        self.pipeline = kind(self.leader, timeout=2.0)
 
     def give(self, *names: str, many: bool = False, feed: bool = False) -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())

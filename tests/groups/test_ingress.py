@@ -99,7 +99,7 @@ class Follower:
     def __init__(self, to: Ingress) -> None:
         self.ingress = to
         self.bond = FakeBond()
-        self.pipeline = Pipeline(self, patience=2.0)
+        self.pipeline = Pipeline(self, timeout=2.0)
         self.appended = 0
 
     def dispatch(self, leadership: Leadership, token: int, payloads: Sequence[bytes]) -> bool:
