@@ -180,9 +180,8 @@ class Faults:
         if not self._budget.may_shut_down(node):
             return
         happened()
-        self.simulation.operator.leaves(
-            node
-        )  # a volatile replica leaves; a durable one may be replaced
+        # A volatile replica leaves; a durable one may be replaced.
+        self.simulation.operator.leaves(node)
         node.closing = True
         loop, group = node.loop, node.group
 
