@@ -14,12 +14,12 @@ import msgspec
 import mosaik
 from bench.contestant import run_client
 from bench.load import KEYS, VALUE, Loop, Sample
-from mosaik.cli.node import run
+from mosaik.cli.node.run import run
+from mosaik.errors import QueryOffline
 from mosaik.groups import Group, GroupKey
 from mosaik.groups.config import ConsensusConfig, Observer
 from mosaik.machines import Map
 from mosaik.network import Network
-from mosaik.primitives.errors import QueryOffline
 from mosaik.testing import Cluster
 
 __all__ = ["Mosaik"]

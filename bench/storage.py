@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from mosaik.primitives.entry import Entry, join_sealed
 from mosaik.storage import LogIdentity, list_backends, open_storage
-from mosaik.storage.measure import BareFile, sealed_batches
+from mosaik.testing.storage.bench import BareFile, sealed_batches
 
 __all__ = ["run"]
 

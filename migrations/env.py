@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from alembic import context
 
-from mosaik.storage.schema import metadata, version_table
+from mosaik.storage.backends.sql.schema import metadata, version_table
 
 connection = context.config.attributes["connection"]
 context.configure(

@@ -9,32 +9,32 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from mosaik.errors import ApplyError as ApplyError
+    from mosaik.errors import ConfigError as ConfigError
+    from mosaik.errors import GroupMismatch as GroupMismatch
+    from mosaik.errors import GroupTerminated as GroupTerminated
+    from mosaik.errors import MosaikError as MosaikError
+    from mosaik.errors import NetworkError as NetworkError
+    from mosaik.errors import NumberTaken as NumberTaken
+    from mosaik.errors import Offline as Offline
+    from mosaik.errors import OutcomeUnknown as OutcomeUnknown
+    from mosaik.errors import QueryOffline as QueryOffline
+    from mosaik.errors import SessionExpired as SessionExpired
+    from mosaik.errors import SessionFull as SessionFull
+    from mosaik.errors import StorageError as StorageError
+    from mosaik.errors import UnexpectedStore as UnexpectedStore
     from mosaik.groups import ConsensusConfig as ConsensusConfig
     from mosaik.groups import Consistency as Consistency
     from mosaik.groups import Group as Group
     from mosaik.groups import GroupKey as GroupKey
     from mosaik.network import Network as Network
-    from mosaik.primitives.cursor import Applied as Applied
-    from mosaik.primitives.cursor import Cursor as Cursor
-    from mosaik.primitives.cursor import Index as Index
-    from mosaik.primitives.cursor import IndexRange as IndexRange
-    from mosaik.primitives.cursor import Term as Term
-    from mosaik.primitives.digest import Digest as Digest
-    from mosaik.primitives.digest import PeerId as PeerId
-    from mosaik.primitives.errors import ApplyError as ApplyError
-    from mosaik.primitives.errors import ConfigError as ConfigError
-    from mosaik.primitives.errors import GroupMismatch as GroupMismatch
-    from mosaik.primitives.errors import GroupTerminated as GroupTerminated
-    from mosaik.primitives.errors import MosaikError as MosaikError
-    from mosaik.primitives.errors import NetworkError as NetworkError
-    from mosaik.primitives.errors import NumberTaken as NumberTaken
-    from mosaik.primitives.errors import Offline as Offline
-    from mosaik.primitives.errors import OutcomeUnknown as OutcomeUnknown
-    from mosaik.primitives.errors import QueryOffline as QueryOffline
-    from mosaik.primitives.errors import SessionExpired as SessionExpired
-    from mosaik.primitives.errors import SessionFull as SessionFull
-    from mosaik.primitives.errors import StorageError as StorageError
-    from mosaik.primitives.errors import UnexpectedStore as UnexpectedStore
+    from mosaik.primitives.ids import Digest as Digest
+    from mosaik.primitives.ids import PeerId as PeerId
+    from mosaik.primitives.position import Applied as Applied
+    from mosaik.primitives.position import Cursor as Cursor
+    from mosaik.primitives.position import Index as Index
+    from mosaik.primitives.position import IndexRange as IndexRange
+    from mosaik.primitives.position import Term as Term
 
 __all__ = [
     "Applied",
@@ -68,9 +68,9 @@ __all__ = [
 
 __version__ = "0.1.0"
 
-_CURSOR = "mosaik.primitives.cursor"
-_DIGEST = "mosaik.primitives.digest"
-_ERRORS = "mosaik.primitives.errors"
+_CURSOR = "mosaik.primitives.position"
+_DIGEST = "mosaik.primitives.ids"
+_ERRORS = "mosaik.errors"
 _GROUPS = "mosaik.groups"
 _HOMES = {
     "Applied": _CURSOR,

@@ -31,8 +31,8 @@ from typing import Any, Final, Literal, NamedTuple, Self, cast
 
 import msgspec
 
-from mosaik.primitives.errors import ConfigError
-from mosaik.primitives.nearest import did_you_mean
+from mosaik._util.validation import did_you_mean
+from mosaik.errors import ConfigError
 
 __all__ = ["Config", "ConsensusSection", "GroupSection", "NetworkSection", "StorageSection"]
 

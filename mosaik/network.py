@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self
 from mosaik.config import Config, GroupSection
 from mosaik.discovery import BootstrapStatus, Discovery, DiscoveryConfig
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY_PROTOCOL
-from mosaik.primitives.digest import Digest, PeerId
-from mosaik.primitives.errors import ConfigError, NetworkError
+from mosaik.errors import ConfigError, NetworkError
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
 from mosaik.transport import CloseReason, Identity, Link, TlsTransport, Transport
 from mosaik.transport.address import HostPort
@@ -410,7 +410,7 @@ class _GroupsNode:
         self._discovery.remove_groups(group)
 
     async def dial(self, address: str, peer: PeerId, timeout: float) -> Link:
-        from mosaik.groups.wire import PROTOCOL
+        from mosaik.groups.bonds.wire import PROTOCOL
 
         return await self._discovery.dial_logged(address, PROTOCOL, peer, timeout=timeout)
 

@@ -15,7 +15,7 @@ import pytest
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from mosaik.testing.cluster import Cluster
+    from mosaik.testing.processes.cluster import Cluster
 
 __all__ = ["cluster", "pytest_configure"]
 
@@ -51,7 +51,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Generator[Cluster
         pytest.UsageError: an argument of the marker has no name, or one that `Cluster` does not know, or is
             not of its type.
     """
-    from mosaik.testing.cluster import Cluster
+    from mosaik.testing.processes.cluster import Cluster
 
     chosen: dict[str, Any] = {}
     consensus: dict[str, Any] = dict(_FAST)

@@ -18,13 +18,13 @@ import pytest
 
 from mosaik.config import Config
 from mosaik.discovery import DiscoveryConfig
+from mosaik.errors import BindError, ConfigError, DialError, IdentityError, NetworkError
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import NoOp
 from mosaik.network import Network
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import BindError, ConfigError, DialError, IdentityError, NetworkError
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
-from mosaik.testing.ports import free_ports
+from mosaik.testing.processes.ports import free_ports
 from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
 from mosaik.transport import CloseReason, Identity, Link, MemoryHub
 from mosaik.transport.identity import write_key_file

@@ -77,11 +77,11 @@ def test_only_what_a_part_uses_makes_it_begin_anew(
     shutil.copytree(soak.ROOT / "mosaik", tmp_path / "mosaik")
     monkeypatch.setattr(soak, "ROOT", tmp_path)
     before = code("mosaik"), code("mosaik.cli.simulate")
-    _change(tmp_path / "mosaik/cli/log_backup.py")
+    _change(tmp_path / "mosaik/cli/log/backup.py")
     tool = code("mosaik"), code("mosaik.cli.simulate")
     assert tool[0] != before[0]
     assert tool[1] == before[1]
-    _change(tmp_path / "mosaik/consensus/quorum.py")
+    _change(tmp_path / "mosaik/consensus/state/quorum.py")
     assert code("mosaik.cli.simulate") != before[1]
 
 

@@ -21,7 +21,7 @@ import click
 import mosaik
 from mosaik.cli.lazy import Lazy, LazyGroup
 from mosaik.cli.local_classes import allow_local_stores
-from mosaik.primitives.errors import MosaikError
+from mosaik.errors import MosaikError
 
 __all__ = ["FAILED", "INTERRUPTED", "cli", "main"]
 
@@ -37,7 +37,7 @@ _COMMANDS: Final = {
     ),
     "key": Lazy("mosaik.cli.key:key", "Make and look at keys of groups and of tickets."),
     "log": Lazy("mosaik.cli.log:log", "Look into closed stores, copy, back up and restore them."),
-    "node": Lazy("mosaik.cli.node:node", "Run one node of a group, or ask one that runs."),
+    "node": Lazy("mosaik.cli.node.run:node", "Run one node of a group, or ask one that runs."),
     "recover": Lazy("mosaik.cli.recover:recover", "Go on after a majority is lost for good."),
     "simulate": Lazy(
         "mosaik.cli.simulate:simulate",

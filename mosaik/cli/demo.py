@@ -14,10 +14,10 @@ from typing import TextIO
 import click
 import msgspec
 
-from mosaik.cli.node import run
-from mosaik.cli.progress import open_progress
+from mosaik.cli.node.run import run
+from mosaik.cli.output import open_progress
 from mosaik.demo import Options, Record, library_records, line_records, run_demo
-from mosaik.primitives.errors import ConfigError
+from mosaik.errors import ConfigError
 
 __all__ = ["demo"]
 

@@ -9,11 +9,11 @@ from typing import Final
 
 import click
 
-from mosaik.cli.group_access import group_access_option
-from mosaik.cli.table import field_lines
+from mosaik._util.secret_file import KeptFile
+from mosaik.cli.options import group_access_option
+from mosaik.cli.output import field_lines
+from mosaik.errors import ConfigError
 from mosaik.groups.key import GroupKey
-from mosaik.primitives.errors import ConfigError
-from mosaik.primitives.secret_file import KeptFile
 from mosaik.tickets import (
     EdDsaSigningKey,
     Es256SigningKey,

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 import click
 
-from mosaik.primitives.nearest import did_you_mean
+from mosaik._util.validation import did_you_mean
 
 __all__ = ["Lazy", "LazyGroup"]
 

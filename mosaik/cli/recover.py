@@ -12,13 +12,7 @@ from pathlib import Path
 import click
 import msgspec
 
-from mosaik.cli.counting import counting
-from mosaik.cli.stored import chosen, confirm, group_option, json_option
-from mosaik.cli.table import table_lines
-from mosaik.primitives.digest import short
-from mosaik.primitives.errors import ConfigError
-from mosaik.storage.lending import Mended, mend_each_other
-from mosaik.storage.recovery import (
+from mosaik.admin.force_new.plan import (
     RecoveryPlan,
     apply_plan,
     find_survivor,
@@ -26,6 +20,11 @@ from mosaik.storage.recovery import (
     plan_from_bytes,
     plan_to_bytes,
 )
+from mosaik.admin.repair import Mended, mend_each_other
+from mosaik.cli.options import chosen, confirm, group_option, json_option
+from mosaik.cli.output import counting, table_lines
+from mosaik.errors import ConfigError
+from mosaik.primitives.ids import short
 from mosaik.storage.url import StorageURL
 
 __all__ = ["recover"]

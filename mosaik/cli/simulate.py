@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
-from mosaik.cli.counting import counting
-from mosaik.primitives.errors import ConfigError
-from mosaik.primitives.nearest import did_you_mean
+from mosaik._util.validation import did_you_mean
+from mosaik.cli.output import counting
+from mosaik.errors import ConfigError
 
 if TYPE_CHECKING:
     from mosaik.testing.simulation import Scenario

@@ -13,13 +13,13 @@ from typing import Any, Final
 
 import click
 
-from mosaik.cli.group_access import group_access_option
-from mosaik.cli.table import field_lines, printable
-from mosaik.primitives.digest import Digest, PeerId
-from mosaik.primitives.errors import ConfigError, InvalidTicket
+from mosaik.cli.options import group_access_option
+from mosaik.cli.output import field_lines, printable
+from mosaik.errors import ConfigError, InvalidTicket
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion
 from mosaik.tickets import Jwt, JwtTicketBuilder, load_signing_key, load_verifying_key
-from mosaik.tickets.encoding import unbase64url
+from mosaik.tickets.keys.encoding import unbase64url
 from mosaik.tickets.token import MAX_TOKEN, Claims, Header
 
 __all__ = ["ticket"]

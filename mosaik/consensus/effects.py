@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from mosaik.consensus.messages import Envelope
-from mosaik.primitives.durable import WriteBatch
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import Configuration, Replica
 
 __all__ = [

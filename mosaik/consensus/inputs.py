@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 
 from mosaik.consensus.messages import Envelope
-from mosaik.primitives.durable import Anchor, HardState
 from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import Anchor, HardState
 from mosaik.primitives.membership import Configuration
 
 __all__ = [

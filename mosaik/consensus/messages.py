@@ -12,10 +12,10 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from mosaik.primitives.codec import Codec
-from mosaik.primitives.cursor import Count, Cursor
-from mosaik.primitives.durable import Anchor
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.hard_state import Anchor
 from mosaik.primitives.membership import Attempt, Member, Replica
+from mosaik.primitives.position import Count, Cursor
 
 __all__ = [
     "NOT_A_MEMBER",
@@ -151,7 +151,7 @@ class VoteRequest(Body, frozen=True, tag=4):
 class VoteReply(Body, frozen=True, tag=5):
     """A voter's answer. A granted pre-vote speaks of the term asked about, all else of the voter's.
 
-    ``wall_ms`` is the voter's wall clock, see `mosaik.consensus.clock`.
+    ``wall_ms`` is the voter's wall clock, see `mosaik.consensus.state.log_time`.
     """
 
     term: Count

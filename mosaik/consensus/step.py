@@ -21,26 +21,11 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Any, Final, assert_never
 
-from mosaik.consensus import (
-    changes,
-    departures,
-    durability,
-    election,
-    floors,
-    following,
-    genesis,
-    histories,
-    joining,
-    leaving,
-    lost,
-    messages,
-    readiness,
-    reads,
-    replication,
-    suspect,
-)
-from mosaik.consensus.core import Core
+from mosaik.consensus import messages
 from mosaik.consensus.effects import Accepted, Effects, Notice, Refused, View
+from mosaik.consensus.faults import corrupt_tail as suspect
+from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.faults import volatile as lost
 from mosaik.consensus.inputs import (
     Bonded,
     Busy,
@@ -56,12 +41,23 @@ from mosaik.consensus.inputs import (
     Transfer,
     Unbonded,
 )
+from mosaik.consensus.membership import bootstrap as genesis
+from mosaik.consensus.membership import durability
+from mosaik.consensus.membership import join as joining
+from mosaik.consensus.membership import leave as leaving
+from mosaik.consensus.membership import merge as histories
+from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import DissolvedNotice, Envelope, Status, Target
-from mosaik.consensus.neighbour import Neighbour
 from mosaik.consensus.parameters import Parameters
-from mosaik.consensus.status import GREETING, status_of
+from mosaik.consensus.raft import election, readiness
+from mosaik.consensus.raft import follower as following
+from mosaik.consensus.raft import leader as replication
+from mosaik.consensus.raft import read_index as reads
+from mosaik.consensus.state import departures
+from mosaik.consensus.state.core import GREETING, Core, status_of
+from mosaik.consensus.state.peers import Neighbour
+from mosaik.errors import CodecError
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.errors import CodecError
 from mosaik.primitives.membership import Replica
 
 __all__ = ["Consensus"]
@@ -167,7 +163,7 @@ class Consensus:
         Args:
             inputs: what happened since the last step, in order.
             now: the monotonic time, seconds.
-            wall_ms: the wall clock, milliseconds since 1970; for log time only (`mosaik.consensus.clock`).
+            wall_ms: the wall clock, milliseconds since 1970; for log time only (`mosaik.consensus.state.log_time`).
 
         Raises:
             InternalError: an invariant is broken; the replica must not be stepped again.

@@ -9,10 +9,10 @@ from contextlib import suppress
 from typing import Any, Final
 
 from mosaik.demo.records import Record
+from mosaik.errors import MosaikError, Offline, OutcomeUnknown
 from mosaik.groups import Group
 from mosaik.machines import Map
-from mosaik.primitives.cursor import Applied
-from mosaik.primitives.errors import MosaikError, Offline, OutcomeUnknown
+from mosaik.primitives.position import Applied
 
 __all__ = ["Ledger", "Load"]
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mosaik.primitives.errors import ConfigError
+from mosaik.errors import ConfigError
 
 __all__ = ["Record", "generations", "library_records", "line_records"]
 

@@ -16,16 +16,16 @@ from mosaik.demo.load import Load
 from mosaik.demo.records import Record, generations
 from mosaik.demo.report import Report
 from mosaik.demo.verify import verify
+from mosaik.errors import ConfigError, MosaikError
 from mosaik.groups import Group
 from mosaik.groups.config import Observer
 from mosaik.machines import Map
 from mosaik.network import Network
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.errors import ConfigError, MosaikError
 from mosaik.storage.registry import examine_storage
 from mosaik.storage.url import StorageURL, in_memory
-from mosaik.testing.cluster import Cluster
-from mosaik.testing.node import ClusterNode
+from mosaik.testing.processes.cluster import Cluster
+from mosaik.testing.processes.node import ClusterNode
 
 __all__ = ["DemoStalled", "Options", "Progress", "run_demo", "store_of_each_node"]
 

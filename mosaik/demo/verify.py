@@ -11,9 +11,9 @@ from typing import Any, Final
 from mosaik.demo.load import Ledger
 from mosaik.machines import Map
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.testing.cluster import Cluster
-from mosaik.testing.node import ClusterNode
 from mosaik.testing.offline import read_log
+from mosaik.testing.processes.cluster import Cluster
+from mosaik.testing.processes.node import ClusterNode
 
 __all__ = ["Findings", "check_answers", "check_log", "check_logs_equal", "check_state", "verify"]
 

@@ -19,7 +19,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from mosaik.primitives.digest import PeerId
+from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry
 
 __all__ = ["MOST", "AddressBook"]

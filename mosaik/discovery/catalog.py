@@ -20,7 +20,7 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from mosaik.discovery.config import DiscoveryConfig
-from mosaik.primitives.digest import Digest, PeerId
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SignedPeerEntry
 
 __all__ = ["Catalog", "Registry", "Tombstone", "Verdict"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from mosaik.primitives.errors import ConfigError
+from mosaik.errors import ConfigError
 
 __all__ = ["DiscoveryConfig"]
 

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
-from mosaik.primitives.errors import DialCause, DialError
+from mosaik.errors import DialCause, DialError
 
 __all__ = ["DialLog"]
 

@@ -29,8 +29,8 @@ from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.neighbour import Neighbour
 from mosaik.discovery.seeker import BootstrapStatus, Seeker
 from mosaik.discovery.wire import PROTOCOL, Departed
-from mosaik.primitives.digest import Digest, PeerId
-from mosaik.primitives.errors import CodecError, DialCause, DialError, LinkClosed
+from mosaik.errors import CodecError, DialCause, DialError, LinkClosed
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.refresh import OwnTickets

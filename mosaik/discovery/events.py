@@ -11,7 +11,7 @@ from typing import Final, Generic, Self, TypeVar
 
 import msgspec
 
-from mosaik.primitives.digest import PeerId
+from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry
 
 __all__ = ["Event", "Events", "PeerDeparted", "PeerDiscovered", "PeerUpdated", "Subscribers"]

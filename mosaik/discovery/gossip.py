@@ -25,6 +25,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
+from mosaik._util.logging import QuietLog
 from mosaik.discovery.catalog import Registry, Tombstone, Verdict
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.neighbour import Neighbour
@@ -39,10 +40,9 @@ from mosaik.discovery.wire import (
     codec,
     packed,
 )
-from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import CodecError, ProtocolViolation
+from mosaik.errors import CodecError, ProtocolViolation
+from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SignedPeerEntry
-from mosaik.primitives.quiet import QuietLog
 from mosaik.transport.contract import CloseReason, Link
 
 __all__ = ["Gossip", "Listener"]

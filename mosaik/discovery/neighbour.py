@@ -9,8 +9,8 @@ from typing import Final
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.pacing import SENDERS_SHARE, Budget, News, Outbox, size_of
 from mosaik.discovery.wire import CatalogEnd, Departure, Pull, codec, packed
-from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import LinkClosed, ProtocolViolation
+from mosaik.errors import LinkClosed, ProtocolViolation
+from mosaik.primitives.ids import PeerId
 from mosaik.transport.contract import CloseReason, Link
 
 __all__ = ["Neighbour"]

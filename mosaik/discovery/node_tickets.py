@@ -8,13 +8,13 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from mosaik._util.secret_file import KeptFile
 from mosaik.config import GroupSection
 from mosaik.discovery.discovery import Discovery
-from mosaik.primitives.errors import ConfigError, InvalidTicket
+from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.peer import PeerEntry
-from mosaik.primitives.secret_file import KeptFile
 from mosaik.tickets import Jwt, Ticket, load_verifying_key
-from mosaik.tickets.keys import VerifyingKey
+from mosaik.tickets.keys.base import VerifyingKey
 from mosaik.tickets.token import MAX_TOKEN, Header
 
 __all__ = ["NodeTickets", "validator_of"]

@@ -11,7 +11,7 @@ from typing import Final
 
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.wire import Departure
-from mosaik.primitives.digest import PeerId
+from mosaik.primitives.ids import PeerId
 
 __all__ = ["SENDERS_SHARE", "Budget", "News", "Outbox", "size_of"]
 

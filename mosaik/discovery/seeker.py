@@ -16,12 +16,12 @@ from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
+from mosaik._util.logging import QuietLog
 from mosaik.discovery.catalog import Catalog
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.neighbour import Neighbour
-from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import ConfigError, DialCause, DialError
-from mosaik.primitives.quiet import QuietLog
+from mosaik.errors import ConfigError, DialCause, DialError
+from mosaik.primitives.ids import PeerId
 from mosaik.transport.address import HostPort
 
 __all__ = ["BootstrapStatus", "Seeker"]

@@ -8,9 +8,9 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from mosaik.primitives.codec import Codec
-from mosaik.primitives.digest import DIGEST_SIZE, Digest, PeerId
-from mosaik.primitives.errors import CodecError
+from mosaik.errors import CodecError
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 from mosaik.primitives.peer import (
     MAX_ENTRY_SIZE,
     SIGNATURE_SIZE,

@@ -1,8 +1,7 @@
 """Consensus groups: how they are joined, asked and awaited."""
 
-from mosaik.groups.bond import Bond, Bonds, Ending
+from mosaik.groups.bonds.bond import Bond, Bonds, Ending
 from mosaik.groups.builder import KeyStage, MachineStage, StorageStage
-from mosaik.groups.call import AppliedRange
 from mosaik.groups.config import (
     ConsensusConfig,
     ConsensusConfigBuilder,
@@ -13,11 +12,12 @@ from mosaik.groups.config import (
     Reluctant,
 )
 from mosaik.groups.group import Group
-from mosaik.groups.groups import Groups
-from mosaik.groups.inspection import GroupReport, LogReport, MemberReport
 from mosaik.groups.key import GroupKey
-from mosaik.groups.outcome import Consistency, Pending
+from mosaik.groups.manager import Groups
+from mosaik.groups.results import Consistency, Pending
+from mosaik.groups.runtime.request import AppliedRange
 from mosaik.groups.session import Session
+from mosaik.groups.status import GroupReport, LogReport, MemberReport
 from mosaik.groups.when import When
 from mosaik.tickets.validator import TicketValidator
 

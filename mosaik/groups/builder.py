@@ -19,14 +19,14 @@ from copy import copy
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, NoReturn, Protocol, Self, TypeVar
 
+from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
-from mosaik.groups.opening import StorageChoice
+from mosaik.groups.runtime.log.open import StorageChoice
 from mosaik.machines.machine import StateMachine
 from mosaik.machines.noop import NoOp
-from mosaik.primitives.declared import require_encodable, require_round_trip
-from mosaik.primitives.errors import CodecError, ConfigError
+from mosaik.primitives.encoding.declared_types import require_encodable, require_round_trip
 from mosaik.storage.contract import GroupLog, StorageEnvironment
 from mosaik.storage.protocol import Storage
 from mosaik.tickets.validator import TicketValidator, class_of, signature_of

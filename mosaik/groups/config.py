@@ -8,12 +8,11 @@ from typing import Any, Final, Literal, Self
 
 import msgspec
 
+from mosaik._util.validation import Seconds, did_you_mean, seconds
 from mosaik.consensus.parameters import Parameters
+from mosaik.errors import ConfigError
 from mosaik.groups.key import GroupKey
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.duration import Seconds, seconds
-from mosaik.primitives.errors import ConfigError
-from mosaik.primitives.nearest import did_you_mean
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.expiration import Expiration
 from mosaik.tickets.validator import TicketValidator, signature_of, valid_until

@@ -10,19 +10,19 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
-from mosaik.groups.bond import Bonds
-from mosaik.groups.call import PROVEN_AT_ONCE, AppliedRange, Call
+from mosaik.admin.backup import write_backup
+from mosaik.errors import ConfigError, GroupTerminated, HistoryLost, NoCommands
+from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.config import GroupConfig
-from mosaik.groups.inspection import GroupReport, report_on, stream_group
-from mosaik.groups.outcome import Consistency, Pending
-from mosaik.groups.reads import answer
-from mosaik.groups.running import RunningGroup
+from mosaik.groups.results import Consistency, Pending
+from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.reads import answer
+from mosaik.groups.runtime.request import PROVEN_AT_ONCE, AppliedRange, Call
 from mosaik.groups.session import Session, beyond, open_session
+from mosaik.groups.status import GroupReport, report_on, stream_group
 from mosaik.groups.when import When
-from mosaik.primitives.cursor import Applied, Cursor, Index, IndexRange
-from mosaik.primitives.digest import Digest, PeerId
-from mosaik.primitives.errors import ConfigError, GroupTerminated, HistoryLost, NoCommands
-from mosaik.storage.backup_file import write_backup
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
 
 __all__ = ["Group"]
 

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Protocol, Self, runtime_checkable
 
-from mosaik.primitives.digest import DIGEST_SIZE, Digest, PeerId
-from mosaik.primitives.errors import ConfigError
-from mosaik.primitives.secret_file import read_secret_file, write_new_file
+from mosaik._util.secret_file import read_secret_file, write_new_file
+from mosaik.errors import ConfigError
+from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 
 __all__ = ["GroupKey", "Signed"]
 

@@ -9,9 +9,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
-from mosaik.groups.sessions import MAX_ANSWERS, Answer, Expired, Past, Taken
-from mosaik.primitives.cursor import MAX_COUNT, Applied
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     ConfigError,
     GroupError,
     NumberTaken,
@@ -20,7 +18,9 @@ from mosaik.primitives.errors import (
     SessionExpired,
     SessionFull,
 )
-from mosaik.primitives.session import SessionHeader, SessionOp, wrap
+from mosaik.groups.runtime.session_table import MAX_ANSWERS, Answer, Expired, Past, Taken
+from mosaik.primitives.position import MAX_COUNT, Applied
+from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 
 if TYPE_CHECKING:
     from mosaik.groups.group import Group

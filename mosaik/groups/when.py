@@ -1,39 +1,159 @@
-"""Waiting for a group to become something."""
+"""Values that change and can be waited for.
+
+Waiting for a group to become something.
+
+What a replica shows of itself to the application and to operators.
+"""
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar, cast
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Final, Generic, TypeVar, cast
 
-from mosaik.groups.outcome import Pending
-from mosaik.groups.watch import State, Watch
-from mosaik.primitives.cursor import Cursor, Index, IndexRange
-from mosaik.primitives.digest import PeerId
+from mosaik.consensus import Event, Notice, View
+from mosaik.errors import GroupTerminated
+from mosaik.groups.results import Pending
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.membership import Replica
+from mosaik.primitives.position import Cursor, Index, IndexRange
 
-__all__ = ["CommittedWatcher", "LogWatcher", "When"]
-
-T = TypeVar("T", Index, Cursor)
+__all__ = ["CommittedWatcher", "LogWatcher", "Publisher", "State", "Watch", "When"]
 
 
-class _Watcher(Generic[T]):
+T = TypeVar("T")
+
+
+class Watch(Generic[T]):
+    """One value, and those who wait for it to become something."""
+
+    __slots__ = ("_crowded", "_ended", "_waiting", "value")
+
+    def __init__(self, value: T) -> None:
+        self.value = value
+        self._waiting: list[tuple[Callable[[T], bool], Pending[T]]] = []
+        #: When so many wait, it is looked who of them does not any more.
+        self._crowded = 1
+        self._ended: Callable[[], GroupTerminated] | None = None
+
+    def set(self, value: T) -> None:
+        """Changes the value and wakes whoever waited for one like it."""
+        if value == self.value:
+            return
+        self.value = value
+        if not self._waiting:
+            return
+        waiting, self._waiting = self._waiting, []
+        for wanted, pending in waiting:
+            if pending.done():
+                continue
+            if wanted(value):
+                pending.set_result(value)
+            else:
+                self._waiting.append((wanted, pending))
+
+    def until(self, wanted: Callable[[T], bool]) -> Pending[T]:
+        """The first value, from now on, that is wanted; the present one if it is.
+
+        Raises (when awaited):
+            GroupTerminated: the group ended before that.
+        """
+        pending: Pending[T] = Pending(loop=asyncio.get_running_loop())
+        if self._ended is not None:
+            _fail(pending, self._ended())
+        elif wanted(self.value):
+            pending.set_result(self.value)
+        else:
+            if len(self._waiting) >= self._crowded:
+                self._waiting = [each for each in self._waiting if not each[1].done()]
+                self._crowded = max(1, 2 * len(self._waiting))
+            self._waiting.append((wanted, pending))
+        return pending
+
+    def end(self, error: Callable[[], GroupTerminated]) -> None:
+        """No value will come any more."""
+        self._ended = error
+        waiting, self._waiting = self._waiting, []
+        for _, pending in waiting:
+            if not pending.done():
+                _fail(pending, error())
+
+
+def _fail(pending: Pending[T], error: GroupTerminated) -> None:
+    pending.set_exception(error)
+    # A watcher that nobody awaits any more is not worth asyncio's "exception was never retrieved".
+    pending.exception()
+
+
+class State:
+    """What a group shows of itself.
+
+    Attributes:
+        leader: who leads, as far as this node knows.
+        online: a leader is known, and this node has applied what was committed when it met the leader.
+        voter: this node is a voter of the committed configuration.
+        term: this node's current term.
+        commit_index: the highest index that this node knows to be committed.
+        committed: the last entry that this node has applied.
+        log: the last entry of its log.
+        quorum_lost: the voters that can be reached are too few to decide anything.
+    """
+
+    __slots__ = (
+        "commit_index",
+        "committed",
+        "leader",
+        "log",
+        "online",
+        "quorum_lost",
+        "term",
+        "voter",
+    )
+
+    def __init__(self) -> None:
+        self.leader: Watch[PeerId | None] = Watch(None)
+        self.online: Watch[bool] = Watch(value=False)
+        self.voter: Watch[bool] = Watch(value=False)
+        self.term = 0
+        self.commit_index = 0
+        self.committed: Watch[Index] = Watch(Index(0))
+        self.log: Watch[Cursor] = Watch(Cursor())
+        self.quorum_lost: Watch[bool] = Watch(value=False)
+
+    def end(self, error: Callable[[], GroupTerminated]) -> None:
+        """Wakes everybody who waits for anything."""
+        self.leader.end(error)
+        self.online.end(error)
+        self.voter.end(error)
+        self.committed.end(error)
+        self.log.end(error)
+        self.quorum_lost.end(error)
+
+
+P = TypeVar("P", Index, Cursor)
+
+
+class _Watcher(Generic[P]):
     """Waits for a position to move. What counts as movement is measured from the moment of the call."""
 
     __slots__ = ("_watch",)
-    _watch: Watch[T]
+    _watch: Watch[P]
 
-    def __init__(self, watch: Watch[T]) -> None:
+    def __init__(self, watch: Watch[P]) -> None:
         self._watch = watch
 
-    def changed(self) -> Pending[T]:
+    def changed(self) -> Pending[P]:
         """Resolves to the next position that differs from the present one."""
         before = self._watch.value
         return self._watch.until(lambda value: value != before)
 
-    def advanced(self) -> Pending[T]:
+    def advanced(self) -> Pending[P]:
         """Resolves to the next position beyond the present one."""
         before = self._watch.value
         return self._watch.until(lambda value: value > before)
 
-    def reverted(self) -> Pending[T]:
+    def reverted(self) -> Pending[P]:
         """Resolves to the next position before the present one: a truncated log, a history left."""
         before = self._watch.value
         return self._watch.until(lambda value: value < before)
@@ -132,3 +252,84 @@ class When:
 def _known(pending: Pending[PeerId | None]) -> Pending[PeerId]:
     # Every caller waits for a value that is not None, which a predicate cannot tell the type checker.
     return cast("Pending[PeerId]", pending)
+
+
+log = logging.getLogger("mosaik.groups")
+
+_LEVELS: Final = {
+    Notice.QUORUM_LOST: logging.WARNING,
+    Notice.DIVERGENT_HISTORY: logging.ERROR,
+    Notice.HISTORY_LOST: logging.ERROR,
+    Notice.STORE_ROLLED_BACK: logging.ERROR,
+    Notice.QUARANTINED: logging.ERROR,
+    Notice.SUSPECT_TAIL: logging.WARNING,
+    Notice.NEVER_VOTES: logging.WARNING,
+    Notice.VOLATILE_GROUP: logging.WARNING,
+    Notice.CLOCK_JUMP: logging.WARNING,
+    Notice.BUG: logging.CRITICAL,
+}
+
+
+class Publisher:
+    """Keeps a group's `State` up to date and its log file informed."""
+
+    __slots__ = ("_catch_up_index", "_leader", "_name", "_state")
+
+    def __init__(self, name: str, state: State) -> None:
+        self._name = name
+        self._state = state
+        self._leader: Replica | None = None
+        #: The node is online once it has applied this index; 0 while applying cannot make it so.
+        self._catch_up_index = 0
+
+    def show(self, view: View, *, writable: bool = True) -> None:
+        """Consensus has made a step.
+
+        Args:
+            writable: the store takes writes; without that the node serves nobody.
+        """
+        state, leader = self._state, view.leader
+        if leader is not self._leader:
+            self._leader = leader
+            state.leader.set(PeerId.from_bytes(leader.peer) if leader is not None else None)
+        state.term = view.term
+        # A core that was rebuilt from the store learns the commit index again.
+        state.commit_index = max(state.commit_index, view.commit)
+        state.voter.set(view.voter)
+        connected = view.online and view.founded and writable
+        self._catch_up_index = view.catch_up_index if connected else 0
+        self._show_online()
+        if connected:
+            # A core that was built anew has not lost any quorum, and will not say that it is back.
+            state.quorum_lost.set(False)
+        state.log.set(Cursor(view.last_term, view.last))
+
+    def applied(self, index: int) -> None:
+        """The state machine has applied the log up to ``index``."""
+        self._state.committed.set(Index(index))
+        self._show_online()
+
+    def emptied(self) -> None:
+        """The state machine was reset, and the log that follows may be another one."""
+        self._state.commit_index = self._catch_up_index = 0
+        self.applied(0)
+
+    def _show_online(self) -> None:
+        self._state.online.set(0 < self._catch_up_index <= self._state.committed.value)
+
+    def hide(self) -> None:
+        """There is no consensus to show: the store is being opened."""
+        self._leader = None
+        self._state.leader.set(None)
+        self._state.voter.set(False)
+        self._catch_up_index = 0
+        self._show_online()
+
+    def heard(self, event: Event) -> None:
+        """Something happened that people want to hear of."""
+        notice = event.notice
+        log.log(_LEVELS.get(notice, logging.INFO), "%s: %s: %s", self._name, notice, event.detail)
+        if notice is Notice.QUORUM_LOST:
+            self._state.quorum_lost.set(True)
+        elif notice is Notice.QUORUM_RESTORED:
+            self._state.quorum_lost.set(False)

@@ -7,7 +7,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from mosaik.machines.machine import ApplyContext, StateMachine
-from mosaik.primitives.digest import Digest
+from mosaik.primitives.ids import Digest
 
 __all__ = ["Counter"]
 

@@ -6,8 +6,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from mosaik.primitives.cursor import Cursor
-from mosaik.primitives.digest import Digest
+from mosaik.primitives.ids import Digest
+from mosaik.primitives.position import Cursor
 
 __all__ = ["ApplyContext", "StateMachine"]
 

@@ -7,13 +7,13 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
+from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine import ApplyContext, StateMachine
-from mosaik.primitives.codec import Codec
-from mosaik.primitives.declared import require_round_trip
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import CodecError, ConfigError
-from mosaik.primitives.fingerprint import describe_shape
-from mosaik.primitives.shapes import unhashable
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.declared_types import require_round_trip
+from mosaik.primitives.encoding.fingerprint import describe_shape
+from mosaik.primitives.encoding.type_info import unhashable
+from mosaik.primitives.ids import Digest
 
 __all__ = ["Map", "MapCommand", "MapQuery"]
 

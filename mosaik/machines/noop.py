@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from mosaik.machines.machine import ApplyContext, StateMachine
-from mosaik.primitives.digest import Digest
+from mosaik.primitives.ids import Digest
 
 __all__ = ["NoOp"]
 

@@ -35,9 +35,9 @@ from zlib import crc32
 
 import msgspec
 
-from mosaik.primitives.cursor import Cursor
-from mosaik.primitives.errors import CodecError
-from mosaik.primitives.session import SessionHeader, SessionOp, unwrap
+from mosaik.errors import CodecError
+from mosaik.primitives.position import Cursor
+from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap
 
 __all__ = [
     "HEADER_SIZE",

@@ -11,8 +11,8 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from mosaik.primitives.codec import Codec
-from mosaik.primitives.digest import Digest
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.ids import Digest
 
 __all__ = [
     "Attempt",

@@ -14,9 +14,9 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from msgspec import Meta
 
-from mosaik.primitives.codec import Codec
-from mosaik.primitives.digest import DIGEST_SIZE, Digest, PeerId
-from mosaik.primitives.errors import CodecError, IdentityError
+from mosaik.errors import CodecError, IdentityError
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
 
 __all__ = [

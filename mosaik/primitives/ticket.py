@@ -6,8 +6,8 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import ConfigError
+from mosaik.errors import ConfigError
+from mosaik.primitives.ids import Digest
 
 __all__ = ["MAX_TICKET_SIZE", "Ticket"]
 

@@ -19,9 +19,9 @@ from typing import Any, Protocol, TypeVar, overload, runtime_checkable
 
 import msgspec
 
-from mosaik.primitives.cursor import Cursor, IndexRange
-from mosaik.primitives.durable import Anchor, HardState, SnapshotRef, WriteBatch
 from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import Anchor, HardState, SnapshotRef, WriteBatch
+from mosaik.primitives.position import Cursor, IndexRange
 
 __all__ = [
     "Capability",

@@ -3,7 +3,7 @@
 Theory of operation
 -------------------
 Validation, sealing, identity, locks, the watermark, poisoning and typed reads are the same for every
-store and live in `mosaik.storage.environment`. What is left for a backend is an ordered table of rows
+store and live in `mosaik.storage.store.store`. What is left for a backend is an ordered table of rows
 with one atomic, synced commit.
 
 A *row* is a run of sealed entries, at most `ROW_SIZE` bytes unless one entry is larger, stored under

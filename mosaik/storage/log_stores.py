@@ -20,19 +20,18 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
-from mosaik.primitives.descriptors import track_files
-from mosaik.primitives.errors import ConfigError, StorageClosed, StorageMismatch
-from mosaik.storage.adapter import WINDOW
+from mosaik._util.descriptors import track_files
+from mosaik._util.fs import make_directory
+from mosaik.errors import ConfigError, StorageClosed, StorageMismatch
+from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.backends.user.adapter import WINDOW
 from mosaik.storage.contract import SyncMode
-from mosaik.storage.directory import make_directory
 from mosaik.storage.engine import Change, Engine
-from mosaik.storage.forked import store_files
-from mosaik.storage.lock import StoreLock
-from mosaik.storage.memory import MemoryEngine
-from mosaik.storage.opening import Beside, driver_needed
 from mosaik.storage.plugin import EnginePlugin, Place
 from mosaik.storage.protocol import METHODS, Batch
-from mosaik.storage.record import STORE_KEY
+from mosaik.storage.store.fork_safety import store_files
+from mosaik.storage.store.format.metadata import STORE_KEY
+from mosaik.storage.store.open import Beside, StoreLock, driver_needed
 from mosaik.storage.url import Size, StorageURL, read_options
 
 __all__ = [
@@ -171,7 +170,7 @@ class InMemoryLogStore(LogStore):
     """A volatile store, the same as ``"memory"``. It is the default of a node without configured storage."""
 
     durable: bool = False
-    _plugin = ("mosaik.storage.memory", "plugin")
+    _plugin = ("mosaik.storage.backends.memory", "plugin")
 
     def __init__(self) -> None:
         super().__init__(StorageURL(scheme="memory"))
@@ -193,7 +192,7 @@ class SqliteLogStore(LogStore):
         ConfigError: an argument is invalid.
     """
 
-    _plugin = ("mosaik.storage.sql", "sqlite")
+    _plugin = ("mosaik.storage.backends.sql.sqlite", "sqlite")
 
     def __init__(self, path: str | os.PathLike[str], *, sync: str = "full") -> None:
         super().__init__(_url("sqlite", path, sync))
@@ -212,7 +211,7 @@ class LmdbLogStore(LogStore):
         ConfigError: an argument is invalid.
     """
 
-    _plugin = ("mosaik.storage.lmdb", "plugin")
+    _plugin = ("mosaik.storage.backends.lmdb.engine", "plugin")
 
     def __init__(
         self,
@@ -237,7 +236,7 @@ class RocksDbLogStore(LogStore):
         ConfigError: an argument is invalid.
     """
 
-    _plugin = ("mosaik.storage.rocksdb", "plugin")
+    _plugin = ("mosaik.storage.backends.rocksdb.engine", "plugin")
 
     def __init__(
         self,

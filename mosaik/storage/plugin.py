@@ -225,7 +225,7 @@ class EnginePlugin(Generic[O]):
             StorageUnavailable: no permission, or the engine cannot be opened.
             StorageMismatch: the store belongs to another node.
         """
-        from mosaik.storage.opening import (
+        from mosaik.storage.store.open import (
             open_engine_store,
         )  # it loads more than a plugin's table needs
 
@@ -239,7 +239,7 @@ class EnginePlugin(Generic[O]):
         Raises:
             StorageUnavailable: its location cannot be read.
         """
-        from mosaik.storage.opening import probe_engine_store
+        from mosaik.storage.store.open import probe_engine_store
 
         del options
         return probe_engine_store(self, url, data_dir=data_dir, peer=peer)
@@ -251,7 +251,7 @@ class EnginePlugin(Generic[O]):
             CorruptEntry: the engine's own structures are damaged.
             StorageLocked: it is open.
         """
-        from mosaik.storage.opening import examine_engine_store
+        from mosaik.storage.store.open import examine_engine_store
 
         examine_engine_store(self, url, data_dir=data_dir)
 
@@ -263,7 +263,7 @@ class EnginePlugin(Generic[O]):
             StorageLocked: it is open.
             CorruptEntry: whose it is cannot be read.
         """
-        from mosaik.storage.opening import engine_store_owner
+        from mosaik.storage.store.open import engine_store_owner
 
         return engine_store_owner(self, url, options, data_dir=data_dir)
 
@@ -274,13 +274,13 @@ class EnginePlugin(Generic[O]):
             StorageUnavailable: there is no store.
             StorageLocked: it is open.
         """
-        from mosaik.storage.opening import engine_store_format
+        from mosaik.storage.store.open import engine_store_format
 
         return engine_store_format(self, url, options, data_dir=data_dir)
 
     def size(self, url: StorageURL, *, data_dir: Path | None) -> int:
         """The bytes that a store's files take on the disk; 0 for one without files, or that is not there."""
-        from mosaik.storage.opening import engine_store_size
+        from mosaik.storage.store.open import engine_store_size
 
         return engine_store_size(self, url, data_dir=data_dir)
 

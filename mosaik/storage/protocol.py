@@ -1,6 +1,6 @@
 """`Storage`: the protocol of a log store that an application writes itself.
 
-``docs/storage-backends.md`` has a complete example. `mosaik.storage.adapter` builds the rest of the
+``docs/storage-backends.md`` has a complete example. `mosaik.storage.backends.user.adapter` builds the rest of the
 storage contract on it.
 """
 
@@ -15,7 +15,7 @@ from typing import Final, Protocol, TypeVar, runtime_checkable
 
 import msgspec
 
-from mosaik.primitives.errors import ConfigError
+from mosaik.errors import ConfigError
 from mosaik.storage.contract import Capability
 
 __all__ = ["METHODS", "Batch", "Storage", "capabilities_of", "path_of", "require_storage"]

@@ -17,10 +17,15 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.primitives.digest import DIGEST_SIZE
-from mosaik.primitives.errors import ConfigError, StorageUnavailable, UnknownScheme
-from mosaik.primitives.nearest import nearest
-from mosaik.storage.class_plugin import ClassPlugin, instance_url, open_instance, probe_instance
+from mosaik._util.validation import nearest
+from mosaik.errors import ConfigError, StorageUnavailable, UnknownScheme
+from mosaik.primitives.ids import DIGEST_SIZE
+from mosaik.storage.backends.user.plugin import (
+    ClassPlugin,
+    instance_url,
+    open_instance,
+    probe_instance,
+)
 from mosaik.storage.contract import GroupLog, StorageEnvironment
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, AnyPlugin, Probe, Schema
 from mosaik.storage.protocol import Storage

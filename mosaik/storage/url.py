@@ -17,8 +17,8 @@ from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 import msgspec
 
-from mosaik.primitives.errors import ConfigError
-from mosaik.primitives.nearest import did_you_mean
+from mosaik._util.validation import did_you_mean
+from mosaik.errors import ConfigError
 
 __all__ = [
     "Seconds",

@@ -28,8 +28,7 @@ from queue import Empty, SimpleQueue
 from threading import Lock, Thread
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
-from mosaik.primitives.durable import WriteBatch
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     CorruptEntry,
     InvalidBatch,
     MosaikError,
@@ -39,10 +38,11 @@ from mosaik.primitives.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage.contract import GroupLog, StorageEnvironment
-from mosaik.storage.forked import Guard
-from mosaik.storage.shared import SharedEnvironment
-from mosaik.storage.watermark import LATENESS
+from mosaik.storage.store.fork_safety import Guard
+from mosaik.storage.store.format.watermark import LATENESS
+from mosaik.storage.store.pool import SharedEnvironment
 
 __all__ = ["IDLE", "MAX_TRANSACTION", "Job", "Stop", "Worker", "Write", "Writer"]
 

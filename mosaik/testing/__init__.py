@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from mosaik.testing.agreement import ReplicasDiffer, assert_replicas_agree
-from mosaik.testing.cluster import Cluster
-from mosaik.testing.container import Container, containers
-from mosaik.testing.hosts import Host, Hosts
-from mosaik.testing.instruments import NodeDisk
-from mosaik.testing.lost import AcknowledgedLost, assert_nothing_lost
-from mosaik.testing.node import ClusterNode
+from mosaik.testing.checks.agreement import ReplicasDiffer, assert_replicas_agree
+from mosaik.testing.checks.durability import AcknowledgedLost, assert_nothing_lost
 from mosaik.testing.offline import read_log
-from mosaik.testing.ports import free_ports
-from mosaik.testing.process import Event, NotRunning, Process, ProcessEnded, RequestFailed
+from mosaik.testing.processes.cluster import Cluster
+from mosaik.testing.processes.container import Container, containers
+from mosaik.testing.processes.hosts import Host, Hosts
+from mosaik.testing.processes.instruments import NodeDisk
+from mosaik.testing.processes.node import ClusterNode
+from mosaik.testing.processes.ports import free_ports
+from mosaik.testing.processes.process import Event, NotRunning, Process, ProcessEnded, RequestFailed
 from mosaik.testing.recorder import Acknowledged, Recorder
 
 __all__ = [

@@ -6,9 +6,9 @@ import os
 from pathlib import Path
 from typing import Any, Final
 
-from mosaik.primitives.codec import Codec
+from mosaik.errors import ConfigError
+from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.errors import ConfigError
 from mosaik.storage import open_storage
 from mosaik.transport.identity import Identity
 

@@ -8,11 +8,11 @@ from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any, Final
 
+from mosaik.errors import MosaikError, Offline
 from mosaik.groups import Group
-from mosaik.primitives.errors import MosaikError, Offline
 from mosaik.testing.linearizability import History
-from mosaik.testing.node import ClusterNode
-from mosaik.testing.process import NotRunning, RequestFailed
+from mosaik.testing.processes.node import ClusterNode
+from mosaik.testing.processes.process import NotRunning, RequestFailed
 
 __all__ = ["Acknowledged", "Recorder"]
 

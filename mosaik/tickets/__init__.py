@@ -6,11 +6,13 @@ made by `JwtTicketBuilder`. It needs PyJWT (``pip install 'mosaik-raft[jwt]'``),
 first token is made or judged.
 """
 
-from mosaik.primitives.errors import InvalidTicket
+from mosaik.errors import InvalidTicket
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.builder import JwtTicketBuilder
-from mosaik.tickets.eddsa import EdDsa, EdDsaSigningKey
-from mosaik.tickets.es import (
+from mosaik.tickets.expiration import Expiration
+from mosaik.tickets.jwt import JWT_CLASS, Jwt
+from mosaik.tickets.keys.base import SigningKey, VerifyingKey
+from mosaik.tickets.keys.ecdsa import (
     Es256,
     Es256SigningKey,
     Es384,
@@ -18,12 +20,10 @@ from mosaik.tickets.es import (
     Es512,
     Es512SigningKey,
 )
-from mosaik.tickets.expiration import Expiration
-from mosaik.tickets.hs import Hs256, Hs384, Hs512
-from mosaik.tickets.jwt import JWT_CLASS, Jwt
-from mosaik.tickets.keys import SigningKey, VerifyingKey
-from mosaik.tickets.keyset import KeySet
-from mosaik.tickets.loading import load_signing_key, load_verifying_key
+from mosaik.tickets.keys.eddsa import EdDsa, EdDsaSigningKey
+from mosaik.tickets.keys.hmac import Hs256, Hs384, Hs512
+from mosaik.tickets.keys.keyset import KeySet
+from mosaik.tickets.keys.loading import load_signing_key, load_verifying_key
 from mosaik.tickets.validator import (
     ChangingValidator,
     TicketValidator,

@@ -9,14 +9,14 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.primitives.digest import DIGEST_SIZE, PeerId
-from mosaik.primitives.duration import Seconds, seconds
-from mosaik.primitives.errors import ConfigError
+from mosaik._util.validation import Seconds, seconds
+from mosaik.errors import ConfigError
+from mosaik.primitives.ids import DIGEST_SIZE, PeerId
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.canonical import canonical_json
 from mosaik.tickets.expiration import LONGEST, MAX_TIME, Expiration, moment
 from mosaik.tickets.jwt import JWT_CLASS, checked_text
-from mosaik.tickets.keys import SigningKey
+from mosaik.tickets.keys.base import SigningKey
 from mosaik.tickets.pyjwt import require_pyjwt, signed_token
 from mosaik.tickets.token import MAX_HEADER, MAX_TOKEN, shown
 

@@ -8,8 +8,8 @@ import time
 
 import msgspec
 
-from mosaik.primitives.duration import Seconds, seconds
-from mosaik.primitives.errors import ConfigError
+from mosaik._util.validation import Seconds, seconds
+from mosaik.errors import ConfigError
 
 __all__ = ["LONGEST", "MAX_TIME", "Expiration", "moment"]
 

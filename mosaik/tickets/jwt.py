@@ -29,14 +29,14 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 import msgspec
 
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.duration import Seconds, seconds
-from mosaik.primitives.errors import ConfigError, InvalidTicket
+from mosaik._util.validation import Seconds, seconds
+from mosaik.errors import ConfigError, InvalidTicket
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.canonical import canonical_json, framed
 from mosaik.tickets.expiration import LONGEST, Expiration
-from mosaik.tickets.keys import VerifyingKey
-from mosaik.tickets.keyset import MAX_KEYS, KeySet, checked_key
+from mosaik.tickets.keys.base import VerifyingKey
+from mosaik.tickets.keys.keyset import MAX_KEYS, KeySet, checked_key
 from mosaik.tickets.pyjwt import require_pyjwt, verified_payload
 from mosaik.tickets.rules import Rules
 from mosaik.tickets.token import REGISTERED, Claims, Header, shown
@@ -113,7 +113,7 @@ class Jwt:
         """Begins a validator whose keys can be exchanged: they enter the group's id by the name alone.
 
         `replace_keys` exchanges them at this node. Every node has to be given the new keys; the order of
-        steps is told at `mosaik.tickets.keyset`.
+        steps is told at `mosaik.tickets.keys.keyset`.
 
         Raises:
             ConfigError: the name is empty, there are no keys or too many, or PyJWT is not installed.

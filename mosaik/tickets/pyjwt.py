@@ -10,8 +10,8 @@ from functools import cache
 from importlib import metadata
 from typing import TYPE_CHECKING, Any, Final
 
-from mosaik.primitives.errors import ConfigError
-from mosaik.tickets.keys import SigningKey, VerifyingKey
+from mosaik.errors import ConfigError
+from mosaik.tickets.keys.base import SigningKey, VerifyingKey
 
 if TYPE_CHECKING:
     from jwt import PyJWS

@@ -13,12 +13,12 @@ from collections.abc import Sequence
 
 import msgspec
 
-from mosaik.primitives.errors import InvalidTicket
+from mosaik.errors import InvalidTicket
 from mosaik.primitives.peer import PeerEntry
 from mosaik.primitives.ticket import Ticket
-from mosaik.tickets.encoding import unbase64url
 from mosaik.tickets.expiration import Expiration
 from mosaik.tickets.jwt import JWT_CLASS
+from mosaik.tickets.keys.encoding import unbase64url
 from mosaik.tickets.token import Claims, Header
 from mosaik.tickets.validator import TicketValidator, class_of, judge
 

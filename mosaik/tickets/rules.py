@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from mosaik.primitives.errors import InvalidTicket
+from mosaik.errors import InvalidTicket
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.canonical import canonical_json
 from mosaik.tickets.expiration import MAX_TIME, Expiration

@@ -10,11 +10,11 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.primitives.errors import InvalidTicket
+from mosaik.errors import InvalidTicket
 from mosaik.tickets.canonical import strict_object
-from mosaik.tickets.encoding import unbase64url
 from mosaik.tickets.expiration import MAX_TIME
-from mosaik.tickets.keys import MAX_KID
+from mosaik.tickets.keys.base import MAX_KID
+from mosaik.tickets.keys.encoding import unbase64url
 
 __all__ = ["MAX_HEADER", "MAX_TOKEN", "REGISTERED", "Claims", "Header", "shown"]
 

@@ -11,10 +11,10 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Protocol, runtime_checkable
 
-from mosaik.primitives.digest import Digest, short
-from mosaik.primitives.errors import ConfigError, InvalidTicket
+from mosaik._util.logging import QuietLog
+from mosaik.errors import ConfigError, InvalidTicket
+from mosaik.primitives.ids import Digest, short
 from mosaik.primitives.peer import PeerEntry
-from mosaik.primitives.quiet import QuietLog
 from mosaik.tickets.expiration import MAX_TIME, Expiration
 
 __all__ = [

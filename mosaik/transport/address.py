@@ -6,7 +6,7 @@ import socket
 from ipaddress import IPv4Address, ip_address
 from typing import Final, NamedTuple, Self
 
-from mosaik.primitives.errors import BindError, ConfigError
+from mosaik.errors import BindError, ConfigError
 
 __all__ = ["HostPort", "require_own", "source_of"]
 

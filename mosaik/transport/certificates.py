@@ -24,8 +24,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.x509.oid import NameOID
 
-from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import IdentityError, ProtocolViolation
+from mosaik.errors import IdentityError, ProtocolViolation
+from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SecretKey
 
 __all__ = ["client_context", "peer_of", "server_context"]

@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol, cast
 
-from mosaik.primitives.errors import LinkClosed, ProtocolViolation
+from mosaik.errors import LinkClosed, ProtocolViolation
 from mosaik.transport.contract import MAX_FRAME, CloseReason
 from mosaik.transport.frames import (
     CLOSE,

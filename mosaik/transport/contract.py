@@ -6,7 +6,7 @@ from collections.abc import Callable, Container
 from enum import IntEnum
 from typing import Final, Protocol
 
-from mosaik.primitives.digest import PeerId
+from mosaik.primitives.ids import PeerId
 
 __all__ = [
     "MAX_FIRST_FRAME",

@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Mapping
 from typing import Final
 
-from mosaik.primitives.errors import DialCause, DialError, LinkClosed, ProtocolViolation
+from mosaik.errors import DialCause, DialError, LinkClosed, ProtocolViolation
 from mosaik.transport.contract import CloseReason
 
 __all__ = ["combined", "connect_error", "handshake_error", "lookup_error"]

@@ -11,8 +11,8 @@ import os
 import struct
 from typing import Final, NamedTuple
 
-from mosaik.primitives.digest import DIGEST_SIZE, Digest, PeerId
-from mosaik.primitives.errors import ConfigError, ProtocolViolation
+from mosaik.errors import ConfigError, ProtocolViolation
+from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 
 __all__ = [
     "CLOSE",

@@ -13,11 +13,11 @@ import warnings
 from pathlib import Path
 from typing import Final, Self
 
-from mosaik.primitives.digest import DIGEST_SIZE, PeerId
-from mosaik.primitives.errors import IdentityError
-from mosaik.primitives.file_lock import FileLock, Held
+from mosaik._util.file_lock import FileLock, Held
+from mosaik._util.secret_file import FileAccess
+from mosaik.errors import IdentityError
+from mosaik.primitives.ids import DIGEST_SIZE, PeerId
 from mosaik.primitives.peer import SecretKey
-from mosaik.primitives.secret_file import FileAccess
 
 __all__ = ["DirectoryLock", "Identity", "read_key_file", "write_key_file"]
 

@@ -15,9 +15,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import CodecError, FrameTooLarge, LinkClosed, ProtocolViolation
-from mosaik.primitives.quiet import QuietLog
+from mosaik._util.logging import QuietLog
+from mosaik.errors import CodecError, FrameTooLarge, LinkClosed, ProtocolViolation
+from mosaik.primitives.ids import PeerId
 from mosaik.transport.contract import MAX_FRAME, CloseReason
 
 __all__ = ["BaseLink"]

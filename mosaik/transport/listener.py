@@ -12,7 +12,7 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
-from mosaik.primitives.descriptors import track_loop, track_socket, tracking
+from mosaik._util.descriptors import track_loop, track_socket, tracking
 
 __all__ = ["Listener"]
 

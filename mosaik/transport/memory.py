@@ -13,8 +13,8 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable
 from typing import NamedTuple
 
-from mosaik.primitives.digest import Digest, PeerId
-from mosaik.primitives.errors import BindError, DialCause, DialError
+from mosaik.errors import BindError, DialCause, DialError
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport.contract import CloseReason, Link
 from mosaik.transport.link import BaseLink

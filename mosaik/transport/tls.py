@@ -28,9 +28,9 @@ from collections.abc import Callable, Container, Sequence
 from ipaddress import ip_address
 from typing import Final
 
-from mosaik.primitives.descriptors import new_socket
-from mosaik.primitives.digest import Digest, PeerId
-from mosaik.primitives.errors import (
+from mosaik._util.descriptors import new_socket
+from mosaik._util.logging import QuietLog
+from mosaik.errors import (
     BindError,
     ConfigError,
     DialCause,
@@ -38,8 +38,8 @@ from mosaik.primitives.errors import (
     LinkClosed,
     ProtocolViolation,
 )
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
-from mosaik.primitives.quiet import QuietLog
 from mosaik.transport.address import HostPort, require_own, source_of
 from mosaik.transport.announce import OwnAddresses
 from mosaik.transport.certificates import client_context, peer_of, server_context

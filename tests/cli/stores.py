@@ -13,7 +13,7 @@ import pytest
 from mosaik.cli import main
 from mosaik.primitives.entry import HEADER_SIZE, split_sealed
 from mosaik.storage import open_storage
-from mosaik.storage.rows import HEAD_SIZE
+from mosaik.storage.store.format.segments import HEAD_SIZE
 from tests.storage.stores import place_of, require, url_of
 from tests.storage.support import PEER
 from tests.storage.test_transfer import founded

@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 
-from mosaik.primitives.durable import Anchor, HardState, WriteBatch
 from mosaik.primitives.entry import Entry, EntryKind, seal
+from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
 from mosaik.primitives.membership import (
     Configuration,
     Member,

@@ -7,8 +7,8 @@ import json
 import pytest
 
 from mosaik.cli.app import main
-from mosaik.cli.check import template_of
-from mosaik.primitives.errors import ConfigError
+from mosaik.cli.storage.check import template_of
+from mosaik.errors import ConfigError
 
 
 def test_a_card_says_which_marks_are_earned(capsys: pytest.CaptureFixture[str]) -> None:

@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
+from mosaik.admin.copy import read_head
 from mosaik.cli import main
-from mosaik.primitives.durable import HardState, WriteBatch
-from mosaik.primitives.errors import StorageFull
+from mosaik.errors import StorageFull
+from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.storage import open_existing, open_storage
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.transfer import read_head
+from mosaik.storage.store.store import EngineEnvironment
 from mosaik.transport.identity import Identity
 from tests.cli.stores import damage, lose_last_row, lose_log, made, said
 from tests.storage.stores import url_of
@@ -171,7 +171,7 @@ def test_ctrl_c_while_it_is_read_back_leaves_it_quarantined(
     def interrupting(what: str, _: int | None) -> Generator[Callable[[int], None]]:
         yield lambda _: signal.raise_signal(signal.SIGINT) if what == "reading it back" else None
 
-    monkeypatch.setattr("mosaik.cli.log_restore.counting", interrupting)
+    monkeypatch.setattr("mosaik.cli.log.restore.counting", interrupting)
     assert main(["log", "restore", str(file), target]) == 130
     assert "is not finished" in capsys.readouterr().err
     (log,) = said(capsys, "log", "inspect", target, status=1)["logs"]
@@ -195,7 +195,7 @@ def test_sigterm_leaves_no_backup_behind(
         signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
         with monkeypatch.context() as patch:
-            patch.setattr("mosaik.cli.log_backup.counting", ending)
+            patch.setattr("mosaik.cli.log.backup.counting", ending)
             assert main(["log", "backup", url, str(place / "file")]) == 130
         assert signal.getsignal(signal.SIGTERM) is signal.SIG_IGN
     finally:

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from mosaik.admin.copy import LogHead, copy_log, read_head
 from mosaik.cli import main
 from mosaik.storage import GroupLog, StorageEnvironment, open_existing, open_storage
-from mosaik.storage.transfer import LogHead, copy_log, read_head
 from tests.cli.stores import damage, lose_last_row, lose_log, made, said
 from tests.storage import foreign
 from tests.storage.stores import url_of
@@ -196,7 +196,7 @@ def test_ctrl_c_leaves_a_copy_that_can_be_removed(
         yield lambda _: signal.raise_signal(signal.SIGINT)
 
     with monkeypatch.context() as patch:
-        patch.setattr("mosaik.cli.log_copy.counting", interrupting)
+        patch.setattr("mosaik.cli.log.copy.counting", interrupting)
         assert main(["log", "copy", source, target]) == 130
     assert "Remove it before the next attempt" in capsys.readouterr().err
     (log,) = said(capsys, "log", "inspect", target, status=1)["logs"]
@@ -221,7 +221,7 @@ def test_ctrl_c_at_any_moment_leaves_every_log_quarantined(
         # The first log is done when this is called.
         yield lambda _: signal.raise_signal(signal.SIGINT) if what == phase else None
 
-    monkeypatch.setattr("mosaik.cli.log_copy.counting", interrupting)
+    monkeypatch.setattr("mosaik.cli.log.copy.counting", interrupting)
     assert main(["log", "copy", source, target]) == 130
     assert "is not finished: start no node on it" in capsys.readouterr().err
     logs = said(capsys, "log", "inspect", target, status=1)["logs"]
@@ -238,7 +238,7 @@ def test_a_copy_that_differs_is_found(
         new.log(IDENTITY).truncate(1000)
         return head
 
-    monkeypatch.setattr("mosaik.cli.log_copy.copy_log", shortened)
+    monkeypatch.setattr("mosaik.cli.log.copy.copy_log", shortened)
     message = refused(capsys, source, target)
     assert "differs from its source" in message
     assert "is not finished" in message

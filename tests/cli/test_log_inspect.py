@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from mosaik.cli import main
-from mosaik.cli.table import field_lines, printable
+from mosaik.cli.output import field_lines, printable
 from mosaik.storage import open_storage
-from mosaik.storage.lock import StoreLock
 from mosaik.storage.registry import storage_size
+from mosaik.storage.store.open import StoreLock
 from tests.cli.stores import lose_last_row, made, said
 from tests.storage.stores import place_of
 from tests.storage.support import PEER, identity

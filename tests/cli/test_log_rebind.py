@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from mosaik.cli import main
+from mosaik.errors import StorageMismatch
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.groups.config import GroupConfig
 from mosaik.machines import Counter
-from mosaik.primitives.codec import Codec
+from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind, seal
-from mosaik.primitives.errors import StorageMismatch
 from mosaik.storage import LogIdentity, list_backends, open_storage
 from mosaik.tickets import Es256SigningKey
 from mosaik.transport.identity import Identity

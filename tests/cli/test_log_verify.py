@@ -14,11 +14,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from mosaik.admin.copy import begin_log, read_head
 from mosaik.cli import main
-from mosaik.cli.payload import decoded, shown
+from mosaik.cli.log.payload import decoded, shown
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.storage import open_storage
-from mosaik.storage.transfer import begin_log, read_head
 from tests.cli.stores import damage, lose_log, made, said
 from tests.storage.support import PEER, entries, identity
 from tests.storage.test_transfer import IDENTITY

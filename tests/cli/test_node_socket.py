@@ -15,13 +15,15 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from mosaik.cli import main, node_server, node_wire
-from mosaik.cli.node_ask import _lines, _report, _write
-from mosaik.cli.node_server import serving_operator
-from mosaik.cli.node_socket import NAME, connected_socket, listening_socket
-from mosaik.cli.node_wire import NodeReport
-from mosaik.groups.inspection import GroupReport, LogReport, MemberReport
-from mosaik.primitives.errors import DialError, IdentityError, StorageUnavailable
+from mosaik.cli import main
+from mosaik.cli.node.status import _lines, _report, _write
+from mosaik.errors import DialError, IdentityError, StorageUnavailable
+from mosaik.groups.status import GroupReport, LogReport, MemberReport
+from mosaik.operator import protocol
+from mosaik.operator import server as node_server
+from mosaik.operator.protocol import NodeReport
+from mosaik.operator.server import serving_operator
+from mosaik.operator.socket import NAME, connected_socket, listening_socket
 from tests.storage.support import PEER
 
 Capsys = pytest.CaptureFixture[str]
@@ -269,7 +271,7 @@ async def test_another_user_s_socket_is_neither_replaced_nor_asked(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     listening_socket(directory).close()
-    monkeypatch.setattr("mosaik.cli.node_socket._owner", somebody)
+    monkeypatch.setattr("mosaik.operator.socket._owner", somebody)
     with pytest.raises(IdentityError, match="belongs to user 12345"):
         async with served(directory, Group()):
             pass
@@ -282,7 +284,7 @@ async def test_a_socket_that_another_user_serves_is_not_believed(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with served(directory, Group()):
-        monkeypatch.setattr("mosaik.cli.node_socket.peer_uid", somebody)
+        monkeypatch.setattr("mosaik.operator.socket.peer_uid", somebody)
         with pytest.raises(DialError, match="a process of user 12345 answers"):
             connected_socket(directory)
 
@@ -344,11 +346,11 @@ def test_a_listener_that_says_nonsense_is_named(tmp_path: Path) -> None:
         finally:
             server.close()
 
-    frame = node_wire.frame
+    frame = protocol.frame
     for nonsense, message in [
         (b"\xff\xff\xff\xff\x02", "a frame of 4294967295 bytes"),
-        (frame(node_wire.Kind.VALUE, b"{}") + frame(node_wire.Kind.END), "does not understand"),
-        (frame(node_wire.Kind.END), "does not understand"),
+        (frame(protocol.Kind.VALUE, b"{}") + frame(protocol.Kind.END), "does not understand"),
+        (frame(protocol.Kind.END), "does not understand"),
         (b"\0\0\0\0\x09", "ended before"),
         (b"", "ended before"),
     ]:
@@ -395,7 +397,7 @@ async def test_who_is_asked_no_more_while_we_connect_is_let_go(
         assert may_connect.wait(10)
         return ours
 
-    monkeypatch.setattr(node_wire, "connected_socket", connect_late)
+    monkeypatch.setattr(protocol, "connected_socket", connect_late)
     asking = asyncio.create_task(_report(tmp_path))
     await asyncio.to_thread(begun.wait)
     asking.cancel()

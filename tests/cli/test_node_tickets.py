@@ -13,7 +13,7 @@ import pytest
 
 from mosaik.config import GroupSection
 from mosaik.discovery.node_tickets import NodeTickets
-from mosaik.primitives.errors import ConfigError
+from mosaik.errors import ConfigError
 from mosaik.tickets import Es256SigningKey, JwtTicketBuilder, load_verifying_key
 from tests.discovery.conftest import Net, Node
 from tests.storage.stores import ROOT
@@ -126,7 +126,7 @@ def test_one_file_holds_one_key(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_reader_that_reads_no_more_keeps_no_node_from_ending() -> None:
     program = (
-        "from mosaik.cli.events import EventWriter\n"
+        "from mosaik.cli.node.stdio import EventWriter\n"
         "writer = EventWriter()\n"
         "for number in range(100_000): writer.report('event', number=number)\n"
         "writer.close()\n"

@@ -7,10 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik.cli.log_dump import _fields
-from mosaik.cli.payload import shown
+from mosaik.cli.log.dump import _fields
+from mosaik.cli.log.payload import shown
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.session import SessionHeader, SessionOp, wrap
+from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 
 COMMAND = msgspec.msgpack.encode(["Insert", "colour", "red"])
 TEXT = '["Insert","colour","red"]'

@@ -15,23 +15,25 @@ from typing import Any
 
 import pytest
 
+from mosaik.admin.force_new import plan as recovery
+from mosaik.admin.force_new import survey
+from mosaik.admin.force_new.plan import apply_plan, make_plan, plan_from_bytes, plan_to_bytes
+from mosaik.admin.offline import opened_closed
 from mosaik.cli import main
-from mosaik.primitives.cursor import Cursor
-from mosaik.primitives.durable import Anchor, WriteBatch
+from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
 from mosaik.primitives.entry import EntryKind
-from mosaik.primitives.errors import ConfigError, CorruptEntry, StorageMismatch
+from mosaik.primitives.hard_state import Anchor, WriteBatch
 from mosaik.primitives.membership import (
     Member,
     Replica,
     Role,
     configuration_codec,
 )
-from mosaik.storage import StorageEnvironment, open_storage, recovery, survivors
-from mosaik.storage.closed import opened_closed
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.recovery import apply_plan, make_plan, plan_from_bytes, plan_to_bytes
-from mosaik.storage.sql import SqliteEngine
-from mosaik.storage.watermark import Watermark
+from mosaik.primitives.position import Cursor
+from mosaik.storage import StorageEnvironment, open_storage
+from mosaik.storage.backends.sql.sqlite import SqliteEngine
+from mosaik.storage.store.format.watermark import Watermark
+from mosaik.storage.store.store import EngineEnvironment
 from tests.cli.stores import damage, said
 from tests.cli.survivors import HISTORY, contents, replica, survivor, url_of
 from tests.consensus.transcript import Transcript
@@ -402,7 +404,7 @@ def lie_elsewhere(monkeypatch: pytest.MonkeyPatch, held: Mapping[str, str]) -> N
     def elsewhere(url: str) -> AbstractContextManager[StorageEnvironment]:
         return opened_closed(held[url])
 
-    for module in (recovery, survivors):
+    for module in (recovery, survey):
         monkeypatch.setattr(module, "opened_closed", elsewhere)
 
 

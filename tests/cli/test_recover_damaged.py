@@ -8,11 +8,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from mosaik.admin.force_new.plan import apply_plan, make_plan
 from mosaik.cli import main
-from mosaik.groups.opening import recover
-from mosaik.primitives.durable import WriteBatch
+from mosaik.errors import ConfigError
+from mosaik.groups.runtime.log.open import recover
 from mosaik.primitives.entry import EntryKind, seal
-from mosaik.primitives.errors import ConfigError
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import (
     Configuration,
     Member,
@@ -20,7 +21,6 @@ from mosaik.primitives.membership import (
     configuration_codec,
 )
 from mosaik.storage import Mendable, open_storage
-from mosaik.storage.recovery import apply_plan, make_plan
 from tests.cli.stores import damage
 from tests.cli.survivors import contents, damaged_since, replica, survivor
 from tests.storage.support import end_of, entries, identity

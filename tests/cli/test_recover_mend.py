@@ -9,10 +9,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from mosaik.admin.force_new.plan import make_plan
 from mosaik.cli import main
-from mosaik.primitives.durable import WriteBatch
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import open_storage
-from mosaik.storage.recovery import make_plan
 from tests.cli.stores import damage
 from tests.cli.survivors import contents, replica, survivor
 from tests.storage.support import end_of, entries, identity

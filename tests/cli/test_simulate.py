@@ -14,11 +14,11 @@ from typing import Any, Final
 
 import pytest
 
-from mosaik.cli import counting, main
-from mosaik.groups.outcome import Pending
-from mosaik.groups.reads import Reads, answer
+from mosaik.cli import main, output
+from mosaik.groups.results import Pending
+from mosaik.groups.runtime.reads import Reads, answer
 from mosaik.testing.simulation import Property, run_seed
-from mosaik.testing.simulation.scratch import SCRATCH
+from mosaik.testing.simulation.world.scratch import SCRATCH
 
 Capsys = pytest.CaptureFixture[str]
 #: Seeds take their time on a slow machine.
@@ -82,7 +82,7 @@ def test_what_is_broken_is_shrunk_and_can_be_seen_again(
         answer(reads._answer, query, pending)
 
     monkeypatch.setattr(Reads, "ask", at_once)
-    monkeypatch.setattr(counting, "_PAUSE", 0.0)
+    monkeypatch.setattr(output, "_PAUSE", 0.0)
     first = next(seed for seed in range(20) if run_seed(seed).violation)
     status, out, err = run("--seeds", "2", "--seed", str(first), "--workers", "1", "--json")
     assert status == 1
@@ -151,7 +151,7 @@ def test_who_is_interrupted_ends_without_the_seeds_under_way() -> None:
 ENDLESS: Final = """
 import multiprocessing, signal, sys, threading
 from mosaik.testing.simulation import run_seeds
-from mosaik.testing.simulation.scratch import scratch_directory
+from mosaik.testing.simulation.world.scratch import scratch_directory
 
 signal.signal(signal.SIGTERM, lambda *_: None)  # which workers are not to inherit
 under_way = multiprocessing.get_context("fork").Barrier(3)

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from mosaik.cli import main
-from mosaik.cli.storage_bench import Measured, _quantile, advice
-from mosaik.storage import shared
-from mosaik.storage.measure import BareFile
+from mosaik.cli.storage.bench import Measured, _quantile, advice
+from mosaik.storage.store import pool
+from mosaik.testing.storage.bench import BareFile
 from tests.cli.stores import made, said
 from tests.storage.stores import require
 
@@ -40,7 +40,7 @@ def test_every_durable_backend_is_measured_beside_a_file(tmp_path: Path, capsys:
         assert (each["of_file"] == 1) is (each["store"] == "bare file")
     assert found["advice"].endswith(".")
     assert not list(tmp_path.iterdir())
-    assert not shared._table, "every store is closed"
+    assert not pool._table, "every store is closed"
 
 
 def test_a_url_s_options_count_and_its_store_is_not_touched(tmp_path: Path, capsys: Capsys) -> None:
@@ -85,7 +85,7 @@ def test_ctrl_c_leaves_nothing_behind(
     def interrupting(*_: object) -> Generator[Callable[[int], None]]:
         yield lambda _: signal.raise_signal(signal.SIGINT)
 
-    monkeypatch.setattr("mosaik.cli.storage_bench.counting", interrupting)
+    monkeypatch.setattr("mosaik.cli.storage.bench.counting", interrupting)
     arguments = ["storage", "bench", "sqlite", "--directory", str(tmp_path), "--seconds", "0.01"]
     assert main(arguments) == 130
     assert not list(tmp_path.iterdir())

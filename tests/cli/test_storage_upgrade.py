@@ -21,7 +21,7 @@ Capsys = pytest.CaptureFixture[str]
 @pytest.fixture
 def tomorrow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Makes this process the mosaik of tomorrow, which knows one revision more; where its scripts are."""
-    from mosaik.storage import schema
+    from mosaik.storage.backends.sql import schema
 
     scripts = tmp_path / "migrations"
     shutil.copytree(schema.migrations(), scripts)

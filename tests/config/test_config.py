@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from mosaik.config import Config, ConsensusSection
+from mosaik.errors import ConfigError
 from mosaik.groups.config import ConsensusConfig
-from mosaik.primitives.errors import ConfigError
 
 FILE = """
 [network]

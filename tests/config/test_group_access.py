@@ -11,9 +11,9 @@ import pytest
 
 from mosaik import GroupKey, Network
 from mosaik.cli import main
-from mosaik.cli.node_socket import NAME, listening_socket
 from mosaik.config import Config
-from mosaik.primitives.errors import ConfigError, IdentityError
+from mosaik.errors import ConfigError, IdentityError
+from mosaik.operator.socket import NAME, listening_socket
 from mosaik.primitives.peer import SecretKey
 from mosaik.tickets import EdDsaSigningKey, load_signing_key, load_verifying_key
 from mosaik.transport.identity import read_key_file, write_key_file

@@ -11,9 +11,11 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from mosaik.consensus import Received, reads, replication, step
-from mosaik.consensus.core import Core
+from mosaik.consensus import Received, step
 from mosaik.consensus.messages import AppendReply, Envelope, ReadIndex, Target
+from mosaik.consensus.raft import leader as replication
+from mosaik.consensus.raft import read_index as reads
+from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica
 from tests.consensus.simulation import Violation
 from tests.consensus.transcript import Transcript

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 
 from mosaik.consensus import Effects, Input, Notice, View
-from mosaik.consensus.clock import STEP_AFTER
+from mosaik.consensus.state.log_time import STEP_AFTER
 from tests.consensus.simulation.node import SimNode
 from tests.consensus.transcript import Transcript
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.consensus import floors
-from mosaik.consensus.core import Core
+from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.state.core import Core
 from tests.consensus.mutants import counts_old_terms, ignores_the_term_of_the_commit
 from tests.consensus.simulation import Property, Violation
 from tests.consensus.transcript import Transcript, commands_of

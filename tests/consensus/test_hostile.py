@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from mosaik.consensus import Envelope, Notice, Received, following
+from mosaik.consensus import Envelope, Notice, Received
 from mosaik.consensus.messages import (
     AnyBody,
     AppendEntries,
@@ -22,10 +22,10 @@ from mosaik.consensus.messages import (
     VoteRequest,
     envelope_codec,
 )
-from mosaik.primitives.cursor import MAX_COUNT, Cursor
-from mosaik.primitives.durable import Anchor
+from mosaik.consensus.raft import follower as following
+from mosaik.errors import CodecError, MosaikError
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.errors import CodecError, MosaikError
+from mosaik.primitives.hard_state import Anchor
 from mosaik.primitives.membership import (
     Configuration,
     Member,
@@ -33,6 +33,7 @@ from mosaik.primitives.membership import (
     Role,
     configuration_codec,
 )
+from mosaik.primitives.position import MAX_COUNT, Cursor
 from tests.consensus.rules.world import status
 from tests.consensus.simulation import Property
 from tests.consensus.simulation.node import SimNode

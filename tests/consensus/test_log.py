@@ -7,9 +7,9 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mosaik.consensus.log import Log
-from mosaik.primitives.durable import Anchor
+from mosaik.consensus.state.log import Log
 from mosaik.primitives.entry import Entry, EntryKind, seal
+from mosaik.primitives.hard_state import Anchor
 
 KEEP_ENTRIES, KEEP_BYTES = 8, 600
 

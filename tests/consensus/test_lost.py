@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from mosaik.consensus import lost
-from mosaik.consensus.core import Core
+from mosaik.consensus.faults import volatile as lost
+from mosaik.consensus.state.core import Core
 from tests.consensus.rules.world import core_of
 from tests.consensus.transcript import Transcript
 

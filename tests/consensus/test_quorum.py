@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 
-from mosaik.consensus.quorum import Outcome, committed_index, has_majority, vote_outcome
+from mosaik.consensus.state.quorum import Outcome, committed_index, has_majority, vote_outcome
 from mosaik.primitives.membership import Replica
 
 

@@ -15,10 +15,13 @@ from typing import Final
 import msgspec
 import pytest
 
-from mosaik.consensus import LAST_VOTER, Done, changes, genesis, leaving, step
-from mosaik.consensus.core import Core
-from mosaik.consensus.landmarks import Landmarks
+from mosaik.consensus import LAST_VOTER, Done, step
+from mosaik.consensus.membership import bootstrap as genesis
+from mosaik.consensus.membership import leave as leaving
+from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import JoinRequest
+from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.log_summary import Landmarks
 from mosaik.primitives.membership import Configuration, Member, Replica, Role
 from tests.consensus.recorded import Case, Group, State, Why, cases, chapters, needed, wished
 from tests.consensus.recorded.changes import ALL_VOTERS_GONE

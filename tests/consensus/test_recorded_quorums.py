@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 import pytest
 
-from mosaik.consensus.quorum import Outcome, committed_index, vote_outcome
+from mosaik.consensus.state.quorum import Outcome, committed_index, vote_outcome
 from mosaik.primitives.membership import Replica
 
 ROOT = Path(__file__).resolve().parent.parent.parent

@@ -5,11 +5,14 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from mosaik.consensus import Envelope, Received, changes, floors, leaving
-from mosaik.consensus.core import Core
+from mosaik.consensus import Envelope, Received
+from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.membership import leave as leaving
+from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import Phase, Status, Target
-from mosaik.primitives.cursor import Cursor
+from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Role
+from mosaik.primitives.position import Cursor
 from tests.consensus.simulation import Property, Violation
 from tests.consensus.transcript import Transcript
 

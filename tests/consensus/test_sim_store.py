@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from mosaik.primitives.durable import Anchor, HardState, WriteBatch
 from mosaik.primitives.entry import Entry, EntryKind, seal
+from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
 from mosaik.primitives.membership import Replica
-from mosaik.testing.simulation.rules.store import PlainStore
+from mosaik.testing.simulation.checks.store import PlainStore
 from tests.consensus.simulation import Property, Violation
 
 STORE = b"s" * 16

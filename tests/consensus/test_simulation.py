@@ -13,9 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.consensus import Submit, election, step
-from mosaik.consensus.core import Core
-from mosaik.consensus.progress import Progress
+from mosaik.consensus import Submit, step
+from mosaik.consensus.raft import election
+from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.progress import Progress
 from tests.consensus.mutants import counts_old_terms, scenarios
 from tests.consensus.mutants.registry import nothing
 from tests.consensus.simulation import Property, Scenario, Simulation, Violation

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from mosaik.consensus import election, suspect
-from mosaik.consensus.core import Core
+from mosaik.consensus.faults import corrupt_tail as suspect
 from mosaik.consensus.messages import VoteRequest
+from mosaik.consensus.raft import election
+from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica
 from tests.consensus.simulation import Property, Violation
 from tests.consensus.simulation.node import SimNode

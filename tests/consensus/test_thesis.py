@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from mosaik.consensus.core import Core
+from mosaik.consensus.state.core import Core
 from tests.consensus.rules.registry import Edit
 from tests.consensus.transcript import Transcript
 

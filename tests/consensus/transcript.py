@@ -45,7 +45,7 @@ from mosaik.consensus import (
     Write,
 )
 from mosaik.consensus import messages as m
-from mosaik.testing.simulation.rules.store import PlainStore
+from mosaik.testing.simulation.checks.store import PlainStore
 from tests.consensus.simulation import NodePlan, Property, Scenario, Simulation
 from tests.consensus.simulation.node import SimNode
 

@@ -10,9 +10,9 @@ import pytest
 
 from mosaik.demo.load import Load
 from mosaik.demo.records import Record, generations
+from mosaik.errors import ApplyError, MosaikError, Offline, OutcomeUnknown
 from mosaik.groups import Pending
-from mosaik.primitives.cursor import Applied
-from mosaik.primitives.errors import ApplyError, MosaikError, Offline, OutcomeUnknown
+from mosaik.primitives.position import Applied
 
 Answer = Callable[[int, str], Applied[Any] | MosaikError]
 

@@ -11,8 +11,8 @@ import pytest
 
 from mosaik.demo.report import Report
 from mosaik.demo.run import PATIENCE, DemoStalled, Options, _Killer
-from mosaik.testing.simulation.loop import VirtualLoop
-from mosaik.testing.simulation.scheduler import Scheduler
+from mosaik.testing.simulation.world.loop import VirtualLoop
+from mosaik.testing.simulation.world.scheduler import Scheduler
 
 COUNT = 40
 

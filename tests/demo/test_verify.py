@@ -10,10 +10,10 @@ from mosaik.demo.load import Ledger
 from mosaik.demo.records import Record, generations, library_records, line_records
 from mosaik.demo.run import store_of_each_node
 from mosaik.demo.verify import Findings, check_answers, check_log, check_logs_equal, check_state
+from mosaik.errors import ConfigError
 from mosaik.machines import Map
-from mosaik.primitives.codec import Codec
+from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal, unseal
-from mosaik.primitives.errors import ConfigError
 
 Log = list[Entry[Any]]
 codec: Codec[Any] = Codec(Map(str, str).command_type)

@@ -11,7 +11,7 @@ import pytest
 
 from mosaik.discovery import Discovery, DiscoveryConfig
 from mosaik.discovery.wire import PROTOCOL, Message, codec
-from mosaik.primitives.digest import Digest, PeerId
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.transport import Link, MemoryHub, MemoryTransport
 from tests.waiting import turns, until

@@ -6,8 +6,8 @@ import pytest
 
 from mosaik.discovery.catalog import Registry, Tombstone, Verdict
 from mosaik.discovery.config import DiscoveryConfig
-from mosaik.primitives.digest import Digest, PeerId
-from mosaik.primitives.errors import ConfigError
+from mosaik.errors import ConfigError
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 
 NETWORK = Digest("tests")

@@ -12,9 +12,9 @@ import pytest
 from mosaik import Network
 from mosaik.discovery import DiscoveryConfig
 from mosaik.discovery.dial_log import DialLog
-from mosaik.primitives.errors import DialCause, DialError
+from mosaik.errors import DialCause, DialError
 from mosaik.primitives.peer import SecretKey
-from mosaik.testing.ports import free_ports
+from mosaik.testing.processes.ports import free_ports
 from mosaik.transport import lookup
 from tests.waiting import until
 

@@ -22,8 +22,8 @@ from mosaik.discovery import (
 from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.neighbour import Neighbour
 from mosaik.discovery.wire import PROTOCOL
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import CodecError, DialError
+from mosaik.errors import CodecError, DialError
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import MAX_TICKETS_OF_CLASS, SecretKey
 from mosaik.primitives.ticket import Ticket
 from mosaik.transport import Link

@@ -16,7 +16,7 @@ from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.neighbour import Neighbour
 from mosaik.discovery.wire import CatalogEnd, Departed, Departure, Entries, Pull
 from mosaik.primitives import peer as peers
-from mosaik.primitives.digest import Digest, PeerId
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.transport import CloseReason
 from mosaik.transport.memory import MemoryLink

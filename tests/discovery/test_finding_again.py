@@ -10,7 +10,7 @@ import pytest
 
 from mosaik.discovery import Discovery, DiscoveryConfig, discovery
 from mosaik.discovery.address_book import MOST, AddressBook
-from mosaik.primitives.digest import Digest, PeerId
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.transport import TlsTransport, lookup
 from mosaik.transport.address import HostPort

@@ -9,7 +9,7 @@ import pytest
 from mosaik.discovery import DiscoveryConfig
 from mosaik.discovery.pacing import SENDERS_SHARE, Budget, News, Outbox
 from mosaik.discovery.wire import Departure
-from mosaik.primitives.digest import PeerId
+from mosaik.primitives.ids import PeerId
 
 CONFIG = DiscoveryConfig(max_peers=100, max_bytes=100_000)
 ONE, TWO, THREE = (PeerId.from_bytes(bytes([n]) * 32) for n in range(3))

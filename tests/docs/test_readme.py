@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.testing.ports import free_ports
+from mosaik.testing.processes.ports import free_ports
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
-from mosaik.primitives.codec import Codec
+from mosaik.primitives.encoding.codec import Codec
 
 __all__ = ["encodings"]
 

@@ -9,10 +9,10 @@ from typing import Any, Final, cast
 
 from mosaik.consensus import envelope_codec
 from mosaik.discovery import wire as discovery
-from mosaik.groups.wire import bond_codec, end_codec, start_codec
+from mosaik.errors import LinkClosed, ProtocolViolation
+from mosaik.groups.bonds.wire import bond_codec, end_codec, start_codec
 from mosaik.primitives import peer as peers
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import LinkClosed, ProtocolViolation
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.tickets import Expiration, Jwt, Ticket
 from mosaik.transport.address import HostPort
@@ -201,7 +201,7 @@ def tokens() -> Iterator[bytes]:
     yield b'{"alg":"HS256","typ":"JWT","kid":"a"}'
 
 
-CODEC: Final = ("mosaik.primitives.codec", "mosaik.primitives.digest")
+CODEC: Final = ("mosaik.primitives.encoding.codec", "mosaik.primitives.ids")
 
 TARGETS: Final = {
     "bond": Target(lambda: encodings(bond_codec), (there_and_back(bond_codec),), CODEC),

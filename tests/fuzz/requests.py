@@ -8,10 +8,10 @@ from collections.abc import AsyncGenerator
 from functools import cache
 from typing import Any, Final, cast
 
-from mosaik.cli.node_server import _Desk
-from mosaik.cli.node_wire import _HEAD, MAX_REQUEST, Kind, frame
-from mosaik.groups.inspection import GroupReport
-from mosaik.primitives.errors import StorageUnavailable
+from mosaik.errors import StorageUnavailable
+from mosaik.groups.status import GroupReport
+from mosaik.operator.protocol import _HEAD, MAX_REQUEST, Kind, frame
+from mosaik.operator.server import _Desk
 from tests.fuzz.network import loop
 from tests.fuzz.target import Target
 
@@ -72,6 +72,6 @@ TARGETS: Final = {
     "request": Target(
         lambda: [b'{"op":"inspect"}\n', b'{"op":"backup"}\n'],
         (ask,),
-        ("mosaik.cli.node_server", "mosaik.cli.node_wire"),
+        ("mosaik.operator.server", "mosaik.operator.protocol"),
     )
 }

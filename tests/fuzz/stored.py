@@ -13,18 +13,22 @@ from zlib import crc32
 
 from blake3 import blake3
 
-from mosaik.cli.payload import shown
+from mosaik.admin import backup
+from mosaik.admin.copy import LogHead
+from mosaik.admin.force_new import plan as recovery
+from mosaik.cli.log.payload import shown
 from mosaik.config import Config
+from mosaik.errors import CodecError, MosaikError
 from mosaik.groups import ConsensusConfig, GroupKey
-from mosaik.primitives.codec import Codec
-from mosaik.primitives.durable import Anchor, HardState, hard_state_codec
+from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind, join_sealed, seal, split_sealed
-from mosaik.primitives.errors import CodecError, MosaikError
+from mosaik.primitives.hard_state import Anchor, HardState, hard_state_codec
 from mosaik.primitives.membership import configuration_codec
-from mosaik.primitives.session import SessionHeader, SessionOp, unwrap, wrap
-from mosaik.storage import backup, record, recovery, rocksdb_records, rows, sqlite_wal, watermark
+from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap, wrap
+from mosaik.storage.backends.rocksdb import wal as rocksdb_records
+from mosaik.storage.backends.sql import sqlite_wal
 from mosaik.storage.contract import LogIdentity, SyncMode
-from mosaik.storage.transfer import LogHead
+from mosaik.storage.store.format import metadata, segments, watermark
 from mosaik.storage.url import StorageURL
 from mosaik.tickets import load_signing_key, load_verifying_key
 from mosaik.transport.identity import read_key_file
@@ -83,23 +87,23 @@ def in_rows(data: bytes) -> None:
     run = split_sealed(blob)
     if not run:
         return
-    [row, *_] = rows.pack(run, [entry.sealed for entry in run])
+    [row, *_] = segments.pack(run, [entry.sealed for entry in run])
     one_row(row.first, row.blob)
-    one_row(row.first, row.blob[: rows.HEAD_SIZE] + data)
+    one_row(row.first, row.blob[: segments.HEAD_SIZE] + data)
 
 
 def one_row(first: int, blob: bytes) -> None:
     def read(start: int, end: int, limit: int) -> list[tuple[int, bytes]]:
         return [(first, blob)]
 
-    good, last = rows.good_prefix(first, blob)
+    good, last = segments.good_prefix(first, blob)
     found: list[Entry[Any]] = (
-        list(rows.read(read, first, good.index, 1 << 20, None)) if good else []
+        list(segments.read(read, first, good.index, 1 << 20, None)) if good else []
     )
     assert [entry.index for entry in found] == list(range(first, first + len(found)))
     assert good is None or found[-1] == good
     for index in (first, last, last + 1):
-        assert rows.find(read, index).entry.index == index
+        assert segments.find(read, index).entry.index == index
 
 
 def runs() -> Iterator[bytes]:
@@ -122,10 +126,13 @@ def runs() -> Iterator[bytes]:
 # -- records, watermark, and SQLite's and RocksDB's files ------------------------------------------
 
 
-def record_of(codec: record.RecordCodec[Any], *, mend: bool) -> Any:
+def record_of(codec: metadata.RecordCodec[Any], *, mend: bool) -> Any:
     def check(data: bytes) -> None:
         if mend:
-            data = struct.pack(">HI", record.FORMAT, record._checksum(record.FORMAT, data)) + data
+            data = (
+                struct.pack(">HI", metadata.FORMAT, metadata._checksum(metadata.FORMAT, data))
+                + data
+            )
         value = codec.decode(data, url="a store")
         assert codec.decode(codec.encode(value), url="a store") == value
 
@@ -303,34 +310,34 @@ TARGETS: Final = {
         runs,
         (read_run, read_run_mended, session, in_rows),
         (
-            *("mosaik.primitives.entry", "mosaik.primitives.session"),
-            *("mosaik.storage.rows", "mosaik.cli.payload"),
+            *("mosaik.primitives.entry", "mosaik.primitives.session_header"),
+            *("mosaik.storage.store.format.segments", "mosaik.cli.log.payload"),
         ),
     ),
     "records": Target(
         lambda: [
-            *encodings(record.store_record._codec),
-            *encodings(record.log_record._codec),
+            *encodings(metadata.store_record._codec),
+            *encodings(metadata.log_record._codec),
             *encodings(hard_state_codec),
             *encodings(configuration_codec),
         ],
         (
-            record_of(record.store_record, mend=False),
-            record_of(record.store_record, mend=True),
-            record_of(record.log_record, mend=True),
+            record_of(metadata.store_record, mend=False),
+            record_of(metadata.store_record, mend=True),
+            record_of(metadata.log_record, mend=True),
             there_and_back(hard_state_codec),
             there_and_back(configuration_codec),
         ),
-        ("mosaik.primitives.codec", "mosaik.storage.record"),
+        ("mosaik.primitives.encoding.codec", "mosaik.storage.store.format.metadata"),
     ),
-    "watermark": Target(slots, (marks, marks_mended), ("mosaik.storage.watermark",)),
+    "watermark": Target(slots, (marks, marks_mended), ("mosaik.storage.store.format.watermark",)),
     "engines": Target(
         wals,
         (wal, wal_mended, rocksdb_records._stop),
-        ("mosaik.storage.sqlite_wal", "mosaik.storage.rocksdb_records"),
+        ("mosaik.storage.backends.sql.sqlite_wal", "mosaik.storage.backends.rocksdb.wal"),
     ),
     "backup": Target(
-        backups, (restore, restore_mended), ("mosaik.storage.backup", "mosaik.primitives.entry")
+        backups, (restore, restore_mended), ("mosaik.admin.backup", "mosaik.primitives.entry")
     ),
     "settings": Target(
         lambda: [SETTINGS],
@@ -338,13 +345,15 @@ TARGETS: Final = {
         ("mosaik.config", "mosaik.groups.config"),
     ),
     "url": Target(lambda: URLS, (url,), ("mosaik.storage.url",)),
-    "plan": Target(lambda: [recovery.plan_to_bytes(PLAN)], (plan,), ("mosaik.storage.recovery",)),
+    "plan": Target(
+        lambda: [recovery.plan_to_bytes(PLAN)], (plan,), ("mosaik.admin.force_new.plan",)
+    ),
     "keys": Target(
         written_keys,
         (keys,),
         (
-            *("mosaik.groups.key", "mosaik.tickets.loading", "mosaik.tickets.encoding"),
-            *("mosaik.tickets.eddsa", "mosaik.tickets.es", "mosaik.tickets.hs"),
+            *("mosaik.groups.key", "mosaik.tickets.keys.loading", "mosaik.tickets.keys.encoding"),
+            *("mosaik.tickets.keys.eddsa", "mosaik.tickets.keys.ecdsa", "mosaik.tickets.keys.hmac"),
         ),
     ),
 }

@@ -9,8 +9,8 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any, Final, NamedTuple
 
-from mosaik.primitives.codec import Codec
-from mosaik.primitives.errors import InternalError, MosaikError
+from mosaik.errors import InternalError, MosaikError
+from mosaik.primitives.encoding.codec import Codec
 
 __all__ = ["MAX_INPUT", "HeldFile", "Target", "Wasteful", "examine", "there_and_back"]
 

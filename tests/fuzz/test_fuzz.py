@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.errors import CodecError, InternalError
+from mosaik.errors import CodecError, InternalError
 from tests.fuzz.target import Target, Wasteful, examine
 
 ROOT = Path(__file__).resolve().parent.parent.parent

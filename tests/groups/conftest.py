@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from mosaik.groups import founding
+from mosaik.groups.runtime import bootstrap_guard
 
 
 @pytest.fixture
 def short_claim_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets a node bootstrap soon although unreachable peers list its group."""
-    monkeypatch.setattr(founding, "CLAIM_TIMEOUT", 0.1)
+    monkeypatch.setattr(bootstrap_guard, "CLAIM_TIMEOUT", 0.1)

@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import Any
 
 from mosaik.discovery import BootstrapStatus
+from mosaik.errors import DialError
 from mosaik.groups import ConsensusConfig, GroupKey, Groups
-from mosaik.primitives.cursor import Cursor, IndexRange
-from mosaik.primitives.digest import Digest, PeerId
-from mosaik.primitives.durable import Anchor, HardState, SnapshotRef, WriteBatch
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.errors import DialError
+from mosaik.primitives.hard_state import Anchor, HardState, SnapshotRef, WriteBatch
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
+from mosaik.primitives.position import Cursor, IndexRange
 from mosaik.storage.contract import Capability, Description, LogIdentity, SyncMode
 from mosaik.transport import Link, MemoryHub, MemoryTransport
 

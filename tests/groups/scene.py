@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final
 
-from mosaik.groups.call import Call
-from mosaik.groups.outcome import Pending
-from mosaik.groups.pipeline import Leadership, Pipeline
+from mosaik.groups.results import Pending
+from mosaik.groups.runtime.proposals import Leadership, Pipeline
+from mosaik.groups.runtime.request import Call
 from mosaik.primitives.entry import Entry, EntryKind, seal
 
 __all__ = ["A1", "B2", "Leader", "Scene", "outcome"]

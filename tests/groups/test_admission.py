@@ -12,13 +12,14 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from mosaik.groups import Bond, Group, admission
-from mosaik.groups.admission import NO_TICKET, Admission
+from mosaik.errors import InvalidTicket, JoinConflict
+from mosaik.groups import Bond, Group
+from mosaik.groups.bonds import admission
+from mosaik.groups.bonds.admission import NO_TICKET, Admission
+from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.config import GroupConfig
-from mosaik.groups.mesh import Mesh
 from mosaik.machines import NoOp
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import InvalidTicket, JoinConflict
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets import Es256SigningKey, Expiration, Jwt, VerifyingKey

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from mosaik.groups.applier import SLICE, Applier
+from mosaik.errors import ApplyError, MosaikError
+from mosaik.groups.runtime.apply import SLICE, Applier
 from mosaik.machines import ApplyContext, Counter
-from mosaik.primitives.codec import Codec
+from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.errors import ApplyError, MosaikError
 from tests.waiting import turns
 
 CODEC: Codec[Any] = Codec(Counter().command_type)
@@ -143,7 +143,7 @@ async def test_expensive_commands_after_cheap_ones_leave_the_event_loop_its_turn
 async def test_the_planted_bug_that_applies_all_at_once_stalls_the_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("mosaik.groups.applier.SLICE", 1e9)
+    monkeypatch.setattr("mosaik.groups.runtime.apply.SLICE", 1e9)
     scene = Scene(Busy(), Source(log_of(10_000), 10_000))
     scene.applier.advance(10_000)
     assert await scene.reaches(10_000) < 30

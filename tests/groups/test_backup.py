@@ -10,11 +10,11 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from mosaik.groups import inspection
-from mosaik.groups.running import RunningGroup
+from mosaik.admin.backup import read_backup
+from mosaik.errors import StorageFull, StoragePoisoned, StorageUnavailable
+from mosaik.groups import status
+from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.machines import Counter
-from mosaik.primitives.errors import StorageFull, StoragePoisoned, StorageUnavailable
-from mosaik.storage.backup import read_backup
 from tests.groups.fakes import FakeStore, World
 from tests.groups.test_group import close_all, join
 from tests.groups.test_storage_faults import Fault, formed
@@ -53,14 +53,14 @@ async def test_what_was_applied_is_in_it_though_the_store_was_opened_again(
     """The machine was kept, and its new core is told the commits one after the other."""
     _, _, groups = await formed(world)
     last = await groups[0].execute(Counter.Increment(1))
-    learn = inspection._learn_what_is_committed
+    learn = status._learn_what_is_committed
 
     async def told_one(running: RunningGroup) -> None:
         await learn(running)
         assert running.replica.view is not None
         running.replica.view = msgspec.structs.replace(running.replica.view, applicable=1)
 
-    monkeypatch.setattr(inspection, "_learn_what_is_committed", told_one)
+    monkeypatch.setattr(status, "_learn_what_is_committed", told_one)
     await groups[0].backup(tmp_path / "backup")
     assert last_of(tmp_path / "backup") >= last
     await close_all(groups)

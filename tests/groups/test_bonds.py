@@ -13,11 +13,12 @@ import pytest_asyncio
 
 from mosaik.consensus import Envelope
 from mosaik.consensus.messages import Target, TimeoutNow
+from mosaik.errors import DialError, GroupTerminated, LinkClosed
 from mosaik.groups import Bond, Group, GroupConfig, GroupKey
-from mosaik.groups.bond import Bonds
-from mosaik.groups.handshake import Handshake
-from mosaik.groups.mesh import HANDSHAKE_TIMEOUT
-from mosaik.groups.wire import (
+from mosaik.groups.bonds.bond import Bonds
+from mosaik.groups.bonds.handshake import Handshake
+from mosaik.groups.bonds.mesh import HANDSHAKE_TIMEOUT
+from mosaik.groups.bonds.wire import (
     BondFormed,
     EntryUpdate,
     Forward,
@@ -30,8 +31,7 @@ from mosaik.groups.wire import (
     start_codec,
 )
 from mosaik.machines import NoOp
-from mosaik.primitives.digest import Digest, PeerId
-from mosaik.primitives.errors import DialError, GroupTerminated, LinkClosed
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.membership import Replica
 from mosaik.transport import CloseReason, Link
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
@@ -201,7 +201,7 @@ async def test_nonsense_closes_the_link_and_nothing_else(world: World) -> None:
 async def test_who_stalls_in_the_handshake_is_cut_off(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mosaik.groups.groups.HANDSHAKE_TIMEOUT", 0.1)
+    monkeypatch.setattr("mosaik.groups.manager.HANDSHAKE_TIMEOUT", 0.1)
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
@@ -212,7 +212,7 @@ async def test_who_stalls_in_the_handshake_is_cut_off(
 async def test_an_operator_sees_how_many_were_refused(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mosaik.groups.groups.HANDSHAKE_TIMEOUT", 0.2)
+    monkeypatch.setattr("mosaik.groups.manager.HANDSHAKE_TIMEOUT", 0.2)
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
@@ -413,7 +413,7 @@ def has_another(bonds: Bonds, old: Bond) -> bool:
 async def test_a_bond_that_lasted_comes_back_at_once(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mosaik.groups.mesh._LASTING", 0.0)
+    monkeypatch.setattr("mosaik.groups.bonds.mesh._LASTING", 0.0)
     nodes = [await world.node(), await world.node()]
     groups = [join(node) for node in nodes]
     await bonded(*groups)

@@ -14,12 +14,12 @@ import pytest_asyncio
 
 from mosaik import Consistency, GroupMismatch, GroupTerminated, Network
 from mosaik.config import Config
+from mosaik.errors import DialCause, DialError, LinkClosed
 from mosaik.groups import ConsensusConfig, Group, GroupConfig, GroupKey, Observer
-from mosaik.groups.comparison import Comparisons
-from mosaik.groups.handshake import Handshake
-from mosaik.groups.wire import PROTOCOL, Comparison, comparison_codec
+from mosaik.groups.bonds.comparison import Comparisons
+from mosaik.groups.bonds.handshake import Handshake
+from mosaik.groups.bonds.wire import PROTOCOL, Comparison, comparison_codec
 from mosaik.machines import Counter, NoOp
-from mosaik.primitives.errors import DialCause, DialError, LinkClosed
 from mosaik.primitives.peer import SecretKey
 from mosaik.tickets import Ticket
 from mosaik.transport import CloseReason, Link, MemoryHub

@@ -13,11 +13,11 @@ import msgspec
 import pytest
 import pytest_asyncio
 
+from mosaik.errors import CodecError, ConfigError, GroupTerminated, StorageMismatch
 from mosaik.groups import ConsensusConfig, Group, Groups
-from mosaik.groups.opening import StorageChoice
+from mosaik.groups.runtime.log.open import StorageChoice
 from mosaik.machines import ApplyContext, Counter, NoOp, StateMachine
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import CodecError, ConfigError, GroupTerminated, StorageMismatch
+from mosaik.primitives.ids import Digest
 from mosaik.storage import Description, LogIdentity, open_storage
 from mosaik.tickets import Expiration, Hs256, Jwt
 from tests.groups.fakes import FAST, KEY, FakeNode, FakeStore, World

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.groups import ConsensusConfig, GroupConfig, GroupKey, Observer, Reluctant
 from mosaik.machines import Counter, NoOp
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import ConfigError, InvalidTicket
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.tickets import Expiration, Ticket
 

@@ -9,9 +9,9 @@ import pytest
 import pytest_asyncio
 
 from mosaik.groups import Bond
-from mosaik.groups.bond import Heard
-from mosaik.groups.replica import Replica
-from mosaik.groups.wire import PROTOCOL, Lack, bond_codec
+from mosaik.groups.bonds.bond import Heard
+from mosaik.groups.bonds.wire import PROTOCOL, Lack, bond_codec
+from mosaik.groups.runtime.driver import Replica
 from mosaik.transport import CloseReason, Link
 from tests.groups.fakes import KEY, FakeNode, World
 from tests.groups.test_bonds import GROUP, join, start

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import DialError
+from mosaik.errors import DialError
+from mosaik.primitives.ids import PeerId
 from mosaik.transport import CloseReason, Link
 from tests.groups.fakes import World
 from tests.groups.test_bonds import GROUP, bonded, closed, dial, join, start
@@ -100,7 +100,7 @@ async def test_a_peer_that_lost_its_end_gets_a_new_bond(
         assert await closed(again) == CloseReason.ALREADY_BONDED  # it may be our own dial crossing
         old = group.bonds().get(stranger.peer)
         assert old is not None
-        monkeypatch.setattr("mosaik.groups.mesh.HANDSHAKE_TIMEOUT", 0.0)
+        monkeypatch.setattr("mosaik.groups.bonds.mesh.HANDSHAKE_TIMEOUT", 0.0)
         later = await stranger.dial(node.transport.address, node.peer, 1.0)
         later.send(start(stranger, later))
         await later.receive(1.0)

@@ -12,15 +12,16 @@ import pytest
 import pytest_asyncio
 from msgspec.structs import replace
 
-from mosaik.groups import loans, mending, opening, running
-from mosaik.groups.bond import Bond, Bonds
-from mosaik.groups.loans import Loans
-from mosaik.groups.wire import Lack, Lent
+from mosaik.errors import CorruptEntry, GroupTerminated
+from mosaik.groups.bonds.bond import Bond, Bonds
+from mosaik.groups.bonds.wire import Lack, Lent
+from mosaik.groups.runtime import lifecycle
+from mosaik.groups.runtime.log import open, repair, repair_fetch
+from mosaik.groups.runtime.log.repair_fetch import Loans
 from mosaik.machines import Counter
 from mosaik.primitives.entry import join_sealed
-from mosaik.primitives.errors import CorruptEntry, GroupTerminated
 from mosaik.storage import Capability, Description
-from mosaik.storage.rows import HEAD_SIZE
+from mosaik.storage.store.format.segments import HEAD_SIZE
 from tests.groups.fakes import KEY, FakeNode, World, fast
 from tests.groups.test_group import CounterGroup, close_all, join, settle
 from tests.storage.support import Disk, DiskEngine, entries, identity, open_disk
@@ -117,7 +118,7 @@ async def test_it_waits_for_others_who_lack_something_too(
 ) -> None:
     """Machines start one after the other. To go on without the entry would help nobody before there is one
     that is whole; afterwards these two could never elect anybody."""
-    monkeypatch.setattr(loans, "PATIENCE", 1.0)
+    monkeypatch.setattr(repair_fetch, "PATIENCE", 1.0)
     sites = (await counted(world, tmp_path, 3))[:2]
     sites[0].flip(5)
     sites[1].flip(9)
@@ -135,7 +136,7 @@ async def test_who_goes_on_without_an_entry_still_lends_what_lies_behind_it(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The third one is whole, and was away when these were committed: it lacks nothing that it knows of."""
-    monkeypatch.setattr(loans, "PATIENCE", 0.5)
+    monkeypatch.setattr(repair_fetch, "PATIENCE", 0.5)
     sites = [Site(await world.node(), tmp_path / str(n), 3) for n in range(3)]
     groups = [site.join() for site in sites]
     await settle(groups)
@@ -163,7 +164,7 @@ async def test_what_nobody_gives_back_a_leader_supplies(
     def keep(*_: object) -> None:
         """Gives nothing."""
 
-    monkeypatch.setattr(loans, "PATIENCE", 0.1)
+    monkeypatch.setattr(repair_fetch, "PATIENCE", 0.1)
     monkeypatch.setattr(Loans, "_lend", keep)
     sites = await counted(world, tmp_path, 3)
     sites[0].flip(5)
@@ -174,12 +175,12 @@ async def test_what_is_damaged_before_it_comes_back_with_an_entry(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Whoever reads the newest configuration first meets the later one of two first."""
-    before = running.RunningGroup._mend
+    before = lifecycle.RunningGroup._mend
 
-    async def from_behind(group: running.RunningGroup, index: int) -> bool:
+    async def from_behind(group: lifecycle.RunningGroup, index: int) -> bool:
         return await before(group, index + 1)
 
-    monkeypatch.setattr(running.RunningGroup, "_mend", from_behind)
+    monkeypatch.setattr(lifecycle.RunningGroup, "_mend", from_behind)
     sites = await counted(world, tmp_path, 3)
     sites[0].flip(5)
     sites[0].flip(6)
@@ -191,13 +192,13 @@ async def test_what_came_back_a_moment_too_late_is_there(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The entry was written when its group had just given up waiting for it."""
-    before = running.RunningGroup._mend
+    before = lifecycle.RunningGroup._mend
 
-    async def late(group: running.RunningGroup, index: int) -> bool:
+    async def late(group: lifecycle.RunningGroup, index: int) -> bool:
         assert await before(group, index)
         return False
 
-    monkeypatch.setattr(running.RunningGroup, "_mend", late)
+    monkeypatch.setattr(lifecycle.RunningGroup, "_mend", late)
     sites = await counted(world, tmp_path, 3)
     sites[0].flip(5)
     await count_on(sites)
@@ -209,7 +210,7 @@ async def test_one_that_is_alone_ends_and_keeps_its_log(
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    monkeypatch.setattr(loans, "LONGEST", 0.1)
+    monkeypatch.setattr(repair_fetch, "LONGEST", 0.1)
     [site] = await counted(world, tmp_path, 1)
     site.flip(5)
     group = site.join()
@@ -224,7 +225,7 @@ async def test_an_only_voter_cuts_nothing_that_was_acknowledged(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The configuration before the newest had another voter, who would have supplied it."""
-    monkeypatch.setattr(loans, "LONGEST", 0.1)
+    monkeypatch.setattr(repair_fetch, "LONGEST", 0.1)
     sites = [Site(await world.node(), tmp_path / str(n), 2) for n in range(2)]
     first, second = [site.join() for site in sites]
     await settle([first, second])
@@ -254,17 +255,17 @@ async def test_a_disk_that_keeps_nothing_ends_the_group(
     async def borrow(*_: object) -> None:
         """Somebody gives it, and it is written."""
 
-    monkeypatch.setattr(loans, "LONGEST", 0.01)
-    monkeypatch.setattr(running, "open_log", open_log)
+    monkeypatch.setattr(repair_fetch, "LONGEST", 0.01)
+    monkeypatch.setattr(lifecycle, "open_log", open_log)
     if given_back:
-        monkeypatch.setattr(mending, "_borrow", borrow)
+        monkeypatch.setattr(repair, "_borrow", borrow)
     group = join(await world.node())
     with pytest.raises(GroupTerminated):
         await group.when().online()
     whole = 1 + given_back  # what was given back is expected there, once
     assert opened[:whole] == [None] * whole
     assert None not in opened[whole:], "from then on it is done without"
-    assert len(opened) == running.MAX_FAILURES + given_back
+    assert len(opened) == lifecycle.MAX_FAILURES + given_back
     await group.close()
 
 
@@ -293,8 +294,8 @@ async def test_who_has_no_log_yet_cannot_be_what_one_goes_on_with(
     monkeypatch: pytest.MonkeyPatch, takes_part: bool
 ) -> None:
     """Nobody gives the entry back. A newcomer could not lead in the place of those who are still to come."""
-    monkeypatch.setattr(loans, "PATIENCE", 0.05)
-    monkeypatch.setattr(loans, "_AGAIN", 0.02)
+    monkeypatch.setattr(repair_fetch, "PATIENCE", 0.05)
+    monkeypatch.setattr(repair_fetch, "_AGAIN", 0.02)
 
     class Member:
         """Says what it is told to another one's loans."""
@@ -322,5 +323,5 @@ async def test_who_has_no_log_yet_cannot_be_what_one_goes_on_with(
 def test_a_lost_vote_is_nothing_that_peers_could_supply(tmp_path: Path) -> None:
     """It is no entry, and has the index 0."""
     environment = open_disk(Disk(), tmp_path)
-    assert not opening._distrust(environment, identity(), CorruptEntry(0, "a vote is lost"))
+    assert not open._distrust(environment, identity(), CorruptEntry(0, "a vote is lost"))
     environment.close()

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from mosaik.errors import GroupTerminated, StorageLocked, StorageMismatch, UnknownScheme
 from mosaik.groups import ConsensusConfig, Group, GroupKey
 from mosaik.machines import Counter
 from mosaik.network import Network
-from mosaik.primitives.errors import GroupTerminated, StorageLocked, StorageMismatch, UnknownScheme
 from tests.groups.fakes import KEY, fast
 
 CounterGroup = Group[Counter.Increment | Counter.Reset, Counter.Value, int]

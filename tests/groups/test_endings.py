@@ -10,14 +10,7 @@ import pytest
 import pytest_asyncio
 
 from mosaik.consensus import step
-from mosaik.groups import applier
-from mosaik.groups.opening import OpenedLog
-from mosaik.groups.pipeline import Pipeline
-from mosaik.groups.replica import Replica
-from mosaik.machines import ApplyContext, Counter
-from mosaik.primitives.cursor import Cursor
-from mosaik.primitives.entry import Entry
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     ApplyError,
     GroupTerminated,
     InternalError,
@@ -27,6 +20,13 @@ from mosaik.primitives.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
+from mosaik.groups.runtime import apply as applier
+from mosaik.groups.runtime.driver import Replica
+from mosaik.groups.runtime.log.open import OpenedLog
+from mosaik.groups.runtime.proposals import Pipeline
+from mosaik.machines import ApplyContext, Counter
+from mosaik.primitives.entry import Entry
+from mosaik.primitives.position import Cursor
 from tests.groups.fakes import KEY, FakeStore, World, fast
 from tests.groups.test_group import CounterGroup, close_all, join
 from tests.groups.test_storage_faults import Fault, formed

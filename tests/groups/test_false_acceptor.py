@@ -11,8 +11,8 @@ import pytest
 import pytest_asyncio
 
 from mosaik.groups import GroupKey
-from mosaik.groups.handshake import Handshake
-from mosaik.groups.wire import MAX_HANDSHAKE, PROTOCOL, HandshakeEnd, end_codec, start_codec
+from mosaik.groups.bonds.handshake import Handshake
+from mosaik.groups.bonds.wire import MAX_HANDSHAKE, PROTOCOL, HandshakeEnd, end_codec, start_codec
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 from tests.groups.fakes import KEY, FakeNode, World

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from mosaik.groups import ConsensusConfig, Group, GroupKey, mesh
+from mosaik.groups import ConsensusConfig, Group, GroupKey
+from mosaik.groups.bonds import mesh
+from mosaik.groups.bonds.wire import PROTOCOL, HandshakeEnd, end_codec, start_codec
 from mosaik.groups.config import GroupConfig
-from mosaik.groups.wire import PROTOCOL, HandshakeEnd, end_codec, start_codec
 from mosaik.machines import Counter
 from mosaik.network import Network
 from mosaik.transport import Link

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from mosaik import ConsensusConfig, GroupKey, GroupTerminated, Network
+from mosaik.errors import CorruptEntry, StorageMismatch
 from mosaik.machines import Counter
-from mosaik.primitives.errors import CorruptEntry, StorageMismatch
 from mosaik.primitives.peer import SecretKey
 from mosaik.storage import LogIdentity, open_storage
 

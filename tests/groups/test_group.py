@@ -9,11 +9,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from mosaik.groups import ConsensusConfig, Consistency, Group, GroupKey, Observer
-from mosaik.machines import ApplyContext, Counter, NoOp
-from mosaik.primitives.cursor import IndexRange
-from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     ApplyError,
     ConfigError,
     GroupTerminated,
@@ -24,6 +20,10 @@ from mosaik.primitives.errors import (
     QueryOffline,
     StorageMismatch,
 )
+from mosaik.groups import ConsensusConfig, Consistency, Group, GroupKey, Observer
+from mosaik.machines import ApplyContext, Counter, NoOp
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.position import IndexRange
 from tests.groups.fakes import FAST, KEY, FakeNode, FakeStore, World, fast
 from tests.waiting import turns, until
 

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
+from mosaik.errors import HistoryLost, StoragePoisoned
 from mosaik.groups import Consistency
 from mosaik.machines import Counter
-from mosaik.primitives.errors import HistoryLost, StoragePoisoned
 from tests.groups.fakes import FakeStore, World, fast
 from tests.groups.test_group import close_all, join, settle
 from tests.groups.test_storage_faults import Fault

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from mosaik.groups import hold
-from mosaik.groups.outcome import Pending
-from mosaik.groups.pipeline import MAX_FLIGHT
-from mosaik.primitives.cursor import Index, IndexRange
-from mosaik.primitives.errors import GroupTerminated, Offline, OutcomeUnknown
+from mosaik.errors import GroupTerminated, Offline, OutcomeUnknown
+from mosaik.groups.results import Pending
+from mosaik.groups.runtime import hold
+from mosaik.groups.runtime.proposals import MAX_FLIGHT
+from mosaik.primitives.position import Index, IndexRange
 from tests.groups.scene import A1, B2, Scene, outcome
 
 TRANSFER = "leadership is being handed over"

@@ -9,14 +9,14 @@ from typing import Any, cast
 import pytest
 
 from mosaik.consensus import Accepted
-from mosaik.groups import ingress
-from mosaik.groups.bond import Bond
-from mosaik.groups.call import Call
-from mosaik.groups.ingress import Ingress
-from mosaik.groups.outcome import Pending
-from mosaik.groups.pipeline import Leadership, Pipeline
-from mosaik.groups.wire import Forward, ForwardAccepted, ForwardRefused
-from mosaik.primitives.errors import CodecError, Offline
+from mosaik.errors import CodecError, Offline
+from mosaik.groups.bonds.bond import Bond
+from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
+from mosaik.groups.results import Pending
+from mosaik.groups.runtime import forwarding
+from mosaik.groups.runtime.forwarding import Ingress
+from mosaik.groups.runtime.proposals import Leadership, Pipeline
+from mosaik.groups.runtime.request import Call
 
 H = b"h" * 32
 LEADS = Leadership(b"leader", 1, H)
@@ -44,7 +44,7 @@ def arrive(to: Ingress, bond: FakeBond, *sizes: int, count: int = 1) -> None:
 
 def test_a_turn_takes_so_many_bytes_and_at_least_one_message() -> None:
     waiting, bond = Ingress(readable), FakeBond()
-    half = ingress._BYTES_PER_TURN // 2
+    half = forwarding._BYTES_PER_TURN // 2
     arrive(waiting, bond, half, half, 1, 3 * half, 1)
     sizes = [[len(f.payloads[0]) for _, f in waiting.admit(LEADS)] for _ in range(3)]
     assert sizes == [[half, half], [1], [3 * half]]
@@ -53,7 +53,7 @@ def test_a_turn_takes_so_many_bytes_and_at_least_one_message() -> None:
 
 def test_a_turn_takes_so_many_commands() -> None:
     waiting, bond = Ingress(readable), FakeBond()
-    arrive(waiting, bond, 1, 1, 1, count=ingress._PER_TURN // 2)
+    arrive(waiting, bond, 1, 1, 1, count=forwarding._PER_TURN // 2)
     assert [len(waiting.admit(LEADS)) for _ in range(2)] == [2, 1]
     assert not waiting.waiting
 
@@ -62,7 +62,7 @@ def test_a_turn_takes_so_many_commands() -> None:
 def test_a_member_that_gives_too_much_is_refused(
     monkeypatch: pytest.MonkeyPatch, limit: str, value: int
 ) -> None:
-    monkeypatch.setattr(ingress, limit, value)
+    monkeypatch.setattr(forwarding, limit, value)
     waiting, bond = Ingress(readable), FakeBond()
     arrive(waiting, bond, 100, 100, 100, 100, 100)
     assert bond.sent == [ForwardRefused(4, "the leader has too much to do")]
@@ -130,7 +130,7 @@ class Follower:
 async def test_who_was_refused_while_earlier_commands_wait_is_heard_again(
     monkeypatch: pytest.MonkeyPatch, why: str
 ) -> None:
-    monkeypatch.setattr(ingress, "_MOST_WAITING", 1 if why == "no room" else 2)
+    monkeypatch.setattr(forwarding, "_MOST_WAITING", 1 if why == "no room" else 2)
     follower = Follower(Ingress(readable))
     before, refused = follower.give(b"right"), follower.give(b"wrong")
     follower.turn()

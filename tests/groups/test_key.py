@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from mosaik.errors import ConfigError
 from mosaik.groups import GroupKey
-from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import ConfigError
+from mosaik.primitives.ids import PeerId
 
 
 def test_reveal_and_from_secret_are_inverse() -> None:

@@ -8,10 +8,10 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
+from mosaik.errors import DialError
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import Counter
-from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import DialError
+from mosaik.primitives.ids import PeerId
 from mosaik.transport import Link
 from tests.groups.fakes import FakeNode, FakeStore, World, fast
 from tests.groups.test_group import CounterGroup

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
+from mosaik.errors import GroupTerminated
 from mosaik.groups import Group, Observer
-from mosaik.groups.bond import Bond, Heard
+from mosaik.groups.bonds.bond import Bond, Heard
 from mosaik.machines import Counter
-from mosaik.primitives.errors import GroupTerminated
 from tests.groups.fakes import FakeStore, World, fast
 from tests.groups.test_group import CounterGroup, close_all, join, settle, world
 from tests.waiting import turns, until

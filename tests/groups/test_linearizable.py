@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from mosaik.errors import MosaikError, OutcomeUnknown
 from mosaik.groups import Consistency, Group
 from mosaik.machines import Map
-from mosaik.primitives.errors import MosaikError, OutcomeUnknown
 from mosaik.testing.linearizability import (
     History,
     MapEntry,

@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
+from mosaik.errors import ConfigError, GroupTerminated, LastVoter
 from mosaik.machines import Counter
-from mosaik.primitives.errors import ConfigError, GroupTerminated, LastVoter
 from tests.groups.fakes import KEY, FakeStore, World, fast
 from tests.groups.test_group import CounterGroup, close_all, formed, join, voters
 from tests.waiting import until

@@ -7,10 +7,10 @@ import socket
 import time
 from typing import Any
 
-from mosaik.groups.outcome import Pending
-from mosaik.groups.pipeline import MAX_FLIGHT_BYTES
-from mosaik.primitives.cursor import IndexRange
-from mosaik.primitives.errors import Offline, OutcomeUnknown
+from mosaik.errors import Offline, OutcomeUnknown
+from mosaik.groups.results import Pending
+from mosaik.groups.runtime.proposals import MAX_FLIGHT_BYTES
+from mosaik.primitives.position import IndexRange
 from tests.groups.fakes import World
 from tests.groups.scene import A1, B2, Scene, outcome
 from tests.groups.test_group import join

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from mosaik.groups.call import PROVEN_AT_ONCE, AppliedRange, Call
-from mosaik.groups.outcome import Pending
-from mosaik.groups.pipeline import MAX_FLIGHT, MAX_FLIGHT_BYTES, Leadership, Pipeline
-from mosaik.primitives.cursor import Applied, Index, IndexRange
+from mosaik.errors import CodecError, GroupTerminated, Offline, OutcomeUnknown
+from mosaik.groups.results import Pending
+from mosaik.groups.runtime.proposals import MAX_FLIGHT, MAX_FLIGHT_BYTES, Leadership, Pipeline
+from mosaik.groups.runtime.request import PROVEN_AT_ONCE, AppliedRange, Call
 from mosaik.primitives.entry import Entry, seal
-from mosaik.primitives.errors import CodecError, GroupTerminated, Offline, OutcomeUnknown
+from mosaik.primitives.position import Applied, Index, IndexRange
 from tests.groups.scene import A1, B2, Scene, outcome
 from tests.waiting import turns
 

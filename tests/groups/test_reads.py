@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from mosaik.groups.outcome import Pending
-from mosaik.groups.reads import Reads
-from mosaik.primitives.errors import GroupTerminated, QueryOffline
+from mosaik.errors import GroupTerminated, QueryOffline
+from mosaik.groups.results import Pending
+from mosaik.groups.runtime.reads import Reads
 
 
 class Scene:

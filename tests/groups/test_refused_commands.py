@@ -12,12 +12,12 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from mosaik.groups.call import PROVEN_AT_ONCE
+from mosaik.errors import CodecError, FrameTooLarge, NoCommands, Offline
+from mosaik.groups.runtime.request import PROVEN_AT_ONCE
 from mosaik.machines import ApplyContext, Counter, Map, StateMachine
-from mosaik.primitives.digest import Digest, PeerId
+from mosaik.primitives.encoding.depth import MAX_NESTING
 from mosaik.primitives.entry import MAX_ENTRY_SIZE
-from mosaik.primitives.errors import CodecError, FrameTooLarge, NoCommands, Offline
-from mosaik.primitives.nesting import MAX_NESTING
+from mosaik.primitives.ids import Digest, PeerId
 from tests.groups.fakes import FAST, KEY, FakeStore, World, fast
 from tests.groups.test_group import close_all, formed, join
 

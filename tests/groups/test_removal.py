@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
+from mosaik.errors import GroupError
 from mosaik.machines import Counter
-from mosaik.primitives.errors import GroupError
 from tests.groups.fakes import World, fast
 from tests.groups.test_group import CounterGroup, close_all, formed, join, voters
 from tests.waiting import until

@@ -9,16 +9,16 @@ from typing import Any, cast
 import pytest
 
 from mosaik.consensus import Consensus, Effects, Event, Input, Notice, Read, ReadReady, View
-from mosaik.groups.bond import BondTable
-from mosaik.groups.call import Call
+from mosaik.errors import HistoryLost, MosaikError, Offline, QueryOffline
+from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.config import GroupConfig
-from mosaik.groups.replica import Replica
-from mosaik.groups.watch import State
+from mosaik.groups.runtime.driver import Replica
+from mosaik.groups.runtime.request import Call
+from mosaik.groups.when import State
 from mosaik.machines import Counter
-from mosaik.primitives.codec import Codec
-from mosaik.primitives.digest import PeerId
+from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.errors import HistoryLost, MosaikError, Offline, QueryOffline
+from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.membership import Replica as Who
 from tests.groups.fakes import FAST, KEY

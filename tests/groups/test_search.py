@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from mosaik.groups.search import AT_ONCE, REST
-from mosaik.primitives.digest import Digest, PeerId
+from mosaik.groups.bonds.dialer import AT_ONCE, REST
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.primitives.ticket import Ticket
 from mosaik.transport import Link

@@ -9,22 +9,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from mosaik.groups import Group, Session
-from mosaik.groups.call import Call
-from mosaik.groups.session import _MAX_UNDER_WAY
-from mosaik.groups.sessions import (
-    EXPIRED,
-    MAX_ANSWERS,
-    MAX_SESSIONS,
-    SESSION_MS,
-    Answer,
-    Expired,
-    Past,
-    Sessions,
-)
-from mosaik.machines import Counter
-from mosaik.primitives.entry import EntryKind, seal
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     ApplyError,
     CodecError,
     ConfigError,
@@ -35,7 +20,22 @@ from mosaik.primitives.errors import (
     OutcomeUnknown,
     SessionExpired,
 )
-from mosaik.primitives.session import SessionHeader, SessionOp, unwrap, wrap
+from mosaik.groups import Group, Session
+from mosaik.groups.runtime.request import Call
+from mosaik.groups.runtime.session_table import (
+    EXPIRED,
+    MAX_ANSWERS,
+    MAX_SESSIONS,
+    SESSION_MS,
+    Answer,
+    Expired,
+    Past,
+    Sessions,
+)
+from mosaik.groups.session import _MAX_UNDER_WAY
+from mosaik.machines import Counter
+from mosaik.primitives.entry import EntryKind, seal
+from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap, wrap
 from tests.groups.fakes import FakeStore, World, fast
 from tests.groups.test_group import close_all, formed, join, settle
 from tests.waiting import turns

@@ -10,16 +10,16 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from mosaik.groups.sessions import MAX_ANSWERS
-from mosaik.machines import Counter
-from mosaik.primitives.codec import Codec
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     ConfigError,
     GroupTerminated,
     HistoryLost,
     OutcomeUnknown,
     SessionFull,
 )
+from mosaik.groups.runtime.session_table import MAX_ANSWERS
+from mosaik.machines import Counter
+from mosaik.primitives.encoding.codec import Codec
 from tests.groups.fakes import FakeStore, World, fast
 from tests.groups.test_group import close_all, formed, join, settle
 from tests.groups.test_sessions import Deaf
@@ -180,7 +180,7 @@ def test_a_command_has_the_same_bytes_in_every_process() -> None:
 import enum, msgspec, os
 from dataclasses import dataclass
 from typing import ClassVar
-from mosaik.primitives.codec import Codec
+from mosaik.primitives.encoding.codec import Codec
 
 Right = enum.Enum("Right", {name: name for name in "abcdefgh"})
 class Name(msgspec.Struct, frozen=True, array_like=True):

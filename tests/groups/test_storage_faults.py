@@ -13,20 +13,7 @@ import pytest
 import pytest_asyncio
 
 from mosaik.consensus import Write
-from mosaik.groups import (
-    ConsensusConfig,
-    Consistency,
-    GroupKey,
-    Observer,
-    attachment,
-    loans,
-    running,
-)
-from mosaik.groups.attachment import Attachment
-from mosaik.groups.running import RunningGroup
-from mosaik.machines import Counter
-from mosaik.primitives.durable import WriteBatch
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     CorruptEntry,
     GroupTerminated,
     InvalidBatch,
@@ -39,8 +26,15 @@ from mosaik.primitives.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
+from mosaik.groups import ConsensusConfig, Consistency, GroupKey, Observer
+from mosaik.groups.runtime import lifecycle
+from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.log import io, repair_fetch
+from mosaik.groups.runtime.log.io import Attachment
+from mosaik.machines import Counter
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import LogIdentity
-from mosaik.storage.memory import MemoryEngine
+from mosaik.storage.backends.memory import MemoryEngine
 from tests.groups.fakes import KEY, FakeLog, FakeNode, FakeStore, World, fast
 from tests.groups.test_group import CounterGroup, close_all, join, settle
 from tests.waiting import until
@@ -166,7 +160,7 @@ def damaged(reason: str) -> CorruptEntry:
 async def test_what_another_opening_would_only_find_again_ends_the_group_at_once(
     world: World, monkeypatch: pytest.MonkeyPatch, error: Callable[[str], StorageError]
 ) -> None:
-    monkeypatch.setattr(loans, "LONGEST", 0.1)  # nobody else could give back what is damaged
+    monkeypatch.setattr(repair_fetch, "LONGEST", 0.1)  # nobody else could give back what is damaged
     node = await world.node()
     store = FakeStore()
     group = join(node, store)
@@ -185,7 +179,7 @@ async def test_what_another_opening_would_only_find_again_ends_the_group_at_once
 async def test_the_planted_bug_that_hopes_serves_on_a_strangers_store(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(running, "_HOPELESS", ())
+    monkeypatch.setattr(lifecycle, "_HOPELESS", ())
     node = await world.node()
     store = FakeStore()
     group = join(node, store)
@@ -288,7 +282,7 @@ async def test_a_leader_whose_disk_hangs_lets_another_lead(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No error comes of it, and the others would go on with him."""
-    monkeypatch.setattr(attachment, "PATIENCE", 0.3)
+    monkeypatch.setattr(io, "PATIENCE", 0.3)
     _, stores, groups = await formed(world)
     leader = next(i for i, group in enumerate(groups) if group.is_leader)
     await groups[leader].execute(Counter.Increment(1))
@@ -388,12 +382,12 @@ async def test_a_store_that_is_out_of_reach_is_tried_until_it_is_back(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A database server restarts: that takes longer than a few failures."""
-    monkeypatch.setattr(running, "_LONGEST_PAUSE", 0.0)
+    monkeypatch.setattr(lifecycle, "_LONGEST_PAUSE", 0.0)
     node, store, back = await world.node(), FakeStore(), asyncio.Event()
     loop, log = asyncio.get_running_loop(), store.log
 
     def away(identity: LogIdentity, decode: Any = None) -> FakeLog:
-        if store.openings < 3 * running.MAX_FAILURES:
+        if store.openings < 3 * lifecycle.MAX_FAILURES:
             store.openings += 1
             raise StorageUnavailable("the server restarts")
         loop.call_soon_threadsafe(back.set)

@@ -9,15 +9,15 @@ import pytest
 
 from examples.journal import Journal
 from mosaik import Consistency, GroupKey, Network
-from mosaik.groups import Group
-from mosaik.machines import Counter
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     ConfigError,
     GroupTerminated,
     JoinConflict,
     Offline,
     OutcomeUnknown,
 )
+from mosaik.groups import Group
+from mosaik.machines import Counter
 from mosaik.storage import InMemoryLogStore, SqliteLogStore
 from tests.groups.fakes import fast
 from tests.storage.user_stores import DictStore

@@ -7,12 +7,11 @@ from typing import Any
 
 import pytest
 
-from mosaik.groups.outcome import Pending
-from mosaik.groups.watch import State
-from mosaik.groups.when import When
-from mosaik.primitives.cursor import Cursor, Index, IndexRange
-from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import GroupTerminated
+from mosaik.errors import GroupTerminated
+from mosaik.groups.results import Pending
+from mosaik.groups.when import State, When
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.position import Cursor, Index, IndexRange
 
 ME, OTHER = PeerId.from_bytes(b"m" * 32), PeerId.from_bytes(b"o" * 32)
 

@@ -10,11 +10,11 @@ from uuid import UUID
 import msgspec
 import pytest
 
+from mosaik.errors import ConfigError
 from mosaik.machines import ApplyContext, Counter, Map, NoOp
 from mosaik.machines.machine import StateMachine
-from mosaik.primitives.codec import Codec
-from mosaik.primitives.cursor import Cursor
-from mosaik.primitives.errors import ConfigError
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.position import Cursor
 
 
 def run(machine: StateMachine[Any, Any, Any], *commands: Any) -> list[Any]:

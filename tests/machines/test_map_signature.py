@@ -18,7 +18,7 @@ from msgspec import Meta, Struct
 
 from mosaik import Digest, PeerId
 from mosaik.machines import Counter, Map, NoOp
-from mosaik.primitives.fingerprint import describe_shape
+from mosaik.primitives.encoding.fingerprint import describe_shape
 from mosaik.tickets import Hs256, Jwt
 
 T = TypeVar("T")

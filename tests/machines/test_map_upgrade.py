@@ -10,9 +10,9 @@ import msgspec
 import pytest
 
 from mosaik import ConsensusConfig, Consistency, Digest, GroupKey, GroupTerminated, Network
+from mosaik.admin.rebind import rebind
 from mosaik.machines import Map
 from mosaik.storage import open_storage
-from mosaik.storage.rebind import rebind
 
 KEY = GroupKey.from_secret("upgrade")
 FAST = ConsensusConfig(heartbeat_interval=0.1, election_timeout=0.4, bootstrap_delay=0.05)

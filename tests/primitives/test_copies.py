@@ -7,9 +7,7 @@ import pickle
 
 import pytest
 
-from mosaik.groups.call import AppliedRange
-from mosaik.primitives.cursor import Applied, Index, IndexRange
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     ApplyError,
     CorruptEntry,
     InvalidTicket,
@@ -17,6 +15,8 @@ from mosaik.primitives.errors import (
     MosaikError,
     Offline,
 )
+from mosaik.groups.runtime.request import AppliedRange
+from mosaik.primitives.position import Applied, Index, IndexRange
 
 
 @pytest.mark.parametrize(

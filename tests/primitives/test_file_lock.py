@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives import file_lock
-from mosaik.primitives.file_lock import FileLock, Held
+from mosaik._util import file_lock
+from mosaik._util.file_lock import FileLock, Held
 
 
 def test_it_dies_with_its_process(tmp_path: Path) -> None:
     code = (
-        "import sys; from pathlib import Path; from mosaik.primitives.file_lock import FileLock\n"
+        "import sys; from pathlib import Path; from mosaik._util.file_lock import FileLock\n"
         "lock = FileLock(Path(sys.argv[1])); print('held', flush=True); sys.stdin.read()"
     )
     holder = subprocess.Popen(

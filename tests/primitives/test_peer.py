@@ -7,9 +7,9 @@ import pickle
 import msgspec
 import pytest
 
+from mosaik.errors import CodecError, FrameTooLarge, IdentityError
 from mosaik.primitives import peer as module
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import CodecError, FrameTooLarge, IdentityError
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import (
     PeerEntry,
     PeerVersion,

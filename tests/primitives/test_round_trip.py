@@ -19,10 +19,10 @@ import pytest
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from mosaik import ConfigError, Digest, PeerId
+from mosaik.errors import CodecError
 from mosaik.machines import Map
-from mosaik.primitives.codec import Codec
-from mosaik.primitives.declared import require_encodable, require_round_trip
-from mosaik.primitives.errors import CodecError
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.declared_types import require_encodable, require_round_trip
 
 T = TypeVar("T")
 

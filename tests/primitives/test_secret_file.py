@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.errors import ConfigError
-from mosaik.primitives.secret_file import KeptFile, read_secret_file, write_new_file
+from mosaik._util.secret_file import KeptFile, read_secret_file, write_new_file
+from mosaik.errors import ConfigError
 
 
 def test_what_is_written_is_read_and_is_its_owner_s_alone(tmp_path: Path) -> None:

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import ConfigError, InvalidTicket, MosaikError
+from mosaik.errors import ConfigError, InvalidTicket, MosaikError
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
 
 

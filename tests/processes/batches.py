@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.cli.node import run
+from mosaik.cli.node.run import run
 from mosaik.groups import Consistency, Group, GroupKey
 from mosaik.groups.config import ConsensusConfig, Normal, Observer
 from mosaik.machines import Map

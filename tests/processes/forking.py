@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Any
 
 from mosaik import ConsensusConfig, Consistency, Group, GroupKey, Network
-from mosaik.cli.node_server import serving_operator
-from mosaik.cli.node_socket import connected_socket
+from mosaik.errors import DialError
 from mosaik.machines import Counter
-from mosaik.primitives.errors import DialError
+from mosaik.operator.server import serving_operator
+from mosaik.operator.socket import connected_socket
 from mosaik.transport.address import HostPort
 from tests.waiting import until
 

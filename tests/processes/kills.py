@@ -19,8 +19,8 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
+from mosaik.errors import MosaikError
 from mosaik.machines import Map
-from mosaik.primitives.errors import MosaikError
 from mosaik.testing import Cluster, ClusterNode, Recorder, assert_nothing_lost
 from mosaik.testing.linearizability import (
     require_telling,

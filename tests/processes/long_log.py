@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from mosaik.primitives.durable import WriteBatch
 from mosaik.primitives.entry import Entry, EntryKind, seal
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, open_storage
 from mosaik.transport.identity import Identity
 

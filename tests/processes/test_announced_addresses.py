@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 from mosaik import Network
-from mosaik.primitives.errors import ConfigError
+from mosaik.errors import ConfigError
 from mosaik.testing import Hosts
-from mosaik.testing.hosts import Host
+from mosaik.testing.processes.hosts import Host
 from mosaik.transport import lookup
 from tests.waiting import until
 

@@ -17,10 +17,10 @@ from pathlib import Path
 import pytest
 
 from mosaik import GroupKey
+from mosaik._util.descriptors import new_socket, track_socket, tracking
 from mosaik.machines import Counter
-from mosaik.primitives.descriptors import new_socket, track_socket, tracking
 from mosaik.storage import SqliteLogStore, open_storage
-from mosaik.storage.class_plugin import open_instance
+from mosaik.storage.backends.user.plugin import open_instance
 from tests.processes.forking import descriptors
 from tests.storage.stores import ROOT, require
 from tests.storage.support import PEER

@@ -9,9 +9,9 @@ from typing import Final
 
 import pytest
 
-from mosaik.groups.wire import PROTOCOL
+from mosaik.groups.bonds.wire import PROTOCOL
 from mosaik.machines import Map
-from mosaik.primitives.digest import Digest
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.testing import Cluster
 from mosaik.transport import certificates, tls

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from mosaik.admin.force_new.plan import apply_plan, make_plan
 from mosaik.cli import main
 from mosaik.machines import Map
 from mosaik.storage import list_backends
-from mosaik.storage.recovery import apply_plan, make_plan
 from mosaik.testing import Cluster, ProcessEnded, RequestFailed
 from tests.waiting import until
 

@@ -11,10 +11,10 @@ from typing import Any, Final, cast
 
 import pytest
 
-from mosaik.cli.node_ask import _report
-from mosaik.groups.inspection import GroupReport
+from mosaik.cli.node.status import _report
+from mosaik.errors import DialError, StorageUnavailable
+from mosaik.groups.status import GroupReport
 from mosaik.machines import Map
-from mosaik.primitives.errors import DialError, StorageUnavailable
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.tickets import Es256SigningKey, JwtTicketBuilder
 from mosaik.transport import Identity

@@ -6,8 +6,8 @@ import asyncio
 from contextlib import suppress
 from pathlib import Path
 
+from mosaik.errors import MosaikError
 from mosaik.machines import Counter
-from mosaik.primitives.errors import MosaikError
 from mosaik.testing import Cluster, ClusterNode, Recorder, assert_nothing_lost
 from tests.storage.foreign import ROOT
 

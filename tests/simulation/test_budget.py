@@ -8,16 +8,17 @@ from typing import cast
 
 import pytest
 
-from mosaik.primitives.durable import HardState
 from mosaik.primitives.entry import EntryKind, seal
+from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.membership import Configuration, Member, Replica, Role
-from mosaik.testing.simulation import Property, Simulation, Violation, apart
-from mosaik.testing.simulation.budget import Budget
-from mosaik.testing.simulation.node import SimNode
-from mosaik.testing.simulation.rules import membership
-from mosaik.testing.simulation.rules.ledger import Ledger
-from mosaik.testing.simulation.rules.store import PlainStore
-from mosaik.testing.simulation.rules.watched import Watched
+from mosaik.testing.simulation import Property, Simulation, Violation
+from mosaik.testing.simulation.checks import membership
+from mosaik.testing.simulation.checks.ledger import Ledger
+from mosaik.testing.simulation.checks.monitored import Watched
+from mosaik.testing.simulation.checks.store import PlainStore
+from mosaik.testing.simulation.faults import split_bootstrap
+from mosaik.testing.simulation.faults.budget import Budget
+from mosaik.testing.simulation.world.node import SimNode
 
 
 def test_a_lost_learner_counts_as_the_voter_that_it_may_become(
@@ -72,7 +73,7 @@ def test_who_only_asked_to_join_does_not_yet_belong_to_a_history(
     for on_disk, held in ((b"history", 7), (history, last)):
         store = SimpleNamespace(hard_state=HardState(history=on_disk), last=held)
         nodes.append(SimpleNamespace(history=b"history", serving=True, store=store))
-    assert apart._are_one(cast("Simulation", SimpleNamespace(nodes=nodes))) is one
+    assert split_bootstrap._are_one(cast("Simulation", SimpleNamespace(nodes=nodes))) is one
 
 
 @pytest.mark.parametrize("founder", [True, False])

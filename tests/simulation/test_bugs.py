@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from mosaik.primitives.errors import MosaikError
+from mosaik.errors import MosaikError
 from mosaik.testing.simulation import Property, Scenario, Simulation, Violation
 from mosaik.testing.simulation.runner import scenario_of
 from tests.simulation.bugs import BUGS, COMMANDS, Bug

@@ -18,10 +18,10 @@ import pytest
 from click.testing import CliRunner
 
 from mosaik.cli.simulate import simulate
-from mosaik.consensus import election
-from mosaik.consensus.core import Core
+from mosaik.consensus.raft import election
+from mosaik.consensus.state.core import Core
+from mosaik.errors import GroupTerminated, HistoryLost, MosaikError
 from mosaik.groups import Bonds, Group
-from mosaik.primitives.errors import GroupTerminated, HistoryLost, MosaikError
 from mosaik.testing.linearizability import Vacuous
 from mosaik.testing.simulation import (
     Outcome,
@@ -31,14 +31,13 @@ from mosaik.testing.simulation import (
     Summary,
     Violation,
     run_seed,
-    settle,
 )
-from mosaik.testing.simulation.clients import PASSING
-from mosaik.testing.simulation.node import SimNode
-from mosaik.testing.simulation.rules import watch
+from mosaik.testing.simulation.checks import convergence, monitor
 from mosaik.testing.simulation.runner import REQUIRED, replay_command, scenario_of, shrink
-from mosaik.testing.simulation.scheduler import Scheduler
 from mosaik.testing.simulation.seeds import ENOUGH
+from mosaik.testing.simulation.workload.clients import PASSING
+from mosaik.testing.simulation.world.node import SimNode
+from mosaik.testing.simulation.world.scheduler import Scheduler
 from tests.simulation.bugs import BUGS
 from tests.simulation.telling import Watched, asked_under_load, busier
 
@@ -216,7 +215,7 @@ def test_a_rule_that_breaks_while_a_batch_is_written_ends_the_run() -> None:
 
     for when in ("before_write", "after_write"):
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(watch, when, refuse)
+            patch.setattr(monitor, when, refuse)
             assert "One Vote per Term: planted" in run_seed(2).violation
 
 
@@ -258,7 +257,7 @@ def test_a_node_that_takes_no_command_yet_is_asked_again(error: type[MosaikError
     scheduler, node, probes = Scheduler(), Mock(), dict[SimNode, int]()
     node.loop.running = nullcontext
     node.group.execute.side_effect = error("not now")
-    settle._probe(Mock(scheduler=scheduler), node, probes)
+    convergence._probe(Mock(scheduler=scheduler), node, probes)
     assert probes == {node: 0}
     scheduler.run_until(1.0)
     assert not probes, "so that the next look asks it again"
@@ -276,7 +275,7 @@ def test_a_group_that_stays_dead_is_noticed() -> None:
 @pytest.mark.slow
 def test_where_no_leader_changes_a_history_shows_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     # Of two nodes none can be missed, so that no leader has to go at the end; nor do both lose entries then.
-    monkeypatch.setattr(settle, "_SCATTERED", 0.0)
+    monkeypatch.setattr(convergence, "_SCATTERED", 0.0)
     calm = Scenario(nodes=2, faults={}, faults_at_least=0, seconds=10.0, commands=200, clients=24)
     simulation = Watched(1, calm)
     simulation.run()

@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.groups.wire import PROTOCOL as BONDS
-from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import DialError, StorageFull, StorageUnavailable
+from mosaik.errors import DialError, StorageFull, StorageUnavailable
+from mosaik.groups.bonds.wire import PROTOCOL as BONDS
+from mosaik.primitives.ids import PeerId
 from mosaik.storage.engine import Change
-from mosaik.testing.simulation.disk import SimDisk, SimEngine
-from mosaik.testing.simulation.loop import VirtualLoop
-from mosaik.testing.simulation.network import Quality, SimTransport, Wires
-from mosaik.testing.simulation.scheduler import Scheduler
+from mosaik.testing.simulation.world.disk import SimDisk, SimEngine
+from mosaik.testing.simulation.world.loop import VirtualLoop
+from mosaik.testing.simulation.world.network import Quality, SimTransport, Wires
+from mosaik.testing.simulation.world.scheduler import Scheduler
 from mosaik.transport.contract import Link
 
 A, B = PeerId(bytes([1]) * 32), PeerId(bytes([2]) * 32)

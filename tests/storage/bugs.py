@@ -19,14 +19,14 @@ __all__ = ["plant"]
 
 def _engine(name: str) -> Any:
     if name == "sqlite":
-        from mosaik.storage.sql import SqliteEngine
+        from mosaik.storage.backends.sql.sqlite import SqliteEngine
 
         return SqliteEngine
     if name == "lmdb":
-        from mosaik.storage.lmdb import LmdbEngine
+        from mosaik.storage.backends.lmdb.engine import LmdbEngine
 
         return LmdbEngine
-    from mosaik.storage.rocksdb import RocksdbEngine
+    from mosaik.storage.backends.rocksdb.engine import RocksdbEngine
 
     return RocksdbEngine
 
@@ -52,15 +52,16 @@ def _syncs_nothing(name: str, _: Path) -> None:
 
 def _forgets_directories(name: str, _: Path) -> None:
     """Files are synced, and the directories that name them are not."""
-    from mosaik.storage import directory, watermark
+    from mosaik._util import fs
+    from mosaik.storage.store.format import watermark
 
-    modules: list[Any] = [directory, watermark]
+    modules: list[Any] = [fs, watermark]
     if name == "sqlite":
-        from mosaik.storage import sql
+        from mosaik.storage.backends.sql import sqlite
 
-        modules.append(sql)
+        modules.append(sqlite)
     elif name == "lmdb":
-        from mosaik.storage import lmdb
+        from mosaik.storage.backends.lmdb import engine as lmdb
 
         modules.append(lmdb)
     for module in modules:

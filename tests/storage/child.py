@@ -16,8 +16,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from mosaik.primitives.durable import WriteBatch
-from mosaik.primitives.errors import MosaikError, StorageError, StorageFull
+from mosaik.errors import MosaikError, StorageError, StorageFull
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, StorageEnvironment, Writer, open_storage
 from tests.storage.bugs import plant
 from tests.storage.stores import place_of, url_of

@@ -19,19 +19,19 @@ OpenEngine = Callable[[Path, SyncMode], Engine]
 
 
 def _sqlite(path: Path, sync: SyncMode) -> Engine:
-    from mosaik.storage.sql import SqliteEngine, SqliteOptions
+    from mosaik.storage.backends.sql.sqlite import SqliteEngine, SqliteOptions
 
     return SqliteEngine(path / "store.db", SqliteOptions(sync=sync), "test")
 
 
 def _lmdb(path: Path, sync: SyncMode) -> Engine:
-    from mosaik.storage.lmdb import LmdbEngine, LmdbOptions
+    from mosaik.storage.backends.lmdb.engine import LmdbEngine, LmdbOptions
 
     return LmdbEngine(path, LmdbOptions(sync=sync), "test")
 
 
 def _rocksdb(path: Path, sync: SyncMode) -> Engine:
-    from mosaik.storage.rocksdb import RocksdbEngine, RocksdbOptions
+    from mosaik.storage.backends.rocksdb.engine import RocksdbEngine, RocksdbOptions
 
     return RocksdbEngine(path, RocksdbOptions(sync=sync), "test")
 

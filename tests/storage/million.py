@@ -20,9 +20,9 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final
 
-from mosaik.primitives.durable import WriteBatch
+from mosaik.admin.copy import copy_log, require_equal
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import open_storage
-from mosaik.storage.transfer import copy_log, require_equal
 from mosaik.testing.storage import PEER, Subject, entries, hard_state, identity
 from tests.storage import foreign
 from tests.storage.stores import ROOT

@@ -12,8 +12,8 @@ import pytest
 
 from mosaik import ConsensusConfig, GroupKey, GroupTerminated, Network
 from mosaik.cli import main
+from mosaik.errors import UnexpectedStore
 from mosaik.machines import Counter
-from mosaik.primitives.errors import UnexpectedStore
 
 __all__ = ["KEY", "OTHER_KEY", "add", "join", "refusal", "run_remedy"]
 

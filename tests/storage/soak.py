@@ -10,9 +10,9 @@ from contextlib import contextmanager
 from itertools import chain, islice
 
 from mosaik.testing.storage import Subject
-from mosaik.testing.storage.damage import HEAD, Damage, Image, Outcome, sites, store
-from mosaik.testing.storage.disk import Tree
-from mosaik.testing.storage.ground import Ground
+from mosaik.testing.storage.context import Ground
+from mosaik.testing.storage.harness.corruption import HEAD, Damage, Image, Outcome, sites, store
+from mosaik.testing.storage.harness.disk import Tree
 from mosaik.testing.storage.rulebook.corruption import try_one
 from mosaik.testing.storage.rulebook.model import try_sequences
 from mosaik.testing.storage.rulebook.power import survives, survives_holes

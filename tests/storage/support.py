@@ -9,15 +9,15 @@ from typing import Any
 
 import msgspec
 
-from mosaik.primitives.durable import Anchor, HardState
+from mosaik.errors import StorageFull
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.errors import StorageFull
+from mosaik.primitives.hard_state import Anchor, HardState
 from mosaik.storage import Change, Description, LogIdentity, SyncMode
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.log import EngineLog
-from mosaik.storage.memory import MemoryEngine
-from mosaik.storage.opening import Beside, engine_environment
+from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.plugin import Layout
+from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.open import Beside, engine_environment
+from mosaik.storage.store.store import EngineEnvironment
 
 PEER = b"p" * 32
 OTHER = b"o" * 32

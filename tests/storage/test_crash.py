@@ -13,17 +13,18 @@ from typing import Any
 
 import pytest
 
-from mosaik.primitives.durable import Anchor, WriteBatch
-from mosaik.primitives.entry import Entry
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     CorruptEntry,
     InvalidBatch,
     StorageError,
     StorageFull,
     StoragePoisoned,
 )
-from mosaik.storage import Change, rows
-from mosaik.storage.memory import MemoryEngine
+from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import Anchor, WriteBatch
+from mosaik.storage import Change
+from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.store.format import segments
 from tests.storage.support import (
     Disk,
     DiskEngine,
@@ -295,7 +296,7 @@ class Model:
 def test_random_batches_with_crashes_equal_a_plain_list(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rows, "ROW_SIZE", 600)
+    monkeypatch.setattr(segments, "ROW_SIZE", 600)
     rng = random.Random(seed)
     disk, model = Disk(), Model()
     environment = open_disk(disk, tmp_path)

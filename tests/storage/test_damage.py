@@ -16,11 +16,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from mosaik.primitives.durable import WriteBatch
-from mosaik.primitives.errors import CorruptEntry, StorageFull
-from mosaik.storage import open_storage, recover
+from mosaik.errors import CorruptEntry, StorageFull
+from mosaik.primitives.hard_state import WriteBatch
+from mosaik.storage import open_storage
+from mosaik.storage.backends.sql.sqlite_wal import Aside
 from mosaik.storage.registry import storage_format
-from mosaik.storage.sqlite_wal import Aside
+from mosaik.storage.store import crash_recovery
 from tests.storage.stores import ROOT, child, place_of, require, url_of
 from tests.storage.support import PEER, entries, identity
 
@@ -108,7 +109,7 @@ def test_without_the_watermark_a_shorter_log_is_believed(
     def believes(*_: object) -> None:
         """Planted bug: the log is as long as the engine says."""
 
-    monkeypatch.setattr(recover, "_check_end", believes)
+    monkeypatch.setattr(crash_recovery, "_check_end", believes)
     with pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
         a_damaged_log_is_refused(killed, tmp_path, cut_a_little)
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from mosaik.primitives.cursor import IndexRange
-from mosaik.primitives.durable import Anchor, WriteBatch
+from mosaik.errors import CorruptEntry
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind, seal
-from mosaik.primitives.errors import CorruptEntry
+from mosaik.primitives.hard_state import Anchor, WriteBatch
 from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.rows import HEAD_SIZE
+from mosaik.primitives.position import IndexRange
+from mosaik.storage.store.format.segments import HEAD_SIZE
+from mosaik.storage.store.store import EngineEnvironment
 from tests.storage.support import PEER, Disk, abandon, end_of, entries, hard, identity, open_disk
 
 LOG = identity().group

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.errors import CorruptEntry, StorageLocked
+from mosaik.errors import CorruptEntry, StorageLocked
 from mosaik.storage import examine_storage, open_storage
 from mosaik.testing.storage import PEER, entries, identity
 

@@ -14,12 +14,7 @@ from typing import Any
 import pytest
 
 from mosaik.cli import main
-from mosaik.groups import Consistency
-from mosaik.machines import Counter
-from mosaik.network import Network
-from mosaik.primitives.durable import WriteBatch
-from mosaik.primitives.entry import Entry
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     ConfigError,
     InvalidBatch,
     Offline,
@@ -30,9 +25,14 @@ from mosaik.primitives.errors import (
     StorageUnavailable,
     UnknownScheme,
 )
+from mosaik.groups import Consistency
+from mosaik.machines import Counter
+from mosaik.network import Network
+from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, StorageEnvironment, Writer, list_backends, open_storage
 from mosaik.storage.plugin import WrapperPlugin
-from mosaik.storage.shared import SharedEnvironment
+from mosaik.storage.store.pool import SharedEnvironment
 from mosaik.testing.faults import (
     Difference,
     FaultyEnvironment,
@@ -347,7 +347,7 @@ def test_too_many_open_files_are_no_lasting_harm(tmp_path: Path) -> None:
     """What could not be looked up for want of a descriptor is looked up again."""
     program = f"""
 import os, resource
-from mosaik.primitives.errors import StorageError
+from mosaik.errors import StorageError
 from mosaik.storage import open_storage
 free = os.dup(0)
 os.close(free)

@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.errors import StorageClosed, StorageUnavailable
+from mosaik.errors import StorageClosed, StorageUnavailable
 from mosaik.storage import Change, Writer, open_storage
-from mosaik.storage.opening import engine_environment
 from mosaik.storage.registry import storage_format
+from mosaik.storage.store.open import engine_environment
 from mosaik.storage.writer import Worker
 from tests.storage.stores import ROOT, require, url_of
 from tests.storage.support import PEER, Disk, DiskEngine, entries, identity

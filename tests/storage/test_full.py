@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.errors import CorruptEntry
+from mosaik.errors import CorruptEntry
 from mosaik.storage import open_storage
 from tests.storage.stores import child, require, url_of
 from tests.storage.support import PEER, entries, identity

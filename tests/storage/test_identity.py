@@ -9,18 +9,20 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from mosaik.primitives.cursor import Cursor
-from mosaik.primitives.digest import short
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     CorruptEntry,
     StorageFormatTooNew,
     StorageFull,
     StorageMismatch,
     StorageUnavailable,
 )
-from mosaik.storage import Change, SyncMode, boot, open_storage, record, records
-from mosaik.storage import identity as identity_module
-from mosaik.storage.record import STORE_KEY, StoreRecord
+from mosaik.primitives.ids import short
+from mosaik.primitives.position import Cursor
+from mosaik.storage import Change, SyncMode, open_storage
+from mosaik.storage.store import catalog, ownership
+from mosaik.storage.store import ownership as identity_module
+from mosaik.storage.store.format import metadata
+from mosaik.storage.store.format.metadata import STORE_KEY, StoreRecord
 from tests.storage.stores import child, place_of, url_of
 from tests.storage.support import (
     OTHER,
@@ -160,7 +162,7 @@ def test_somebody_elses_lmdb_is_left_as_it_is(tmp_path: Path) -> None:
 def test_a_newer_format_is_refused(
     disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(record, "FORMAT", 2)
+    monkeypatch.setattr(metadata, "FORMAT", 2)
     open_disk(disk, tmp_path).close()
     monkeypatch.undo()
     with pytest.raises(StorageFormatTooNew, match="format 2"):
@@ -343,10 +345,10 @@ def test_without_the_boot_id_the_restart_would_go_unseen(
 
 
 def test_the_kernel_names_the_boot(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert boot.boot_id() == boot.boot_id()
-    assert len(boot.boot_id()) == 16
-    monkeypatch.setattr(boot, "_SOURCE", Path("/nowhere"))
-    assert boot.boot_id() != boot.boot_id()
+    assert ownership.boot_id() == ownership.boot_id()
+    assert len(ownership.boot_id()) == 16
+    monkeypatch.setattr(ownership, "_SOURCE", Path("/nowhere"))
+    assert ownership.boot_id() != ownership.boot_id()
 
 
 def test_an_unreadable_log_record_does_not_stop_the_renewal(
@@ -364,11 +366,11 @@ def test_an_unreadable_log_record_does_not_stop_the_renewal(
 
 def test_a_changed_format_is_damage() -> None:
     """A newer mosaik is not to be looked for when a bit of the version is wrong."""
-    written = record.store_record.encode(StoreRecord(b"s" * 16, b"p" * 32, "disk"))
+    written = metadata.store_record.encode(StoreRecord(b"s" * 16, b"p" * 32, "disk"))
     for bit in range(16):
         changed = int.from_bytes(written[:2]) ^ 1 << bit
         with pytest.raises(CorruptEntry, match="checksum"):
-            record.store_record.decode(changed.to_bytes(2) + written[2:], url="disk")
+            metadata.store_record.decode(changed.to_bytes(2) + written[2:], url="disk")
 
 
 def test_whose_record_is_damaged_is_said(disk: Disk, tmp_path: Path) -> None:
@@ -388,7 +390,7 @@ def test_there_are_no_more_logs_than_a_watermark_holds(
     disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With one more, the next opening would refuse all of them."""
-    monkeypatch.setattr(records, "MAX_LOGS", 2)
+    monkeypatch.setattr(catalog, "MAX_LOGS", 2)
     environment = open_disk(disk, tmp_path)
     for name in ("a", "b"):
         environment.log(identity(name))

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from mosaik.cli import main
-from mosaik.testing.storage.crash import crashes, extremes, prefixes, sample
-from mosaik.testing.storage.disk import SECTOR, Disk, Lasting, Moment, Node, Tree
-from mosaik.testing.storage.ground import Ground
-from mosaik.testing.storage.history import Reading
-from mosaik.testing.storage.replay import Replay
+from mosaik.testing.storage.context import Ground
+from mosaik.testing.storage.harness.crash_states import crashes, extremes, prefixes, sample
+from mosaik.testing.storage.harness.disk import SECTOR, Disk, Lasting, Moment, Node, Tree
+from mosaik.testing.storage.harness.replay import Replay
+from mosaik.testing.storage.harness.strace import Call, Opened
 from mosaik.testing.storage.rulebook import power
-from mosaik.testing.storage.trace import Call, Opened
+from mosaik.testing.storage.workload import Reading
 
 
 class Clock:

@@ -12,20 +12,11 @@ import pytest
 from hypothesis import Phase, stateful
 from hypothesis import settings as Settings
 
-from mosaik.testing.storage import (
-    Mark,
-    Outcome,
-    Result,
-    Subject,
-    Verdict,
-    check,
-    rules,
-    trace,
-    try_rule,
-)
+from mosaik.testing.storage import Mark, Outcome, Result, Subject, Verdict, check, rules, try_rule
+from mosaik.testing.storage.harness import strace
+from mosaik.testing.storage.harness.strace import needs_tracer
+from mosaik.testing.storage.harness.workers import _servers, fork
 from mosaik.testing.storage.rule import NotAttested
-from mosaik.testing.storage.trace import needs_tracer
-from mosaik.testing.storage.workers import _servers, fork
 
 MUTANTS = Path(__file__).parent / "mutants"
 SOUND = "journal"
@@ -284,7 +275,7 @@ def test_what_cannot_be_seen_is_not_attested(id_: str) -> None:
 
 @pytest.fixture
 def no_tracer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trace, "_missing", lambda: "strace is not installed")
+    monkeypatch.setattr(strace, "_missing", lambda: "strace is not installed")
 
 
 @pytest.mark.slow

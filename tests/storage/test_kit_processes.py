@@ -9,11 +9,11 @@ from itertools import pairwise
 import pytest
 
 from mosaik.testing.storage import Broken, Subject
-from mosaik.testing.storage.ground import Ground
-from mosaik.testing.storage.history import LOGS, History
+from mosaik.testing.storage.context import Ground
+from mosaik.testing.storage.harness.strace import needs_tracer, traced
+from mosaik.testing.storage.harness.workers import Ended, Silent
 from mosaik.testing.storage.rule import NotAttested
-from mosaik.testing.storage.trace import needs_tracer, traced
-from mosaik.testing.storage.workers import Ended, Silent
+from mosaik.testing.storage.workload import LOGS, History
 from tests.storage.strace import sync_of
 
 SUBJECT = Subject("memory://")

@@ -7,10 +7,10 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from mosaik.primitives.errors import UnexpectedStore
+from mosaik.errors import UnexpectedStore
 from mosaik.storage import LogIdentity, open_storage
-from mosaik.storage.left_behind import refuse_left_behind
-from mosaik.storage.manifest import Manifest
+from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.data_dir.unlisted_logs import refuse_left_behind
 from tests.storage.stores import require
 from tests.storage.support import PEER, entries, identity
 

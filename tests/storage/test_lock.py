@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.errors import StorageLocked, StorageUnavailable
+from mosaik.errors import StorageLocked, StorageUnavailable
 from mosaik.storage import open_storage
-from mosaik.storage.lock import StoreLock
+from mosaik.storage.store.open import StoreLock
 from tests.storage.support import PEER, Disk, entries, identity, open_disk
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.primitives.errors import ConfigError, StorageError, StorageLocked, StorageMismatch
+from mosaik.errors import ConfigError, StorageError, StorageLocked, StorageMismatch
 from mosaik.storage import (
     Batch,
     InMemoryLogStore,
@@ -21,7 +21,7 @@ from mosaik.storage import (
     list_backends,
     open_storage,
 )
-from mosaik.storage.adapter import WINDOW
+from mosaik.storage.backends.user.adapter import WINDOW
 from tests.storage.support import PEER, entries, identity
 from tests.storage.user_stores import CountingLmdb
 

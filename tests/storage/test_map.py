@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from mosaik.primitives.errors import StorageFull
+from mosaik.errors import StorageFull
 from mosaik.storage import GroupLog, StorageEnvironment, open_storage
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.lmdb import LmdbEngine
-from mosaik.storage.shared import SharedEnvironment
+from mosaik.storage.backends.lmdb.engine import LmdbEngine
+from mosaik.storage.store.pool import SharedEnvironment
+from mosaik.storage.store.store import EngineEnvironment
 from tests.storage.stores import require, url_of
 from tests.storage.support import PEER, entries, identity
 

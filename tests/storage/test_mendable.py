@@ -8,10 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik.primitives.cursor import IndexRange
-from mosaik.primitives.durable import Anchor, HardState, WriteBatch
+from mosaik.errors import CorruptEntry, InvalidBatch
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.errors import CorruptEntry, InvalidBatch
+from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
 from mosaik.primitives.membership import (
     Configuration,
     Member,
@@ -19,13 +18,14 @@ from mosaik.primitives.membership import (
     Role,
     configuration_codec,
 )
+from mosaik.primitives.position import IndexRange
 from mosaik.storage import Mendable
-from mosaik.storage import records as records_module
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.log import EngineLog
-from mosaik.storage.recover import is_whole
-from mosaik.storage.rows import HEAD_SIZE, ReadRows, Row, pack
-from mosaik.storage.splice import splice
+from mosaik.storage.store import catalog as records_module
+from mosaik.storage.store.crash_recovery import is_whole
+from mosaik.storage.store.format.segments import HEAD_SIZE, ReadRows, Row, pack
+from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.repair import splice
+from mosaik.storage.store.store import EngineEnvironment
 from tests.storage.support import PEER, Disk, abandon, end_of, entries, hard, identity, open_disk
 
 LOG = identity().group

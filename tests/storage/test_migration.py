@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.primitives.errors import StorageFormatTooNew, StorageUnavailable
+from mosaik.errors import StorageFormatTooNew, StorageUnavailable
 from mosaik.storage import StorageEnvironment, open_storage
 from tests.storage.stores import ROOT, place_of, require, url_of
 from tests.storage.support import PEER, entries, identity
@@ -46,7 +46,7 @@ def _sqlite() -> None:
 @pytest.fixture
 def upgrade(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Upgrade:
     """Makes this process the mosaik of tomorrow, which knows one revision more."""
-    from mosaik.storage import schema
+    from mosaik.storage.backends.sql import schema
 
     def to(script: str = REVISION) -> None:
         scripts = tmp_path / "migrations"
@@ -116,7 +116,7 @@ def test_a_newer_database_is_refused_and_left_alone(
 def test_a_mosaik_that_does_not_look_is_caught(
     tmp_path: Path, upgrade: Upgrade, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from mosaik.storage import schema
+    from mosaik.storage.backends.sql import schema
 
     upgrade()
     fill(tmp_path)
@@ -189,7 +189,7 @@ def both_ways_lead_to_one_schema(scratch: Path) -> None:
     from alembic.config import Config
     from sqlalchemy import create_engine
 
-    from mosaik.storage import schema
+    from mosaik.storage.backends.sql import schema
 
     made, migrated = scratch / "made.db", scratch / "migrated.db"
     engine = create_engine(f"sqlite:///{made}")
@@ -218,7 +218,7 @@ def test_a_revision_that_the_tables_lack_is_caught(tmp_path: Path, upgrade: Upgr
 
 
 def test_the_last_revision_is_the_newest_script() -> None:
-    from mosaik.storage import schema
+    from mosaik.storage.backends.sql import schema
 
     scripts = sorted((schema.migrations() / "versions").glob("*.py"))
     assert tuple(path.name.partition("_")[0] for path in scripts) == schema.REVISIONS

@@ -6,21 +6,21 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.durable import Anchor, WriteBatch
-from mosaik.primitives.entry import HEADER_SIZE
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     CorruptEntry,
     InvalidBatch,
     StorageFull,
     StorageLocked,
     StorageUnavailable,
 )
+from mosaik.primitives.entry import HEADER_SIZE
+from mosaik.primitives.hard_state import Anchor, WriteBatch
 from mosaik.storage import open_existing, open_storage
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.findings import Finding, find_damage, find_damage_in_look
-from mosaik.storage.rows import HEAD_SIZE
-from mosaik.storage.shared import SharedEnvironment
-from mosaik.storage.watermark import Header, Watermark
+from mosaik.storage.store.format.segments import HEAD_SIZE
+from mosaik.storage.store.format.watermark import Header, Watermark
+from mosaik.storage.store.pool import SharedEnvironment
+from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.verify import Finding, find_damage, find_damage_in_look
 from tests.storage.stores import place_of, url_of
 from tests.storage.support import (
     OTHER,

@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from mosaik.primitives.errors import StorageError, StorageLocked, StorageUnavailable
+from mosaik.errors import StorageError, StorageLocked, StorageUnavailable
 from mosaik.storage import Capability, StorageURL, open_storage
 from mosaik.storage.registry import open_existing
-from mosaik.testing.ports import free_ports
+from mosaik.testing.processes.ports import free_ports
 from tests.storage.restarts import add, refusal
 from tests.storage.support import PEER, entries, identity
 
@@ -138,7 +138,7 @@ def test_write_in_another_session_fails_if_the_probe_was_inconclusive(
     def inconclusive(driver: psycopg.Connection[Any], *_: object) -> int:
         return int(driver.execute("SELECT pg_backend_pid()").fetchall()[0][0])
 
-    monkeypatch.setattr("mosaik.storage.postgres._pooled_backend", inconclusive)
+    monkeypatch.setattr("mosaik.storage.backends.sql.postgres._pooled_backend", inconclusive)
     with (
         pooled(server.url(tmp_path), "pool_mode = transaction") as url,
         closing(open_storage(url, peer=PEER)) as store,

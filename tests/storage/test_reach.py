@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from mosaik.primitives.entry import HEADER_SIZE, Damage
-from mosaik.storage import rows
-from mosaik.storage.rows import HEAD_SIZE, ReadRows, good_prefix, pack, read
+from mosaik.storage.store.format import segments
+from mosaik.storage.store.format.segments import HEAD_SIZE, ReadRows, good_prefix, pack, read
 from tests.storage.support import entries
 
 COUNT = 8
@@ -99,7 +99,7 @@ def test_the_planted_bug_that_measures_a_row_by_its_bytes_is_caught(
     def believes(_first: int, _blob: bytes) -> int:
         return 5
 
-    monkeypatch.setattr(rows, "_last_of", believes)
+    monkeypatch.setattr(segments, "_last_of", believes)
     good, reach = good_prefix(1, blob)
     assert good is not None
     assert (good.index, reach) == (5, 5)

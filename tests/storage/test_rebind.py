@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.durable import WriteBatch
-from mosaik.primitives.errors import (
+from mosaik.admin.rebind import rebind
+from mosaik.errors import (
     ConfigError,
     CorruptEntry,
     StorageFull,
@@ -16,9 +16,9 @@ from mosaik.primitives.errors import (
     StorageMismatch,
     StoragePoisoned,
 )
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Change, LogIdentity, StorageEnvironment, open_storage
-from mosaik.storage.rebind import rebind
-from mosaik.storage.rows import all_rows
+from mosaik.storage.store.format.segments import all_rows
 from tests.storage.conftest import OpenBackend
 from tests.storage.support import (
     OTHER,

@@ -9,21 +9,21 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik.primitives.cursor import MAX_COUNT, IndexRange
-from mosaik.primitives.durable import Anchor, WriteBatch
+from mosaik.errors import CorruptEntry, InvalidBatch
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.errors import CorruptEntry, InvalidBatch
-from mosaik.storage import records as records_module
-from mosaik.storage import recover as recover_module
+from mosaik.primitives.hard_state import Anchor, WriteBatch
+from mosaik.primitives.position import MAX_COUNT, IndexRange
 from mosaik.storage.contract import LogIdentity
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.findings import find_damage_in_look
-from mosaik.storage.log import EngineLog
-from mosaik.storage.record import LogRecord
-from mosaik.storage.recover import recover
-from mosaik.storage.rows import HEAD_SIZE, ReadRows, good_prefix, pack
-from mosaik.storage.state import LogState
-from mosaik.storage.watermark import Mark
+from mosaik.storage.store import catalog as records_module
+from mosaik.storage.store import crash_recovery as recover_module
+from mosaik.storage.store.crash_recovery import recover
+from mosaik.storage.store.format.metadata import LogRecord
+from mosaik.storage.store.format.segments import HEAD_SIZE, ReadRows, good_prefix, pack
+from mosaik.storage.store.format.watermark import Mark
+from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.state import LogState
+from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.verify import find_damage_in_look
 from tests.storage.support import (
     Disk,
     abandon,

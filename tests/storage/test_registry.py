@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.errors import ConfigError, StorageUnavailable, UnknownScheme
+from mosaik.errors import ConfigError, StorageUnavailable, UnknownScheme
 from mosaik.storage import Capability, list_backends, open_storage, registry
 from tests.storage.conftest import OpenBackend
 from tests.storage.support import PEER, entries, identity
@@ -16,7 +16,7 @@ from tests.storage.support import PEER, entries, identity
 TOY = """
 import msgspec
 from mosaik.storage import EnginePlugin
-from mosaik.storage.memory import MemoryEngine
+from mosaik.storage.backends.memory import MemoryEngine
 
 class Options(msgspec.Struct, frozen=True):
     colour: str = "red"

@@ -12,10 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.errors import CorruptEntry, StorageUnavailable
+from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.storage import examine_storage, open_storage
-from mosaik.storage.rocksdb_records import check_records
-from mosaik.storage.rocksdb_torn import _checksum
+from mosaik.storage.backends.rocksdb.wal import _checksum, check_records
 from mosaik.testing.storage import PEER, entries, identity
 
 BLOCK = 32 * 1024

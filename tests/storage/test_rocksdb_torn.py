@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.errors import CorruptEntry
+from mosaik.errors import CorruptEntry
 from mosaik.storage import open_storage
-from mosaik.storage.rocksdb_torn import _checksum, torn_at
+from mosaik.storage.backends.rocksdb.wal import _checksum, torn_at
 from mosaik.testing.storage import PEER, identity
 from tests.storage.stores import ROOT
 
@@ -123,7 +123,7 @@ def test_a_child_of_a_process_that_used_it_is_told(tmp_path: Path) -> None:
     """It would wait for threads that no fork copies."""
     script = (
         "import os, sys\n"
-        "from mosaik.primitives.errors import StorageUnavailable\n"
+        "from mosaik.errors import StorageUnavailable\n"
         "from mosaik.storage import open_storage\n"
         "open_storage(sys.argv[1], peer=b'p' * 32).close()\n"
         "child = os.fork()\n"

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from mosaik.admin.force_new.plan import plan_from_bytes
 from mosaik.cli import main
-from mosaik.groups.opening import recover
-from mosaik.primitives.errors import CorruptEntry
+from mosaik.errors import CorruptEntry
+from mosaik.groups.runtime.log.open import recover
 from mosaik.primitives.membership import Replica
 from mosaik.storage import open_storage
-from mosaik.storage.recovery import plan_from_bytes
 from tests.cli.survivors import replica, survivor
 from tests.storage.support import entries, identity
 

@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
-from mosaik.primitives.errors import ConfigError, StorageLocked
-from mosaik.storage import open_storage, shared
+from mosaik.errors import ConfigError, StorageLocked
+from mosaik.storage import open_storage
 from mosaik.storage.engine import Change
+from mosaik.storage.store import pool
 from mosaik.testing.storage.subject import PEER
 from tests.processes.forking import descriptors
 from tests.storage.stores import ROOT
@@ -31,7 +32,7 @@ def test_a_store_is_the_same_however_its_url_is_spelt(
     with pytest.raises(ConfigError, match=r"timeout=30\.0 there and timeout=29\.0 here"):
         open_storage(f"{url}&timeout=29s", peer=PEER)
     with monkeypatch.context() as patch:
-        patch.setattr(shared, "_table", {})  # as in another process
+        patch.setattr(pool, "_table", {})  # as in another process
         with pytest.raises(
             StorageLocked, match=r"has store .* open.*end its session at the server"
         ):

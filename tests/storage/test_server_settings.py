@@ -12,10 +12,11 @@ from typing import Any
 
 import pytest
 
-from mosaik.primitives.errors import StoragePoisoned, StorageUnavailable
-from mosaik.storage import Capability, mariadb, open_storage
-from mosaik.storage.mariadb import MariaDB
-from mosaik.storage.postgres import Postgres
+from mosaik.errors import StoragePoisoned, StorageUnavailable
+from mosaik.storage import Capability, open_storage
+from mosaik.storage.backends.sql import mariadb
+from mosaik.storage.backends.sql.mariadb import MariaDB
+from mosaik.storage.backends.sql.postgres import Postgres
 from mosaik.testing.storage import Outcome, rules, try_rule
 from mosaik.testing.storage.subject import PEER
 from tests.storage.support import entries, identity

@@ -7,16 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.errors import StorageLocked, StorageUnavailable
+from mosaik.errors import StorageLocked, StorageUnavailable
 from mosaik.storage import open_storage
 from mosaik.testing.storage.subject import PEER
 from tests.storage.support import OTHER, entries, identity
 
 pytest.importorskip("sqlalchemy")
 
-from mosaik.storage import schema
-from mosaik.storage.mariadb import MariaDB
-from mosaik.storage.postgres import Postgres
+from mosaik.storage.backends.sql import schema
+from mosaik.storage.backends.sql.mariadb import MariaDB
+from mosaik.storage.backends.sql.postgres import Postgres
 from tests.storage.servers import ServerSubject
 
 

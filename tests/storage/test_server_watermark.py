@@ -9,15 +9,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik.primitives.digest import short
-from mosaik.primitives.durable import WriteBatch
-from mosaik.primitives.errors import CorruptEntry
-from mosaik.storage import StorageEnvironment, elsewhere, open_storage
-from mosaik.storage.closed import engine_of, opened_closed
+from mosaik.admin.offline import engine_of, opened_closed
+from mosaik.errors import CorruptEntry
+from mosaik.primitives.hard_state import WriteBatch
+from mosaik.primitives.ids import short
+from mosaik.storage import StorageEnvironment, open_storage
+from mosaik.storage.backends.sql import rollback
+from mosaik.storage.backends.sql.mariadb import mariadb
 from mosaik.storage.contract import SyncMode
-from mosaik.storage.mariadb import mariadb
+from mosaik.storage.store.format.watermark import Header, Watermark
 from mosaik.storage.url import StorageURL
-from mosaik.storage.watermark import Header, Watermark
 from mosaik.testing.storage.subject import PEER
 from tests.storage.support import entries, identity
 
@@ -245,7 +246,7 @@ def test_an_opening_that_was_interrupted_makes_nothing_be_forgotten(
 
     for _ in range(2):
         with monkeypatch.context() as patched:
-            patched.setattr(elsewhere, "_compare", dies)
+            patched.setattr(rollback, "_compare", dies)
             with pytest.raises(KeyboardInterrupt):
                 node.last()
     with pytest.raises(CorruptEntry, match="3 entries were acknowledged"):
@@ -379,7 +380,7 @@ def test_of_the_marks_that_are_set_aside_the_newest_stay(
     Watermark.create(place, header).close()
     path = tmp_path / "postgresql-one.watermark"
     Watermark.create(path, header._replace(epoch=5)).close()
-    elsewhere._set_aside(path, header._replace(epoch=5))
+    rollback._set_aside(path, header._replace(epoch=5))
     assert not path.exists()
     found = Watermark.open(place)
     assert found is not None

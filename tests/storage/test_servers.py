@@ -10,8 +10,7 @@ from typing import Any
 import pytest
 
 from mosaik.cli import main
-from mosaik.primitives.entry import EntryKind, seal
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     ConfigError,
     StorageFormatTooNew,
     StorageFull,
@@ -20,6 +19,7 @@ from mosaik.primitives.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
+from mosaik.primitives.entry import EntryKind, seal
 from mosaik.storage import Capability, StorageURL, open_existing, open_storage
 from mosaik.storage.registry import storage_format
 from mosaik.testing.storage import Outcome, Rule, rules, try_rule
@@ -32,11 +32,13 @@ pytest.importorskip("pymysql")
 
 from sqlalchemy.exc import DBAPIError
 
-from mosaik.storage import schema, shared, sql_server
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.mariadb import MariaDB
-from mosaik.storage.postgres import Postgres
-from mosaik.storage.sql_server import ServerEngine
+from mosaik.storage.backends.sql import schema
+from mosaik.storage.backends.sql import server as sql_server
+from mosaik.storage.backends.sql.mariadb import MariaDB
+from mosaik.storage.backends.sql.postgres import Postgres
+from mosaik.storage.backends.sql.server import ServerEngine
+from mosaik.storage.store import pool
+from mosaik.storage.store.store import EngineEnvironment
 from tests.storage.servers import ServerSubject, engine_of
 
 
@@ -97,7 +99,7 @@ def test_without_the_lock_two_would_open_it(url: str, monkeypatch: pytest.Monkey
         monkeypatch.setattr(server, "lock", always)
     first = open_storage(url, peer=PEER)
     log = first.log(identity(peer=PEER))
-    monkeypatch.setattr(shared, "_table", {})  # as in another process
+    monkeypatch.setattr(pool, "_table", {})  # as in another process
     second = open_storage(url, peer=PEER)
     with pytest.raises(StorageLocked):
         log.append(entries(1))

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     ConfigError,
     StorageClosed,
     StorageLocked,
@@ -18,9 +18,9 @@ from mosaik.primitives.errors import (
     StorageUnavailable,
 )
 from mosaik.storage import EnginePlugin, Place, StorageEnvironment, StorageURL
-from mosaik.storage.memory import MemoryEngine
-from mosaik.storage.opening import engine_environment
-from mosaik.storage.shared import SharedEnvironment, share
+from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.store.open import engine_environment
+from mosaik.storage.store.pool import SharedEnvironment, share
 from tests.storage.support import OTHER, PEER, Disk, DiskEngine, entries, identity
 
 

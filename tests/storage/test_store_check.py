@@ -15,13 +15,13 @@ import pytest
 from examples.journal import Journal
 from mosaik import GroupTerminated, Network
 from mosaik.cli import main
+from mosaik.errors import IdentityError, StorageFull, StorageMismatch
 from mosaik.machines import Counter
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import IdentityError, StorageFull, StorageMismatch
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.membership import is_successor, next_store_id
 from mosaik.primitives.peer import SecretKey
 from mosaik.storage import InMemoryLogStore, LmdbLogStore, open_storage
-from mosaik.storage.manifest import Manifest, ManifestEntry, same_location, without_secrets
+from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
 from mosaik.transport.identity import KEY_NAME, read_key_file
 from tests.storage.restarts import KEY, OTHER_KEY, add, join, refusal, run_remedy
 from tests.storage.stores import require
@@ -336,13 +336,13 @@ def test_log_is_not_used_before_its_entry_is_durable(
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as patch:
-        patch.setattr("mosaik.storage.manifest.sync_directory", full)
+        patch.setattr("mosaik.storage.data_dir.manifest.sync_directory", full)
         with pytest.raises(GroupTerminated) as ended:
             add(node, "lmdb")
         assert isinstance(ended.value.__cause__, StorageFull)
     shutil.rmtree(node / "manifest")  # as after a crash: the log exists, its entry does not
     assert add(node, "lmdb") == 1
-    monkeypatch.setattr("mosaik.storage.manifest.sync_directory", full)
+    monkeypatch.setattr("mosaik.storage.data_dir.manifest.sync_directory", full)
     assert add(node, "lmdb") == 2, "only its progress cannot be recorded"
 
 
@@ -386,7 +386,7 @@ def test_unsynced_store_starts_empty_after_a_machine_crash(
     add(node, url, key=OTHER_KEY)
     asyncio.run(crash())
     shutil.rmtree(tmp_path / "store")
-    monkeypatch.setattr("mosaik.storage.identity.boot_id", lambda: b"n" * 16)
+    monkeypatch.setattr("mosaik.storage.store.ownership.boot_id", lambda: b"n" * 16)
     refusal(node, url)  # a reboot does not excuse a missing volume
     (tmp_path / "crashed").rename(tmp_path / "store")
     assert [add(node, url), add(node, url, key=OTHER_KEY)] == [1, 1]

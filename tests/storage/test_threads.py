@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from mosaik.primitives.durable import WriteBatch
 from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Change
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.memory import MemoryEngine
-from mosaik.storage.opening import engine_environment
+from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.store.open import engine_environment
+from mosaik.storage.store.store import EngineEnvironment
 from tests.storage.support import PEER, end_of, entries, identity
 
 

@@ -11,30 +11,17 @@ from typing import Any, TypeVar
 import msgspec
 import pytest
 
-from mosaik.primitives.cursor import Cursor
-from mosaik.primitives.durable import Anchor, HardState, SnapshotRef, WriteBatch
-from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.errors import (
-    ConfigError,
-    CorruptEntry,
-    StorageError,
-    StorageFormatTooNew,
-    StorageMismatch,
-    StorageUnavailable,
-)
-from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
-from mosaik.storage import GroupLog, StorageEnvironment, open_storage
-from mosaik.storage.backup import (
+from mosaik.admin.backup import (
     BackupHead,
+    backup_path,
     check_backup,
     cut_head,
     is_backup,
     read_backup,
     stream_backup,
+    write_backup,
 )
-from mosaik.storage.backup_file import backup_path, write_backup
-from mosaik.storage.rebirth import restore_log
-from mosaik.storage.transfer import (
+from mosaik.admin.copy import (
     LogHead,
     begin_log,
     copy_log,
@@ -44,6 +31,20 @@ from mosaik.storage.transfer import (
     require_equal,
     require_new,
 )
+from mosaik.admin.restore import restore_log
+from mosaik.errors import (
+    ConfigError,
+    CorruptEntry,
+    StorageError,
+    StorageFormatTooNew,
+    StorageMismatch,
+    StorageUnavailable,
+)
+from mosaik.primitives.entry import Entry, EntryKind, seal
+from mosaik.primitives.hard_state import Anchor, HardState, SnapshotRef, WriteBatch
+from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
+from mosaik.primitives.position import Cursor
+from mosaik.storage import GroupLog, StorageEnvironment, open_storage
 from tests.storage.support import OTHER, PEER, entries, identity
 
 T = TypeVar("T")

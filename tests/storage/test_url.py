@@ -9,7 +9,7 @@ from urllib.parse import quote
 import msgspec
 import pytest
 
-from mosaik.primitives.errors import ConfigError
+from mosaik.errors import ConfigError
 from mosaik.storage import Size, StorageURL, SyncMode
 from mosaik.storage.url import read_options
 

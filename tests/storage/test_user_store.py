@@ -15,8 +15,8 @@ import pytest
 from msgspec.structs import replace
 
 from examples.journal import Journal
-from mosaik.primitives.durable import Anchor, WriteBatch
-from mosaik.primitives.errors import (
+from mosaik.admin.offline import engine_of
+from mosaik.errors import (
     ConfigError,
     CorruptEntry,
     StorageError,
@@ -26,18 +26,18 @@ from mosaik.primitives.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
+from mosaik.primitives.hard_state import Anchor, WriteBatch
 from mosaik.storage import (
     Batch,
     Capability,
     Mendable,
     Storage,
     StorageEnvironment,
-    adapter,
     list_backends,
     open_existing,
     open_storage,
 )
-from mosaik.storage.closed import engine_of
+from mosaik.storage.backends.user import adapter
 from mosaik.testing.storage import Outcome, Rule, Subject, rules, try_rule
 from tests.storage.foreign import ROOT
 from tests.storage.support import OTHER, PEER, entries, identity

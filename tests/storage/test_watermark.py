@@ -9,16 +9,17 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.durable import Anchor, WriteBatch
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     CorruptEntry,
     StorageFormatTooNew,
     StorageFull,
     StoragePoisoned,
     StorageUnavailable,
 )
-from mosaik.storage import SyncMode, watermark
-from mosaik.storage.watermark import SLOT_SIZE, Header, Mark, Watermark
+from mosaik.primitives.hard_state import Anchor, WriteBatch
+from mosaik.storage import SyncMode
+from mosaik.storage.store.format import watermark
+from mosaik.storage.store.format.watermark import SLOT_SIZE, Header, Mark, Watermark
 from tests.storage.support import Disk, abandon, end_of, entries, identity, open_disk
 
 HEADER = Header(b"s" * 16, SyncMode.FULL, bytes(16), clean=True)
@@ -167,7 +168,7 @@ def test_a_newer_format_is_refused(path: Path, monkeypatch: pytest.MonkeyPatch) 
 
 def test_the_mark_is_late_by_a_bound(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = [100.0]
-    monkeypatch.setattr("mosaik.storage.watermark.time.monotonic", lambda: clock[0])
+    monkeypatch.setattr("mosaik.storage.store.format.watermark.time.monotonic", lambda: clock[0])
     mark = Watermark.create(path, HEADER)
     assert not mark.overdue
     mark.acknowledge(A, Mark(Anchor(1, 1, 1)))
@@ -183,7 +184,7 @@ def test_the_mark_is_late_by_a_bound(path: Path, monkeypatch: pytest.MonkeyPatch
 
 def test_commits_write_an_overdue_mark(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = [100.0]
-    monkeypatch.setattr("mosaik.storage.watermark.time.monotonic", lambda: clock[0])
+    monkeypatch.setattr("mosaik.storage.store.format.watermark.time.monotonic", lambda: clock[0])
     disk = Disk()
     environment = open_disk(disk, tmp_path)
     log = environment.log(identity())

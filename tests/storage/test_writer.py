@@ -11,9 +11,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.primitives.durable import WriteBatch
-from mosaik.primitives.entry import Entry
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     InvalidBatch,
     StorageClosed,
     StorageError,
@@ -21,10 +19,12 @@ from mosaik.primitives.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
+from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Change, GroupLog, StorageEnvironment, Writer, open_storage, writer
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.opening import engine_environment
-from mosaik.storage.watermark import Watermark
+from mosaik.storage.store.format.watermark import Watermark
+from mosaik.storage.store.open import engine_environment
+from mosaik.storage.store.store import EngineEnvironment
 from tests.storage.support import PEER, Disk, DiskEngine, entries, identity, open_disk
 from tests.waiting import turns
 

@@ -18,7 +18,7 @@ import msgspec
 import pytest
 
 from mosaik.machines import Counter
-from mosaik.testing.digesting import digest_of, digested, parts_of
+from mosaik.testing.checks.digest import digest_of, digested, parts_of
 
 
 class Point(msgspec.Struct):

@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from mosaik.errors import ConfigError
 from mosaik.machines import Counter, Map
-from mosaik.primitives.errors import ConfigError
 from mosaik.storage import list_backends
 from mosaik.testing import (
     Cluster,
@@ -27,7 +27,7 @@ from mosaik.testing import (
     assert_nothing_lost,
     assert_replicas_agree,
 )
-from mosaik.testing import instruments as instruments_module
+from mosaik.testing.processes import instruments as instruments_module
 
 FAST: dict[str, Any] = {
     "bootstrap_delay": 0.3,

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from mosaik.machines import Map
-from mosaik.primitives.codec import Codec
+from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal, unseal
 from mosaik.testing import Acknowledged, AcknowledgedLost, assert_nothing_lost
 

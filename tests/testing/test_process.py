@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.testing.node import ClusterNode
-from mosaik.testing.ports import free_ports
-from mosaik.testing.process import Process, ProcessEnded, RequestFailed
+from mosaik.testing.processes.node import ClusterNode
+from mosaik.testing.processes.ports import free_ports
+from mosaik.testing.processes.process import Process, ProcessEnded, RequestFailed
 
 Make = Callable[[str], Process]
 
@@ -186,7 +186,7 @@ async def test_a_process_that_no_signal_reaches_is_not_waited_for_for_ever(
     def unreachable(pid: int, signum: signal.Signals) -> None:
         raise ProcessLookupError("its host is away")
 
-    monkeypatch.setattr("mosaik.testing.process._REACHED_WITHIN", 0.1)
+    monkeypatch.setattr("mosaik.testing.processes.process._REACHED_WITHIN", 0.1)
     process = Process(["cat"], log=tmp_path / "log", kill=unreachable)
     await process.start()
     with pytest.raises(ProcessEnded, match="cannot be sent SIGKILL: its host is away"):

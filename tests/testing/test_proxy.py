@@ -11,9 +11,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from mosaik.testing import proxy as proxy_module
-from mosaik.testing.ports import free_ports
-from mosaik.testing.proxy import Proxy
+from mosaik.testing.processes import proxy as proxy_module
+from mosaik.testing.processes.ports import free_ports
+from mosaik.testing.processes.proxy import Proxy
 
 pytestmark = pytest.mark.skipif(
     sys.platform != "linux", reason="elsewhere 127.0.0.1 alone is this machine's"

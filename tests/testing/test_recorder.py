@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from mosaik.errors import MosaikError, Offline, OutcomeUnknown
 from mosaik.machines import Map
-from mosaik.primitives.errors import MosaikError, Offline, OutcomeUnknown
 from mosaik.testing import Acknowledged, Cluster, ClusterNode, NotRunning, Recorder, RequestFailed
 from mosaik.testing.linearizability import UNKNOWN, MapEntry, NotLinearizable, assert_linearizable
 

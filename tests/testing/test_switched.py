@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from mosaik.primitives.durable import WriteBatch
-from mosaik.primitives.errors import ConfigError, StorageFull, StoragePoisoned
+from mosaik.errors import ConfigError, StorageFull, StoragePoisoned
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, open_storage
 from mosaik.testing.faults import switched as wrapper
 from mosaik.testing.faults.wrapped import Batches, WrappedEnvironment
-from mosaik.testing.instruments import NodeDisk
+from mosaik.testing.processes.instruments import NodeDisk
 from tests.storage.support import PEER, entries, identity
 
 Open = Callable[[], GroupLog[Any]]

@@ -11,9 +11,9 @@ import pytest
 
 from mosaik.machines import Counter, Map
 from mosaik.machines.machine import ApplyContext
-from mosaik.primitives.cursor import Cursor
-from mosaik.testing.agreement import first_difference
-from mosaik.testing.trail import read_changed, read_trails, trailed
+from mosaik.primitives.position import Cursor
+from mosaik.testing.checks.agreement import first_difference
+from mosaik.testing.checks.apply_trace import read_changed, read_trails, trailed
 
 
 def context(index: int) -> ApplyContext:

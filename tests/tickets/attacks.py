@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from mosaik.primitives.errors import InvalidTicket
+from mosaik.errors import InvalidTicket
 from mosaik.tickets import Hs256, Hs512, Jwt, VerifyingKey, canonical, token
 from mosaik.tickets import jwt as module
 from mosaik.tickets.pyjwt import verified_payload

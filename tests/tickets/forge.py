@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 
-from mosaik.primitives.digest import Digest
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.tickets import (
     EdDsaSigningKey,

@@ -7,11 +7,12 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from mosaik.groups import ConsensusConfig, Group, GroupKey, admission
+from mosaik.errors import ConfigError
+from mosaik.groups import ConsensusConfig, Group, GroupKey
+from mosaik.groups.bonds import admission
 from mosaik.machines import Counter
 from mosaik.network import Network
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import ConfigError
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, SecretKey
 from mosaik.primitives.ticket import MAX_TICKET_SIZE
 from mosaik.tickets import Expiration, Jwt, Ticket, TicketValidator

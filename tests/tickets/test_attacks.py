@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mosaik.primitives.errors import InvalidTicket
+from mosaik.errors import InvalidTicket
 from mosaik.tickets import Expiration, Jwt, Ticket, canonical, ticket_expiration
 from mosaik.tickets.rules import Rules
 from mosaik.tickets.token import Claims

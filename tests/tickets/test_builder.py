@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import ConfigError, InvalidTicket
+from mosaik.errors import ConfigError, InvalidTicket
+from mosaik.primitives.ids import Digest
 from mosaik.tickets import (
     EdDsaSigningKey,
     Es256SigningKey,

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mosaik.tickets.canonical import MAX_DEPTH, canonical_json, framed, strict_object
-from mosaik.tickets.encoding import base64url, unbase64url
+from mosaik.tickets.keys.encoding import base64url, unbase64url
 
 PLAIN = st.recursive(
     st.none()

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mosaik.primitives.errors import ConfigError
+from mosaik.errors import ConfigError
 from mosaik.tickets import Expiration
 
 NOW = 1_800_000_000.0

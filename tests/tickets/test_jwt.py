@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mosaik.primitives.errors import ConfigError, InvalidTicket
+from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.tickets import (
     EdDsaSigningKey,
     Es256SigningKey,

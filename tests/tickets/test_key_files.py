@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.errors import ConfigError
+from mosaik.errors import ConfigError
 from mosaik.tickets import (
     EdDsaSigningKey,
     Es256,

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, rsa
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
-from mosaik.primitives.errors import ConfigError
+from mosaik.errors import ConfigError
 from mosaik.tickets import (
     EdDsa,
     EdDsaSigningKey,
@@ -29,7 +29,7 @@ from mosaik.tickets import (
     SigningKey,
     VerifyingKey,
 )
-from mosaik.tickets.encoding import private_pem, public_pem
+from mosaik.tickets.keys.encoding import private_pem, public_pem
 from tests.tickets.forge import KEYS, b64
 
 SYMMETRIC: list[Any] = [Hs256, Hs384, Hs512]

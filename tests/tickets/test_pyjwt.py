@@ -11,8 +11,8 @@ from typing import Any
 import jwt
 import pytest
 
-from mosaik.primitives.digest import PeerId
-from mosaik.primitives.errors import ConfigError
+from mosaik.errors import ConfigError
+from mosaik.primitives.ids import PeerId
 from mosaik.tickets import Hs256, Jwt, JwtTicketBuilder, pyjwt
 from tests.tickets.forge import HS
 

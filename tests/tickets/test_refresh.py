@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from mosaik import ConfigError, ConsensusConfig, Digest, Group, GroupKey, Network
-from mosaik.primitives.errors import CodecError
+from mosaik.errors import CodecError
 from mosaik.primitives.peer import MAX_TICKETS_OF_CLASS, PeerEntry
 from mosaik.tickets import Expiration, InvalidTicket, Jwt, Ticket, TicketValidator, valid_until
 from tests.tickets.forge import HS, forged

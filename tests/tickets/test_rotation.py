@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
+from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.groups import ConsensusConfig, GroupConfig, GroupKey
 from mosaik.machines import Counter
-from mosaik.primitives.errors import ConfigError, InvalidTicket
 from mosaik.tickets import ChangingValidator, Hs256, Jwt, KeySet
 from tests.tickets.forge import ED, ES, HS, NOW, entry, forged
 

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import ConfigError, InvalidTicket
+from mosaik._util.logging import QuietLog
+from mosaik.errors import ConfigError, InvalidTicket
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
-from mosaik.primitives.quiet import QuietLog
 from mosaik.tickets import (
     Expiration,
     Jwt,

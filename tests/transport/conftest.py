@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 
-from mosaik.primitives.digest import Digest
+from mosaik._util.logging import QuietLog
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
-from mosaik.primitives.quiet import QuietLog
 from mosaik.transport import Link, MemoryHub, TlsTransport, Transport, link, tls
 from tests.transport.echo import NETWORK, SECRET, Node
 

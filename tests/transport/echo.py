@@ -6,7 +6,7 @@ import asyncio
 import ssl
 from typing import NamedTuple
 
-from mosaik.primitives.digest import Digest
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import Link, TlsTransport, certificates
 from mosaik.transport.frames import HEADER, Hello

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.primitives.errors import IdentityError
+from mosaik.errors import IdentityError
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport.identity import DirectoryLock, Identity, write_key_file
 

@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     BindError,
     CodecError,
     DialError,
@@ -17,6 +16,7 @@ from mosaik.primitives.errors import (
     LinkClosed,
     ProtocolViolation,
 )
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import MAX_FRAME, CloseReason, Link
 from tests.waiting import until

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.errors import DialError
+from mosaik.errors import DialError
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import Link, MemoryHub, MemoryTransport
 from tests.waiting import turns

@@ -10,7 +10,7 @@ from typing import cast
 
 import pytest
 
-from mosaik.primitives.errors import DialError
+from mosaik.errors import DialError
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import TlsTransport, lookup
 from mosaik.transport.address import HostPort

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from mosaik.primitives.digest import Digest
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import CloseReason, Link, certificates, connection, tls
 from mosaik.transport.address import source_of

@@ -15,8 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from mosaik.primitives.digest import Digest, PeerId
-from mosaik.primitives.errors import BindError, ConfigError, DialError, LinkClosed
+from mosaik.errors import BindError, ConfigError, DialError, LinkClosed
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import (
     CloseReason,

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from mosaik_storage_file import FileEngine, FileOptions
 
-from mosaik.primitives.errors import CorruptEntry, StorageFormatTooNew, StorageFull
+from mosaik.errors import CorruptEntry, StorageFormatTooNew, StorageFull
 from mosaik.storage import Change, Size
 
 LOG, OTHER = b"a" * 32, b"b" * 32

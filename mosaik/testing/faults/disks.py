@@ -17,7 +17,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from mosaik.primitives.errors import CorruptEntry, InvalidBatch, StorageFull
+from mosaik.errors import CorruptEntry, InvalidBatch, StorageFull
 from mosaik.storage import StorageEnvironment
 from mosaik.storage.url import Seconds, Size
 from mosaik.testing.faults.wrapped import Batches, WrappedEnvironment, Wrapper

@@ -17,7 +17,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from mosaik.primitives.errors import ConfigError, StorageFull
+from mosaik.errors import ConfigError, StorageFull
 from mosaik.storage import StorageEnvironment
 from mosaik.testing.faults.wrapped import Batches, WrappedEnvironment, Wrapper
 

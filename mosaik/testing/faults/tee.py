@@ -22,11 +22,11 @@ from typing import Any, Final, Generic, TypeVar, cast, overload
 
 import msgspec
 
-from mosaik.primitives.cursor import Cursor, IndexRange
-from mosaik.primitives.digest import short
-from mosaik.primitives.durable import Anchor, HardState, WriteBatch
+from mosaik.errors import ConfigError, CorruptEntry, MosaikError, StoragePoisoned
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.errors import ConfigError, CorruptEntry, MosaikError, StoragePoisoned
+from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
+from mosaik.primitives.ids import short
+from mosaik.primitives.position import Cursor, IndexRange
 from mosaik.storage import (
     Description,
     GroupLog,

@@ -14,10 +14,10 @@ from typing import Any, Final, Generic, Self, TypeVar, overload
 
 import msgspec
 
-from mosaik.primitives.cursor import Cursor, IndexRange
-from mosaik.primitives.durable import Anchor, HardState, SnapshotRef, WriteBatch
+from mosaik.errors import InvalidBatch, StorageClosed, StoragePoisoned
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.errors import InvalidBatch, StorageClosed, StoragePoisoned
+from mosaik.primitives.hard_state import Anchor, HardState, SnapshotRef, WriteBatch
+from mosaik.primitives.position import Cursor, IndexRange
 from mosaik.storage import (
     Capability,
     Description,
@@ -28,7 +28,7 @@ from mosaik.storage import (
 )
 from mosaik.storage.plugin import API_VERSION
 from mosaik.storage.registry import examine_storage, open_storage
-from mosaik.storage.shared import share
+from mosaik.storage.store.pool import share
 from mosaik.storage.url import StorageURL
 
 __all__ = ["Batches", "WrappedEnvironment", "WrappedStorage", "Wrapper"]

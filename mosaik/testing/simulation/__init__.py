@@ -5,12 +5,12 @@
 
 from __future__ import annotations
 
-from mosaik.testing.simulation.network import Quality
-from mosaik.testing.simulation.rules import Property, Violation
+from mosaik.testing.simulation.checks import Property, Violation
 from mosaik.testing.simulation.runner import run_seed, shrink
 from mosaik.testing.simulation.scenario import FAULTS, Scenario, draw
 from mosaik.testing.simulation.seeds import Outcome, Summary, run_seeds
 from mosaik.testing.simulation.simulation import Simulation
+from mosaik.testing.simulation.world.network import Quality
 
 __all__ = [
     "FAULTS",

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NamedTuple, TextIO
 
-from mosaik.testing.simulation.rules import Property, Violation
+from mosaik.testing.simulation.checks import Property, Violation
 from mosaik.testing.simulation.scenario import Scenario, draw
 from mosaik.testing.simulation.seeds import Outcome
 from mosaik.testing.simulation.simulation import Simulation

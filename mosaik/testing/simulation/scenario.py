@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from mosaik.testing.simulation.network import PERFECT, Quality
+from mosaik.testing.simulation.world.network import PERFECT, Quality
 
 __all__ = ["FAULTS", "Scenario", "draw"]
 

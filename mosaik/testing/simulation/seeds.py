@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final
 
-from mosaik.testing.simulation.scratch import remove_those_of
+from mosaik.testing.simulation.world.scratch import remove_those_of
 
 __all__ = ["ENOUGH", "Outcome", "Summary", "run_seeds"]
 

@@ -32,25 +32,25 @@ from mosaik.consensus.parameters import Parameters
 from mosaik.discovery import DiscoveryConfig
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.groups.config import Observer
-from mosaik.primitives.digest import Digest
+from mosaik.primitives.ids import Digest
 from mosaik.storage import writer
 from mosaik.storage.contract import StorageEnvironment
-from mosaik.testing.simulation.apart import found_apart
-from mosaik.testing.simulation.applications import Applications
-from mosaik.testing.simulation.beyond import Beyond
-from mosaik.testing.simulation.clients import Clients
-from mosaik.testing.simulation.faults import Faults
-from mosaik.testing.simulation.loop import VirtualLoop
-from mosaik.testing.simulation.network import Wires
-from mosaik.testing.simulation.node import SimNode
-from mosaik.testing.simulation.operator import Operator
-from mosaik.testing.simulation.rules import Ledger, Property, Violation, watch
+from mosaik.testing.simulation.checks import Ledger, Property, Violation, monitor
+from mosaik.testing.simulation.checks.convergence import settle
+from mosaik.testing.simulation.checks.pending_calls import Waiting
+from mosaik.testing.simulation.faults.injector import Faults
+from mosaik.testing.simulation.faults.operator import Operator
+from mosaik.testing.simulation.faults.over_budget import Beyond
+from mosaik.testing.simulation.faults.split_bootstrap import found_apart
 from mosaik.testing.simulation.scenario import Scenario, draw
-from mosaik.testing.simulation.scheduler import Scheduler
-from mosaik.testing.simulation.scratch import scratch_directory
-from mosaik.testing.simulation.settle import settle
-from mosaik.testing.simulation.surroundings import EPOCH_MS, surrounded
-from mosaik.testing.simulation.waiting import Waiting
+from mosaik.testing.simulation.workload.clients import Clients
+from mosaik.testing.simulation.workload.sessions import Applications
+from mosaik.testing.simulation.world.loop import VirtualLoop
+from mosaik.testing.simulation.world.network import Wires
+from mosaik.testing.simulation.world.node import SimNode
+from mosaik.testing.simulation.world.patches import EPOCH_MS, surrounded
+from mosaik.testing.simulation.world.scheduler import Scheduler
+from mosaik.testing.simulation.world.scratch import scratch_directory
 
 __all__ = ["Simulation"]
 
@@ -325,7 +325,7 @@ class Simulation:
         """A core was stepped; answers what it shows now."""
         self.steps += 1
         with self.judging():
-            view = watch.after_step(self.ledger, node, effects, before)
+            view = monitor.after_step(self.ledger, node, effects, before)
         self.note(
             f"{node.name} {view.role} t{view.term} i{view.last} c{view.commit} {len(effects.send)}"
         )

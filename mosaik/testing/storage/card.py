@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from mosaik.testing.storage.ground import Ground
+from mosaik.testing.storage.context import Ground
 from mosaik.testing.storage.rule import Mark, NotApplicable, NotAttested, Rule, rules
 from mosaik.testing.storage.subject import Subject
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from mosaik.storage.contract import Capability
 
 if TYPE_CHECKING:
-    from mosaik.testing.storage.ground import Ground
+    from mosaik.testing.storage.context import Ground
 
 __all__ = ["Broken", "Mark", "NotApplicable", "NotAttested", "Rule", "rule", "rules"]
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from mosaik.storage import Description, Storage, StorageEnvironment, open_storage
-from mosaik.storage.class_plugin import class_url
+from mosaik.storage.backends.user.plugin import class_url
 
 __all__ = ["PEER", "Subject", "data_dir"]
 

@@ -7,16 +7,13 @@ from typing import Any
 
 import pytest
 
-from mosaik.consensus import (
-    durability,
-    genesis,
-    histories,
-    lives,
-    step,
-)
-from mosaik.consensus.core import Core
+from mosaik.consensus import step
 from mosaik.consensus.effects import Accepted
 from mosaik.consensus.inputs import Submit
+from mosaik.consensus.membership import bootstrap as genesis
+from mosaik.consensus.membership import durability
+from mosaik.consensus.membership import incarnation as lives
+from mosaik.consensus.membership import merge as histories
 from mosaik.consensus.messages import (
     ClientClass,
     HistoryInfo,
@@ -24,9 +21,10 @@ from mosaik.consensus.messages import (
     ProposeReply,
     ProposeVerdict,
 )
+from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Member, Replica
-from mosaik.testing.simulation.rules.store import PlainStore
+from mosaik.testing.simulation.checks.store import PlainStore
 from tests.consensus.mutants.registry import mutant, nothing
 from tests.consensus.mutants.scenarios import (
     CHURN,

@@ -9,25 +9,23 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik.consensus import (
-    changes,
-    election,
-    following,
-    reads,
-    replication,
-    step,
-)
-from mosaik.consensus.core import Core
+from mosaik.consensus import step
 from mosaik.consensus.effects import Outgoing
 from mosaik.consensus.inputs import Submit
+from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import (
     AppendReply,
     VoteRequest,
 )
-from mosaik.consensus.outbox import Context, Outbox
-from mosaik.consensus.quorum import Outcome, committed_index
-from mosaik.primitives.durable import Anchor, HardState
+from mosaik.consensus.raft import election
+from mosaik.consensus.raft import follower as following
+from mosaik.consensus.raft import leader as replication
+from mosaik.consensus.raft import read_index as reads
+from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.outbox import Context, Outbox
+from mosaik.consensus.state.quorum import Outcome, committed_index
 from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import Anchor, HardState
 from mosaik.primitives.membership import Replica
 from tests.consensus.mutants.registry import mutant, nothing
 from tests.consensus.mutants.scenarios import (

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from mosaik.consensus.core import Core
+from mosaik.consensus.state.core import Core
 from tests.consensus.mutants.scenarios import CHURN
 from tests.consensus.simulation import Property, Scenario
 

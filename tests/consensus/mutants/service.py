@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from mosaik.consensus import (
-    changes,
-    reads,
-    replication,
-)
-from mosaik.consensus.core import Core
 from mosaik.consensus.effects import ReadReady
+from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import ReadIndexReply
+from mosaik.consensus.raft import leader as replication
+from mosaik.consensus.raft import read_index as reads
+from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica, Role
 from tests.consensus.mutants.registry import mutant
 from tests.consensus.mutants.scenarios import (

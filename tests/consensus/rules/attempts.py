@@ -7,9 +7,10 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
-from mosaik.consensus import genesis, step
-from mosaik.consensus.core import Core
+from mosaik.consensus import step
+from mosaik.consensus.membership import bootstrap as genesis
 from mosaik.consensus.messages import Phase, Propose, ProposeReply, ProposeVerdict
+from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.membership import (
     Attempt,

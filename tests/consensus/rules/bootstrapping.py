@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from mosaik.consensus import Gate, changes, genesis, lost
+from mosaik.consensus import Gate
+from mosaik.consensus.faults import volatile as lost
+from mosaik.consensus.membership import bootstrap as genesis
+from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.parameters import Parameters
 from mosaik.primitives.membership import GroupSettings
 from tests.consensus.rules.registry import bug, rule

@@ -6,8 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from mosaik.consensus import changes, replication
+from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import ClientClass, HistoryInfo, JoinRequest
+from mosaik.consensus.raft import leader as replication
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Role
 from tests.consensus.rules.registry import bug, rule

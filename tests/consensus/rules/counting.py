@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import floors, replication, step
+from mosaik.consensus import step
+from mosaik.consensus.faults import rollback as floors
 from mosaik.consensus.messages import (
     AppendEntries,
     AppendReply,
@@ -12,8 +13,9 @@ from mosaik.consensus.messages import (
     VoteReply,
     VoteRequest,
 )
-from mosaik.consensus.outbox import Outbox
-from mosaik.primitives.durable import Anchor
+from mosaik.consensus.raft import leader as replication
+from mosaik.consensus.state.outbox import Outbox
+from mosaik.primitives.hard_state import Anchor
 from tests.consensus.rules.attempts import two_pristine
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import core_of, do, group, said, tell

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import changes, departures, joining
+from mosaik.consensus.membership import join as joining
+from mosaik.consensus.membership import reconfigure as changes
+from mosaik.consensus.state import departures
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import core_of, do, group, voters
 

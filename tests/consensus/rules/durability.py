@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import changes, durability, genesis, histories, leaving, step
+from mosaik.consensus import step
 from mosaik.consensus.effects import LAST_VOTER
+from mosaik.consensus.membership import bootstrap as genesis
+from mosaik.consensus.membership import durability
+from mosaik.consensus.membership import leave as leaving
+from mosaik.consensus.membership import merge as histories
+from mosaik.consensus.membership import reconfigure as changes
 from mosaik.primitives.membership import Configuration
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import core_of, do, group, mixed_group, said, voters

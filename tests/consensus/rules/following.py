@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import following
 from mosaik.consensus.messages import AppendEntries, AppendReply
-from mosaik.primitives.durable import Anchor
+from mosaik.consensus.raft import follower as following
+from mosaik.primitives.hard_state import Anchor
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import core_of, do, group, tell
 from tests.consensus.transcript import Transcript

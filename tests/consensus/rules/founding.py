@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import genesis, histories
-from mosaik.consensus.core import Standing
+from mosaik.consensus.membership import bootstrap as genesis
+from mosaik.consensus.membership import merge as histories
 from mosaik.consensus.messages import ProposeReply, ProposeVerdict
+from mosaik.consensus.state.core import Standing
 from mosaik.primitives.entry import EntryKind
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import core_of, do, group, kinds, tell

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import changes, election, heirs, leaving, step
+from mosaik.consensus import step
+from mosaik.consensus.membership import leave as leaving
+from mosaik.consensus.membership import reconfigure as changes
+from mosaik.consensus.raft import election
+from mosaik.consensus.raft import transfer as heirs
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import core_of, do, group, said
 from tests.consensus.transcript import Transcript

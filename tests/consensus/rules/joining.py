@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import Received, joining
-from mosaik.consensus.core import Core
+from mosaik.consensus import Received
+from mosaik.consensus.membership import join as joining
 from mosaik.consensus.messages import AppendEntries, Envelope, Phase, Status, Target
-from mosaik.primitives.durable import Anchor
+from mosaik.consensus.state.core import Core
+from mosaik.primitives.hard_state import Anchor
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import ask, core_of, do, group, status, tell
 from tests.consensus.transcript import Transcript

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from mosaik.consensus.landmarks import Landmarks
 from mosaik.consensus.messages import ClientClass, HistoryInfo
-from mosaik.primitives.durable import HardState
+from mosaik.consensus.state.log_summary import Landmarks
+from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.membership import Configuration
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import core_of, do, group, tell

@@ -4,17 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
-from mosaik.consensus import (
-    LAST_VOTER,
-    changes,
-    election,
-    heirs,
-    joining,
-    leaving,
-    replication,
-    step,
-)
-from mosaik.consensus.core import Standing
+from mosaik.consensus import LAST_VOTER, step
+from mosaik.consensus.membership import join as joining
+from mosaik.consensus.membership import leave as leaving
+from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import (
     AppendEntries,
     JoinRequest,
@@ -22,8 +15,12 @@ from mosaik.consensus.messages import (
     RolledBack,
     VoteRequest,
 )
-from mosaik.consensus.progress import Removal
-from mosaik.primitives.cursor import Cursor
+from mosaik.consensus.raft import election
+from mosaik.consensus.raft import leader as replication
+from mosaik.consensus.raft import transfer as heirs
+from mosaik.consensus.state.core import Standing
+from mosaik.consensus.state.progress import Removal
+from mosaik.primitives.position import Cursor
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import answer, ask, core_of, do, group, said, tell
 from tests.consensus.transcript import Transcript

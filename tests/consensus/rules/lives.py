@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import leaving, lives, replication, step
+from mosaik.consensus import step
+from mosaik.consensus.membership import incarnation as lives
+from mosaik.consensus.membership import leave as leaving
+from mosaik.consensus.raft import leader as replication
 from tests.consensus.rules.changes import about_to_be_promoted
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import core_of, do, group, said

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from mosaik.consensus import histories, step
+from mosaik.consensus import step
+from mosaik.consensus.membership import merge as histories
 from mosaik.consensus.messages import ClientClass, HistoryInfo
 from mosaik.primitives.entry import EntryKind
 from tests.consensus.rules.founding import attempt_without_the_third

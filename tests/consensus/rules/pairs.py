@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from mosaik.consensus import lost
+from mosaik.consensus.faults import volatile as lost
 from mosaik.consensus.messages import ClientClass
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import answer, core_of, do, group, said

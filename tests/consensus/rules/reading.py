@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import election, following, reads, replication
 from mosaik.consensus.messages import AppendEntries, ReadIndexReply
+from mosaik.consensus.raft import election
+from mosaik.consensus.raft import follower as following
+from mosaik.consensus.raft import leader as replication
+from mosaik.consensus.raft import read_index as reads
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import ask, core_of, do, group, tell
 

@@ -6,7 +6,11 @@ from collections.abc import Sequence
 
 import msgspec
 
-from mosaik.consensus import floors, following, genesis, leaving, step
+from mosaik.consensus import step
+from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.membership import bootstrap as genesis
+from mosaik.consensus.membership import leave as leaving
+from mosaik.consensus.raft import follower as following
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import core_of, do, group, said
 from tests.consensus.simulation import Property

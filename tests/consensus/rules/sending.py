@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import Busy, following, replication, step
-from mosaik.consensus.core import Core
+from mosaik.consensus import Busy, step
 from mosaik.consensus.messages import AppendEntries
+from mosaik.consensus.raft import follower as following
+from mosaik.consensus.raft import leader as replication
+from mosaik.consensus.state.core import Core
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import ask, core_of, do, group, said
 from tests.consensus.transcript import Transcript

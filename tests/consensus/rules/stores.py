@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from mosaik.consensus import Bonded, floors, lost, step
-from mosaik.consensus.core import Core
+from mosaik.consensus import Bonded, step
 from mosaik.consensus.effects import Outgoing
+from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.faults import volatile as lost
 from mosaik.consensus.messages import (
     AppendReply,
     DissolvedNotice,
@@ -16,9 +17,9 @@ from mosaik.consensus.messages import (
     Target,
     VoteRequest,
 )
-from mosaik.consensus.outbox import Context, Outbox
-from mosaik.consensus.status import status_of
-from mosaik.primitives.cursor import Cursor
+from mosaik.consensus.state.core import Core, status_of
+from mosaik.consensus.state.outbox import Context, Outbox
+from mosaik.primitives.position import Cursor
 from tests.consensus.rules.founding import attempt_without_the_third
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import core_of, do, group, mixed_group, said, tell

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import election, lost, replication, suspect
-from mosaik.consensus import status as status_module
-from mosaik.consensus.core import Core
-from mosaik.consensus.landmarks import Landmarks
+from mosaik.consensus.faults import corrupt_tail as suspect
+from mosaik.consensus.faults import volatile as lost
 from mosaik.consensus.messages import VoteRequest
-from mosaik.primitives.cursor import Cursor
+from mosaik.consensus.raft import election
+from mosaik.consensus.raft import leader as replication
+from mosaik.consensus.state import core as status_module
+from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.log_summary import Landmarks
+from mosaik.primitives.position import Cursor
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import answer, core_of, do, group, mixed_group, said, tell
 from tests.consensus.simulation import Property

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import changes, election, leaving, step, suspect
-from mosaik.consensus.core import Standing
+from mosaik.consensus import step
+from mosaik.consensus.faults import corrupt_tail as suspect
+from mosaik.consensus.membership import leave as leaving
+from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import TimeoutNow, Vote, VoteReply, VoteRequest
-from mosaik.primitives.cursor import Cursor
+from mosaik.consensus.raft import election
+from mosaik.consensus.state.core import Standing
 from mosaik.primitives.membership import Member, Role
+from mosaik.primitives.position import Cursor
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import ask, core_of, do, group, said, tell
 from tests.consensus.transcript import Transcript

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from mosaik.consensus import Input, Received, durability
-from mosaik.consensus.core import Core
+from mosaik.consensus import Input, Received
+from mosaik.consensus.membership import durability
 from mosaik.consensus.messages import AnyBody, Envelope, Phase, Status, Target
-from mosaik.primitives.cursor import Cursor
+from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Configuration, Member, Replica
+from mosaik.primitives.position import Cursor
 from tests.consensus.simulation import Property
 from tests.consensus.transcript import Transcript
 

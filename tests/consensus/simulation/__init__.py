@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mosaik.testing.simulation.rules.violation import Property, Violation
+from mosaik.testing.simulation.checks.violation import Property, Violation
 from tests.consensus.simulation.scenario import NodePlan, Scenario
 from tests.consensus.simulation.simulation import Simulation
 

@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from mosaik.consensus import Input
-from mosaik.testing.simulation.rules.store import PlainStore
+from mosaik.testing.simulation.checks.store import PlainStore
 from tests.consensus.simulation.node import SimNode
 from tests.consensus.simulation.scenario import NodePlan
 

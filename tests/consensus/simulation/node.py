@@ -6,7 +6,7 @@ import random
 from collections.abc import Sequence
 
 from mosaik.consensus import Consensus, Effects, Input, Parameters, Write
-from mosaik.testing.simulation.rules import PlainStore, Watched
+from mosaik.testing.simulation.checks import PlainStore, Watched
 
 __all__ = ["SimNode"]
 

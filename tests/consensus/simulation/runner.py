@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, TextIO
 
-from mosaik.testing.simulation.rules import Violation
+from mosaik.testing.simulation.checks import Violation
 from mosaik.testing.simulation.seeds import ENOUGH, Outcome, Summary, run_seeds
 from tests.consensus.simulation.simulation import Simulation
 

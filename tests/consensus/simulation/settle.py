@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Configuration, Role
-from mosaik.testing.simulation.rules.violation import Property
+from mosaik.testing.simulation.checks.violation import Property
 from tests.consensus.simulation.node import SimNode
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from mosaik.consensus import Accepted, Done, ReadReady, Refused
 from mosaik.consensus import messages as m
-from mosaik.primitives.durable import WriteBatch
 from mosaik.primitives.entry import Entry, EntryKind, split_sealed
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import Configuration, Replica, Role, configuration_codec
 
 __all__ = ["Names", "Show"]

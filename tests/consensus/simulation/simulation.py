@@ -33,10 +33,10 @@ from mosaik.consensus import (
     View,
     Write,
 )
-from mosaik.testing.simulation.rules import watch
-from mosaik.testing.simulation.rules.ledger import Ledger
-from mosaik.testing.simulation.rules.store import PlainStore
-from mosaik.testing.simulation.rules.violation import Property, Violation
+from mosaik.testing.simulation.checks import monitor
+from mosaik.testing.simulation.checks.ledger import Ledger
+from mosaik.testing.simulation.checks.store import PlainStore
+from mosaik.testing.simulation.checks.violation import Property, Violation
 from tests.consensus.simulation.faults import Faults
 from tests.consensus.simulation.network import SimNetwork
 from tests.consensus.simulation.node import SimNode
@@ -206,7 +206,7 @@ class Simulation:
         except Exception as error:  # the core raises nothing, so whatever it is is a finding
             raise Violation(Property.NO_BUG_REPORTED, f"{node.name} raises {error!r}") from error
         committed = node.commit
-        view = watch.after_step(self.ledger, node, effects, before)
+        view = monitor.after_step(self.ledger, node, effects, before)
         self.note(
             f"{node.name} {view.role} t{view.term} i{view.last} c{view.commit} "
             f"#{node.log.last.checksum:08x} {len(effects.send)}"
@@ -265,9 +265,9 @@ class Simulation:
         self.after(low + (high - low) * self.chance.random(), done)
 
     def commit(self, node: SimNode, write: Write) -> None:
-        watch.before_write(self.ledger, node, write.batch)
+        monitor.before_write(self.ledger, node, write.batch)
         node.store.apply(write.batch)
-        watch.after_write(self.ledger, node, write.batch)
+        monitor.after_write(self.ledger, node, write.batch)
 
     def _fetch(self, node: SimNode, fetch: Fetch) -> None:
         incarnation = node.incarnation

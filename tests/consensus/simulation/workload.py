@@ -20,8 +20,8 @@ from mosaik.consensus import (
     Transfer,
 )
 from mosaik.primitives.entry import EntryKind
-from mosaik.testing.simulation.rules.ledger import Ledger
-from mosaik.testing.simulation.rules.violation import Property
+from mosaik.testing.simulation.checks.ledger import Ledger
+from mosaik.testing.simulation.checks.violation import Property
 from tests.consensus.simulation.node import SimNode
 
 __all__ = ["Workload"]

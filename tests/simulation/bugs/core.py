@@ -8,23 +8,20 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik.consensus import (
-    changes,
-    departures,
-    election,
-    floors,
-    following,
-    quorum,
-    replication,
-    step,
-    suspect,
-)
-from mosaik.consensus.core import Core
-from mosaik.consensus.landmarks import Landmarks
+from mosaik.consensus import step
+from mosaik.consensus.faults import corrupt_tail as suspect
+from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import AppendEntries, RolledBack
+from mosaik.consensus.raft import election
+from mosaik.consensus.raft import follower as following
+from mosaik.consensus.raft import leader as replication
+from mosaik.consensus.state import departures, quorum
+from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.log_summary import Landmarks
 from mosaik.primitives.membership import Replica
 from mosaik.testing.simulation import Property
-from mosaik.testing.simulation.beyond import Beyond
+from mosaik.testing.simulation.faults.over_budget import Beyond
 from tests.consensus.mutants import membership, raft, service
 from tests.simulation.bugs.registry import bug
 

@@ -8,19 +8,21 @@ from typing import Any
 import msgspec
 import pytest
 
+from mosaik.errors import CorruptEntry
 from mosaik.primitives import entry as entry_module
-from mosaik.primitives.durable import Anchor, HardState
 from mosaik.primitives.entry import HEADER_SIZE, Damage, Entry, EntryKind, unseal
-from mosaik.primitives.errors import CorruptEntry
-from mosaik.storage import environment, records, recover, rows
+from mosaik.primitives.hard_state import Anchor, HardState
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
-from mosaik.storage.log import LogSlot
-from mosaik.storage.record import LogRecord, log_record
-from mosaik.storage.state import LogState
+from mosaik.storage.store import catalog, crash_recovery
+from mosaik.storage.store import store as environment
+from mosaik.storage.store.format import segments
+from mosaik.storage.store.format.metadata import LogRecord, log_record
+from mosaik.storage.store.log import LogSlot
+from mosaik.storage.store.state import LogState
 from mosaik.testing.simulation import Property
-from mosaik.testing.simulation.disk import Rows, SimEngine, SimEnvironment, groups_on
-from mosaik.testing.simulation.faults import Faults
+from mosaik.testing.simulation.faults.injector import Faults
+from mosaik.testing.simulation.world.disk import Rows, SimEngine, SimEnvironment, groups_on
 from tests.simulation.bugs.registry import bug
 
 __all__: list[str] = []
@@ -99,9 +101,9 @@ def a_shorter_log_is_believed(patch: pytest.MonkeyPatch) -> None:
     def unchecked(*_: Any) -> None:
         """As if there were no watermark."""
 
-    found = recover.recover
-    patch.setattr(recover, "_check_end", unchecked)
-    patch.setattr(records, "recover", recovered)
+    found = crash_recovery.recover
+    patch.setattr(crash_recovery, "_check_end", unchecked)
+    patch.setattr(catalog, "recover", recovered)
 
 
 @bug(Property.STORE_CONTRACT, seeds=10, faults={"lost commits": 4.0})
@@ -111,7 +113,7 @@ def entries_that_an_engine_lost_are_not_missed(patch: pytest.MonkeyPatch) -> Non
     def check_end(*_: Any) -> None:
         """Whatever the mark is."""
 
-    patch.setattr(recover, "_check_end", check_end)
+    patch.setattr(crash_recovery, "_check_end", check_end)
 
 
 @bug(Property.STORE_CONTRACT, seeds=10, faults={"lost commits": 4.0})
@@ -121,7 +123,7 @@ def a_vote_that_an_engine_lost_is_not_missed(patch: pytest.MonkeyPatch) -> None:
     def forgotten(*_: Any) -> str:
         return ""
 
-    patch.setattr(recover, "forgotten", forgotten)
+    patch.setattr(crash_recovery, "forgotten", forgotten)
 
 
 @bug(Property.STORE_CONTRACT, seeds=5)
@@ -133,8 +135,8 @@ def a_whole_log_is_called_damaged(patch: pytest.MonkeyPatch) -> None:
         if tail.index > 20 and tail.index % 4 == 0:
             raise CorruptEntry(tail.index, "it is well")
 
-    before = recover._check_end
-    patch.setattr(recover, "_check_end", check_end)
+    before = crash_recovery._check_end
+    patch.setattr(crash_recovery, "_check_end", check_end)
 
 
 @bug(Property.STORE_CONTRACT, seeds=10)
@@ -148,8 +150,8 @@ def damage_takes_the_vote_along(patch: pytest.MonkeyPatch) -> None:
         unvoted = msgspec.structs.replace(state.hard_state, voted_for=None)
         return msgspec.structs.replace(state, hard_state=unvoted)
 
-    found = recover.recover
-    patch.setattr(records, "recover", recovered)
+    found = crash_recovery.recover
+    patch.setattr(catalog, "recover", recovered)
 
 
 @bug(Property.STORE_CONTRACT, seeds=10, faults={"rotten tail": 5.0})
@@ -193,4 +195,4 @@ def damage_is_not_looked_for(patch: pytest.MonkeyPatch) -> None:
             sealed = blob[offset : offset + HEADER_SIZE + size]
             return Entry(index, term, EntryKind(kind), time, previous, checksum, sealed)
 
-    patch.setattr(rows, "unseal", trust)
+    patch.setattr(segments, "unseal", trust)

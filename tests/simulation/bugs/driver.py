@@ -11,23 +11,24 @@ from typing import Any
 import pytest
 
 from mosaik.consensus.effects import Write
-from mosaik.groups import applier, group
-from mosaik.groups.applier import Applier, Source
-from mosaik.groups.attachment import Attachment, Outcome
-from mosaik.groups.bond import Bond
-from mosaik.groups.call import AppliedRange, Call
+from mosaik.errors import Offline
+from mosaik.groups import group
+from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.group import Group
-from mosaik.groups.loans import Loans
-from mosaik.groups.outcome import Consistency, Pending
-from mosaik.groups.pipeline import Pipeline
-from mosaik.groups.reads import Reads, answer
+from mosaik.groups.results import Consistency, Pending
+from mosaik.groups.runtime import apply as applier
+from mosaik.groups.runtime.apply import Applier, Source
+from mosaik.groups.runtime.log.io import Attachment, Outcome
+from mosaik.groups.runtime.log.repair_fetch import Loans
+from mosaik.groups.runtime.proposals import Pipeline
+from mosaik.groups.runtime.reads import Reads, answer
+from mosaik.groups.runtime.request import AppliedRange, Call
+from mosaik.groups.runtime.session_table import Answer, Expired, Past, Sessions
 from mosaik.groups.session import Session
-from mosaik.groups.sessions import Answer, Expired, Past, Sessions
 from mosaik.machines import ApplyContext, Map
-from mosaik.primitives.cursor import Cursor
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.errors import Offline
-from mosaik.primitives.session import SessionHeader
+from mosaik.primitives.position import Cursor
+from mosaik.primitives.session_header import SessionHeader
 from mosaik.testing.simulation import Property
 from tests.simulation.bugs.registry import bug
 

@@ -14,10 +14,9 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.primitives.cursor import Cursor
-from mosaik.primitives.digest import Digest
-from mosaik.primitives.durable import Anchor, HardState, SnapshotRef, WriteBatch
 from mosaik.primitives.entry import Entry, EntryKind, seal
+from mosaik.primitives.hard_state import Anchor, HardState, SnapshotRef, WriteBatch
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.membership import (
     Attempt,
     Configuration,
@@ -26,6 +25,7 @@ from mosaik.primitives.membership import (
     Role,
     configuration_codec,
 )
+from mosaik.primitives.position import Cursor
 from mosaik.storage import GroupLog, LogIdentity, StorageEnvironment, open_storage
 
 __all__ = ["BACKENDS", "Expected", "fill", "place_of", "read_all"]

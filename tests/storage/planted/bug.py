@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from mosaik.storage.plan import _Misfit
+from mosaik.storage.store.batch import _Misfit
 
 __all__ = ["BUGS", "Bug", "Original", "forgiven", "found_by"]
 

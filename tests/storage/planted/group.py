@@ -7,12 +7,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from mosaik.primitives.durable import HardState, WriteBatch
-from mosaik.primitives.errors import InvalidBatch
-from mosaik.storage import Change, LogIdentity, environment
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.log import LogSlot
-from mosaik.storage.memory import MemoryEngine
+from mosaik.errors import InvalidBatch
+from mosaik.primitives.hard_state import HardState, WriteBatch
+from mosaik.storage import Change, LogIdentity
+from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.store import store as environment
+from mosaik.storage.store.log import LogSlot
+from mosaik.storage.store.store import EngineEnvironment
 
 from .bug import Original, found_by
 

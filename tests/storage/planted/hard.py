@@ -7,12 +7,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from mosaik.primitives.durable import HardState
+from mosaik.primitives.hard_state import HardState
 from mosaik.storage import Change
-from mosaik.storage import plan as planning
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.plan import _Draft
-from mosaik.storage.record import LogRecord, RecordCodec
+from mosaik.storage.store import batch as planning
+from mosaik.storage.store.batch import _Draft
+from mosaik.storage.store.format.metadata import LogRecord, RecordCodec
+from mosaik.storage.store.store import EngineEnvironment
 
 from .bug import Original, forgiven, found_by
 

@@ -7,16 +7,17 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from mosaik.primitives.durable import Anchor, HardState, WriteBatch
-from mosaik.primitives.errors import InvalidBatch
-from mosaik.storage import LogIdentity, environment
-from mosaik.storage import plan as planning
+from mosaik.errors import InvalidBatch
+from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
+from mosaik.storage import LogIdentity
 from mosaik.storage.engine import ROW_SIZE
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.log import EngineLog
-from mosaik.storage.plan import _Draft
-from mosaik.storage.record import LogRecord, RecordCodec
-from mosaik.storage.rows import Row
+from mosaik.storage.store import batch as planning
+from mosaik.storage.store import store as environment
+from mosaik.storage.store.batch import _Draft
+from mosaik.storage.store.format.metadata import LogRecord, RecordCodec
+from mosaik.storage.store.format.segments import Row
+from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.store import EngineEnvironment
 
 from .bug import Original, forgiven, found_by
 

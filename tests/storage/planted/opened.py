@@ -8,14 +8,17 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from mosaik.primitives.durable import HardState
-from mosaik.primitives.errors import StorageClosed, StorageFull
-from mosaik.storage import LogIdentity, environment, identity, opening, record, records
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.lmdb import LmdbEngine
-from mosaik.storage.record import RecordCodec, log_record
-from mosaik.storage.shared import SharedEnvironment
-from mosaik.storage.watermark import Mark, Watermark
+from mosaik.errors import StorageClosed, StorageFull
+from mosaik.primitives.hard_state import HardState
+from mosaik.storage import LogIdentity
+from mosaik.storage.backends.lmdb.engine import LmdbEngine
+from mosaik.storage.store import catalog, open, ownership
+from mosaik.storage.store import store as environment
+from mosaik.storage.store.format import metadata
+from mosaik.storage.store.format.metadata import RecordCodec, log_record
+from mosaik.storage.store.format.watermark import Mark, Watermark
+from mosaik.storage.store.pool import SharedEnvironment
+from mosaik.storage.store.store import EngineEnvironment
 
 from .bug import Original, found_by
 
@@ -52,7 +55,7 @@ def the_description_follows_the_content(of: Original, store: EngineEnvironment) 
     return replace(of(store), settings={"logs": str(len(store.logs()))})
 
 
-@found_by("READ-05", "entry 6 cannot follow 0", (opening, "share"))
+@found_by("READ-05", "entry 6 cannot follow 0", (open, "share"))
 def openings_are_not_shared(
     _: Original, _key: str, _options: object, open_: Callable[[], Any], **_named: object
 ) -> Any:
@@ -67,8 +70,8 @@ def a_full_map_is_not_told(of: Original, *given: Any) -> None:
 
 _IDENTITY = (environment, "check_identity")
 _PARTS = (environment, "check_parts")
-_PARTS_OF_OTHERS = (records, "check_parts")
-_STORE = (identity, "_check_store")
+_PARTS_OF_OTHERS = (catalog, "check_parts")
+_STORE = (ownership, "_check_store")
 
 
 @found_by("IDENT-02", "another node's store", _STORE, _IDENTITY, _PARTS)
@@ -79,7 +82,7 @@ def nobody_compares(*_: object) -> None:
     """Whatever is there is taken for what it should be."""
 
 
-@found_by("IDENT-04", "the error says", (identity, "_difference"))
+@found_by("IDENT-04", "the error says", (ownership, "_difference"))
 def another_parameter_is_named(*_: object) -> tuple[str, str, str]:
     return "machine", "0.5", "0.25"
 
@@ -97,17 +100,17 @@ def the_watermark_is_not_looked_at(*_: object) -> Mark:
 
 @found_by("IDENT-08", "a newer format", (RecordCodec, "decode"))
 def formats_are_not_compared(of: Original, codec: Any, blob: bytes, **named: Any) -> Any:
-    body = blob[record._HEAD.size :]
-    old = record._HEAD.pack(record.FORMAT, record._checksum(record.FORMAT, body)) + body
+    body = blob[metadata._HEAD.size :]
+    old = metadata._HEAD.pack(metadata.FORMAT, metadata._checksum(metadata.FORMAT, body)) + body
     return of(codec, old, **named)
 
 
-@found_by("IDENT-09", "after the machine restarted", (identity, "_outlived"))
+@found_by("IDENT-09", "after the machine restarted", (ownership, "_outlived"))
 def the_start_of_the_machine_is_not_compared(*_: object) -> bool:
     return False
 
 
-@found_by("IDENT-09", "has kept its store id", (opening, "is_worthless"), (identity, "_emptied"))
+@found_by("IDENT-09", "has kept its store id", (open, "is_worthless"), (ownership, "_emptied"))
 def an_emptied_log_keeps_its_store_id(of: Original, *given: Any) -> Any:
     if of.__name__ == "is_worthless":
         return False  # as of a store whose watermark does not say whose it is: it is emptied, not removed

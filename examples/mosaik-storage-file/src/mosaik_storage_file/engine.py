@@ -29,7 +29,7 @@ from zlib import crc32
 
 import msgspec
 
-from mosaik.primitives.errors import CorruptEntry, StorageFormatTooNew, StorageFull
+from mosaik.errors import CorruptEntry, StorageFormatTooNew, StorageFull
 from mosaik.storage import Capability, Change, Description, Size, SyncMode
 
 __all__ = ["FileEngine", "FileOptions"]

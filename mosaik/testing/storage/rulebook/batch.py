@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from mosaik.primitives.durable import Anchor, SnapshotRef, WriteBatch
-from mosaik.primitives.errors import InvalidBatch
+from mosaik.errors import InvalidBatch
+from mosaik.primitives.hard_state import Anchor, SnapshotRef, WriteBatch
 from mosaik.storage import Capability, GroupLog
-from mosaik.testing.storage.ground import Ground, entries, hard_state, identity
+from mosaik.testing.storage.context import Ground, entries, hard_state, identity
+from mosaik.testing.storage.harness.strace import SYNCS, traced
 from mosaik.testing.storage.rule import Broken, NotApplicable, NotAttested, rule
 from mosaik.testing.storage.rulebook.shown import end_of, must_raise, require, shown
-from mosaik.testing.storage.trace import SYNCS, traced
 
 __all__: list[str] = []
 

@@ -12,8 +12,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from mosaik.testing.storage.crash import lay_out
-from mosaik.testing.storage.damage import (
+from mosaik.testing.storage.context import Ground
+from mosaik.testing.storage.harness.corruption import (
     LAST,
     SEED,
     Damage,
@@ -23,10 +23,10 @@ from mosaik.testing.storage.damage import (
     store,
     try_damage,
 )
-from mosaik.testing.storage.ground import Ground
+from mosaik.testing.storage.harness.crash_states import lay_out
+from mosaik.testing.storage.harness.reopen import Survey, files
+from mosaik.testing.storage.harness.workers import Ended, Silent
 from mosaik.testing.storage.rule import Broken, Mark, NotApplicable, NotAttested, rule
-from mosaik.testing.storage.survey import Survey, files
-from mosaik.testing.storage.workers import Ended, Silent
 
 __all__ = ["try_one"]
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 from itertools import chain, count
 from typing import Final
 
-from mosaik.primitives.errors import ConfigError, StorageFull
-from mosaik.testing.storage.crash import lay_out
-from mosaik.testing.storage.ground import Ground, entries, identity
+from mosaik.errors import ConfigError, StorageFull
+from mosaik.testing.storage.context import Ground, entries, identity
+from mosaik.testing.storage.harness.crash_states import lay_out
+from mosaik.testing.storage.harness.reopen import files
+from mosaik.testing.storage.harness.strace import FAILING_SYNCS, FULL, WRITES, traced
 from mosaik.testing.storage.rule import Broken, Mark, NotApplicable, NotAttested, rule
 from mosaik.testing.storage.rulebook.kill import expect, last_of, require_poisoned
 from mosaik.testing.storage.rulebook.strike import (
@@ -18,8 +20,6 @@ from mosaik.testing.storage.rulebook.strike import (
     read,
     strikes,
 )
-from mosaik.testing.storage.survey import files
-from mosaik.testing.storage.trace import FAILING_SYNCS, FULL, WRITES, traced
 
 __all__: list[str] = []
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mosaik.testing.storage.ground import Ground
+from mosaik.testing.storage.context import Ground
 from mosaik.testing.storage.rule import Broken, Mark, rule
 from mosaik.testing.storage.rulebook.kill import expect
 

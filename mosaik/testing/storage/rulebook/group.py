@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from mosaik.primitives.durable import Anchor, WriteBatch
-from mosaik.primitives.errors import StorageClosed
-from mosaik.testing.storage.ground import Ground, entries, hard_state, identity
+from mosaik.errors import StorageClosed
+from mosaik.primitives.hard_state import Anchor, WriteBatch
+from mosaik.testing.storage.context import Ground, entries, hard_state, identity
 from mosaik.testing.storage.rule import Broken, Mark, rule
 from mosaik.testing.storage.rulebook.shown import must_raise, require
 

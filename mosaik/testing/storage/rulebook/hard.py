@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from mosaik.primitives.cursor import Cursor
-from mosaik.primitives.durable import Anchor, HardState, WriteBatch
+from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
 from mosaik.primitives.membership import Replica
+from mosaik.primitives.position import Cursor
 from mosaik.storage import GroupLog
-from mosaik.testing.storage.ground import Ground, entries, hard_state
+from mosaik.testing.storage.context import Ground, entries, hard_state
 from mosaik.testing.storage.rule import Broken, Mark, rule
 from mosaik.testing.storage.rulebook.shown import must_refuse, require
 

@@ -10,21 +10,22 @@ from typing import Final
 
 import msgspec
 
-from mosaik.primitives.errors import (
+from mosaik.errors import (
     ConfigError,
     CorruptEntry,
     StorageError,
     StorageFormatTooNew,
     StorageMismatch,
 )
-from mosaik.storage import StorageEnvironment, record
-from mosaik.storage import identity as boots
-from mosaik.storage.environment import EngineEnvironment
-from mosaik.storage.shared import SharedEnvironment
-from mosaik.testing.storage.ground import Ground, entries, identity
-from mosaik.testing.storage.history import LOGS
+from mosaik.storage import StorageEnvironment
+from mosaik.storage.store import ownership as boots
+from mosaik.storage.store.format import metadata
+from mosaik.storage.store.pool import SharedEnvironment
+from mosaik.storage.store.store import EngineEnvironment
+from mosaik.testing.storage.context import Ground, entries, identity
 from mosaik.testing.storage.rule import Broken, Mark, NotApplicable, rule
 from mosaik.testing.storage.rulebook.shown import must_raise, require, shown
+from mosaik.testing.storage.workload import LOGS
 
 __all__: list[str] = []
 
@@ -172,7 +173,7 @@ def restored(ground: Ground) -> None:
     "IDENT-08", "A store that a newer mosaik wrote is refused, and left as it is.", Mark.KILL_SAFE
 )
 def newer_format(ground: Ground) -> None:
-    with _patched(record, "FORMAT", record.FORMAT + 1):
+    with _patched(metadata, "FORMAT", metadata.FORMAT + 1):
         environment = ground.open()
         if not isinstance(_innermost(environment), EngineEnvironment):
             raise NotApplicable("the store keeps its records in a way of its own")
@@ -180,7 +181,7 @@ def newer_format(ground: Ground) -> None:
         ground.close()
     with must_raise(StorageFormatTooNew, "opening a store of a newer format"):
         ground.log()
-    with _patched(record, "FORMAT", record.FORMAT + 1):
+    with _patched(metadata, "FORMAT", metadata.FORMAT + 1):
         require(ground.log(), entries(3), "refused by an older mosaik, and opened by a newer one,")
 
 

@@ -10,16 +10,23 @@ from typing import Final
 
 import msgspec
 
-from mosaik.primitives.errors import ConfigError
-from mosaik.testing.storage.crash import crashes, extremes, lay_out
-from mosaik.testing.storage.disk import Moment
-from mosaik.testing.storage.ground import Ground
-from mosaik.testing.storage.history import History, Reading
-from mosaik.testing.storage.replay import Replay
+from mosaik.errors import ConfigError
+from mosaik.testing.storage.context import Ground
+from mosaik.testing.storage.harness.crash_states import crashes, extremes, lay_out
+from mosaik.testing.storage.harness.disk import Moment
+from mosaik.testing.storage.harness.reopen import Survey, files
+from mosaik.testing.storage.harness.replay import Replay
+from mosaik.testing.storage.harness.strace import (
+    SYNCS,
+    WRITES,
+    Call,
+    needs_tracer,
+    numbered,
+    traced,
+)
+from mosaik.testing.storage.harness.workers import Worker
 from mosaik.testing.storage.rule import Broken, Mark, NotApplicable, NotAttested, rule
-from mosaik.testing.storage.survey import Survey, files
-from mosaik.testing.storage.trace import SYNCS, WRITES, Call, needs_tracer, numbered, traced
-from mosaik.testing.storage.workers import Worker
+from mosaik.testing.storage.workload import History, Reading
 
 __all__ = ["expect", "last_of", "require_poisoned"]
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from mosaik.primitives.durable import Anchor, SnapshotRef, WriteBatch
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, Entry, EntryKind, seal
+from mosaik.primitives.hard_state import Anchor, SnapshotRef, WriteBatch
 from mosaik.storage.engine import ROW_SIZE
-from mosaik.testing.storage.ground import Ground, entries, hard_state, identity
+from mosaik.testing.storage.context import Ground, entries, hard_state, identity
 from mosaik.testing.storage.rule import Broken, Mark, rule
 from mosaik.testing.storage.rulebook.shown import end_of, must_refuse, require, shown
 

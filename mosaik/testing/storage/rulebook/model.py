@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from mosaik.primitives.durable import Anchor
-from mosaik.testing.storage.ground import Ground, entries
-from mosaik.testing.storage.history import LOGS, LogView, Part, encode_part, fingerprint
+from mosaik.primitives.hard_state import Anchor
+from mosaik.testing.storage.context import Ground, entries
 from mosaik.testing.storage.rule import Broken, Mark, NotAttested, rule
+from mosaik.testing.storage.workload import LOGS, LogView, Part, encode_part, fingerprint
 
 if TYPE_CHECKING:
     from hypothesis.stateful import RuleBasedStateMachine

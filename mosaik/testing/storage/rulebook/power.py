@@ -2,7 +2,7 @@
 
 One run is recorded by a tracer: a store is made, written, closed, opened again and written. The first rules
 look at the order of its writes, syncs and acknowledgements; the others at what the disk may hold if the power
-fails at any moment of it (see `mosaik.testing.storage.disk`).
+fails at any moment of it (see `mosaik.testing.storage.harness.disk`).
 
 The run writes some tens of kilobytes. What an engine puts off until there is more, such as compaction or a
 new log file, is not part of it, unless options of the store's URL make it begin that early.
@@ -15,13 +15,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mosaik.testing.storage.crash import Crash, crashes, prefixes, sample
-from mosaik.testing.storage.disk import Disk
-from mosaik.testing.storage.ground import Ground
-from mosaik.testing.storage.replay import Replay
+from mosaik.testing.storage.context import Ground
+from mosaik.testing.storage.harness.crash_states import Crash, crashes, prefixes, sample
+from mosaik.testing.storage.harness.disk import Disk
+from mosaik.testing.storage.harness.reopen import Survey, files
+from mosaik.testing.storage.harness.replay import Replay
+from mosaik.testing.storage.harness.strace import SYNCS, WRITES, Call, synchronous, traced
 from mosaik.testing.storage.rule import Broken, Mark, NotAttested, rule
-from mosaik.testing.storage.survey import Survey, files
-from mosaik.testing.storage.trace import SYNCS, WRITES, Call, synchronous, traced
 
 __all__ = ["Recording", "record", "survive", "survives", "survives_holes"]
 

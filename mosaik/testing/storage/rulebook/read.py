@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from mosaik.primitives.durable import WriteBatch
-from mosaik.primitives.errors import StorageClosed, StorageError
+from mosaik.errors import StorageClosed, StorageError
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import StorageURL, Writer
-from mosaik.testing.storage.ground import Ground, entries, identity
+from mosaik.testing.storage.context import Ground, entries, identity
 from mosaik.testing.storage.rule import Broken, Mark, rule
 from mosaik.testing.storage.rulebook.shown import must_raise, shown
 

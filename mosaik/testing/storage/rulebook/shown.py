@@ -6,12 +6,12 @@ from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from mosaik.primitives.durable import Anchor, WriteBatch
+from mosaik.errors import InvalidBatch
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.errors import InvalidBatch
+from mosaik.primitives.hard_state import Anchor, WriteBatch
 from mosaik.storage import GroupLog
-from mosaik.testing.storage.history import Contradiction, LogView, look
 from mosaik.testing.storage.rule import Broken
+from mosaik.testing.storage.workload import Contradiction, LogView, look
 
 __all__ = ["end_of", "must_raise", "must_refuse", "require", "runs_of", "shown"]
 

@@ -12,16 +12,16 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mosaik.testing.storage.crash import crashes, extremes, sample
-from mosaik.testing.storage.disk import Moment
-from mosaik.testing.storage.ground import Ground
-from mosaik.testing.storage.history import Reading
-from mosaik.testing.storage.replay import Replay
+from mosaik.testing.storage.context import Ground
+from mosaik.testing.storage.harness.crash_states import crashes, extremes, sample
+from mosaik.testing.storage.harness.disk import Moment
+from mosaik.testing.storage.harness.reopen import Survey
+from mosaik.testing.storage.harness.replay import Replay
+from mosaik.testing.storage.harness.strace import SYNCS, WRITES, Call, numbered, synchronous, traced
+from mosaik.testing.storage.harness.workers import Worker
 from mosaik.testing.storage.rule import Broken, NotApplicable, NotAttested
 from mosaik.testing.storage.rulebook.kill import expect, last_of
-from mosaik.testing.storage.survey import Survey
-from mosaik.testing.storage.trace import SYNCS, WRITES, Call, numbered, synchronous, traced
-from mosaik.testing.storage.workers import Worker
+from mosaik.testing.storage.workload import Reading
 
 __all__ = ["STEP", "Strike", "died_unheard", "lose_power", "read", "strikes"]
 

@@ -16,9 +16,9 @@ from zlib import crc32
 
 import msgspec
 
-from mosaik.primitives.errors import CorruptEntry, StorageFull
+from mosaik.errors import CorruptEntry, StorageFull
 from mosaik.storage import Capability, Change, Description, EnginePlugin, Place, SyncMode
-from mosaik.storage.memory import MemoryEngine
+from mosaik.storage.backends.memory import MemoryEngine
 
 __all__ = ["JournalEngine", "Options", "frame", "made_of", "plugin"]
 

@@ -12,9 +12,10 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from mosaik.primitives.durable import WriteBatch
+from mosaik.admin.offline import engine_of
+from mosaik.errors import CorruptEntry, InvalidBatch
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.errors import CorruptEntry, InvalidBatch
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import (
     Capability,
     EnginePlugin,
@@ -24,11 +25,10 @@ from mosaik.storage import (
     StorageURL,
     SyncMode,
 )
-from mosaik.storage.closed import engine_of
-from mosaik.storage.log import EngineLog
-from mosaik.storage.opening import Beside, engine_environment
 from mosaik.storage.plugin import Place
-from mosaik.storage.rows import HEAD_SIZE, all_rows
+from mosaik.storage.store.format.segments import HEAD_SIZE, all_rows
+from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.open import Beside, engine_environment
 
 from .engines import Buffers, DropsAfterDamage, FallsBack, Trusts
 from .journal import JournalEngine, Options

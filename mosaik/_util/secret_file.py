@@ -1,0 +1,200 @@
+"""Key files and their permissions.
+
+By default a secret must belong to the user of this process and be accessible to that user only. With
+``allow_group_access`` the file's group is trusted too, which is how Kubernetes shares volumes and secrets
+with a pod (``fsGroup``). A secret that is accessible to all users is refused in both cases.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from mosaik.errors import ConfigError
+
+__all__ = ["FileAccess", "KeptFile", "read_secret_file", "write_new_file"]
+
+_VARIABLE: Final = "MOSAIK_NETWORK__ALLOW_GROUP_ACCESS"
+_HINT: Final = (
+    "; or, if the file's group is trusted (as with fsGroup in Kubernetes), set allow_group_access "
+    f"({_VARIABLE}=true)"
+)
+
+
+class FileAccess:
+    """Checks the owner and mode of a key file.
+
+    Args:
+        path: the file, for messages.
+        status: the status of the open file, so that symbolic links are followed.
+        allow_group_access: whether the file's group is trusted. None takes the value from the environment
+            variable ``MOSAIK_NETWORK__ALLOW_GROUP_ACCESS``, and is False if that is not set.
+
+    Raises:
+        ConfigError: the environment variable is not a boolean.
+    """
+
+    def __init__(self, path: Path, status: os.stat_result, allow_group_access: bool | None) -> None:
+        self._path = path
+        self._mode = stat.S_IMODE(status.st_mode)
+        self._owner = status.st_uid
+        self._allowed = _from_environment() if allow_group_access is None else allow_group_access
+        #: Whether the owner shares the file with a group of this process.
+        self._shared = bool(self._mode & stat.S_IRGRP) and status.st_gid in {
+            os.getegid(),
+            *os.getgroups(),
+        }
+
+    def secret_problem(self) -> str | None:
+        """Why the file must not hold a secret, as the end of a sentence about it; None if it may."""
+        foreign = self._owner != os.geteuid()
+        if self._mode & stat.S_IRWXO:
+            mode = 640 if self._allowed else 600
+            return (
+                f"can be read by others (mode {self._mode:04o}); run: chmod {mode} {self._path}, and replace "
+                "the key if it may have been seen. allow_group_access permits access by the file's group "
+                "only: mount a Kubernetes secret with defaultMode 0440"
+            )
+        if foreign and not (self._allowed and self._shared):
+            return (
+                f"belongs to user {self._owner}, not to {os.geteuid()}; run as its owner, or make a copy "
+                f"of your own{self._owner_hint()}"
+            )
+        if self._mode & stat.S_IRWXG and not self._allowed:
+            return (
+                f"can be read by others (mode {self._mode:04o}); run: chmod 600 {self._path}{_HINT}"
+            )
+        return None
+
+    def public_problem(self) -> str | None:
+        """Why a public key in the file cannot be trusted, as the end of a sentence; None if it can."""
+        if self._owner not in (os.geteuid(), 0) and not (self._allowed and self._shared):
+            return (
+                f"belongs to user {self._owner}, who can put another key there; make a copy of your "
+                f"own{self._owner_hint()}"
+            )
+        writable = (
+            f"has mode {self._mode:04o}, so others can put another key there; "
+            f"run: chmod go-w {self._path}"
+        )
+        if self._mode & stat.S_IWOTH:
+            return writable
+        if self._mode & stat.S_IWGRP and not self._allowed:
+            return writable + _HINT
+        return None
+
+    def _owner_hint(self) -> str:
+        if self._shared:
+            return _HINT
+        return "; allow_group_access accepts another user's file only if a group of this process can read it"
+
+
+def _from_environment() -> bool:
+    value = os.environ.get(_VARIABLE, "false")
+    try:
+        return msgspec.convert(value, bool, strict=False)
+    except msgspec.ValidationError as error:
+        raise ConfigError(f"{_VARIABLE} is {value!r}; set it to true or false") from error
+
+
+class KeptFile:
+    """The content of a file and who can read it, taken from one opening, so that both belong together.
+
+    Args:
+        path: where it is.
+        what: what it holds, for messages: ``"group key"``.
+        limit: the longest content, in bytes.
+        allow_group_access: see `FileAccess`.
+
+    Attributes:
+        content: its bytes.
+        mode: its permissions.
+
+    Raises:
+        ConfigError: it cannot be read, or is longer than the limit.
+    """
+
+    __slots__ = ("_access", "_name", "_path", "content", "mode")
+
+    def __init__(
+        self, path: str | Path, what: str, *, limit: int, allow_group_access: bool | None = None
+    ) -> None:
+        self._path = Path(path)
+        self._name = f"the {what} file {path}"
+        try:
+            with self._path.open("rb") as file:
+                status = os.fstat(file.fileno())
+                self.mode: Final = stat.S_IMODE(status.st_mode)
+                self.content: Final = file.read(limit + 1)
+        except (OSError, ValueError) as error:  # ValueError: a null byte in the path
+            raise ConfigError(f"{self._name} cannot be read: {error}") from error
+        if len(self.content) > limit:
+            raise ConfigError(f"{self._name} is longer than {limit} bytes")
+        self._access = FileAccess(self._path, status, allow_group_access)
+
+    def refuse_others(self) -> None:
+        """Call it when the content turns out to be a secret.
+
+        Raises:
+            ConfigError: it belongs to another user, or others than its owner may read or change it.
+        """
+        if problem := self._access.secret_problem():
+            raise ConfigError(f"{self._name} {problem}")
+
+    def refuse_writers(self) -> None:
+        """Call it when the content is no secret, but decides who is trusted.
+
+        Raises:
+            ConfigError: others than this user and root may change the file.
+        """
+        if problem := self._access.public_problem():
+            raise ConfigError(f"{self._name} {problem}")
+
+    def __repr__(self) -> str:
+        return f"KeptFile({self._path}, mode={self.mode:04o}, {len(self.content)} bytes)"
+
+
+def read_secret_file(
+    path: str | Path, what: str, *, limit: int, allow_group_access: bool | None = None
+) -> bytes:
+    """The content of a file that only its owner may read, or with ``allow_group_access`` its group.
+
+    Raises:
+        ConfigError: it cannot be read, is longer than the limit, is another user's, or others may read it.
+    """
+    file = KeptFile(path, what, limit=limit, allow_group_access=allow_group_access)
+    file.refuse_others()
+    return file.content
+
+
+def write_new_file(path: str | Path, what: str, content: bytes, *, mode: int = 0o600) -> None:
+    """Makes a file that was not there, for its owner alone unless ``mode`` says more.
+
+    It is on the disk when this returns; if it cannot be written whole, there is none. Blocks.
+
+    Raises:
+        ConfigError: the file exists, or cannot be made.
+    """
+    try:
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
+        try:
+            with os.fdopen(descriptor, "wb") as file:
+                file.write(content)
+                file.flush()
+                os.fsync(descriptor)
+        except BaseException:
+            # Half a key would be taken for a damaged one, and is in the way of the next attempt.
+            with contextlib.suppress(OSError):
+                os.unlink(path)
+            raise
+    except FileExistsError as error:
+        raise ConfigError(
+            f"the {what} file {path} cannot be made: it exists, and a key is never overwritten"
+        ) from error
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"the {what} file {path} cannot be made: {error}") from error

@@ -1,0 +1,3 @@
+"""admin."""
+
+__all__: list[str] = []

@@ -1,0 +1,3 @@
+"""force_new."""
+
+__all__: list[str] = []

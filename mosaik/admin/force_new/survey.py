@@ -1,0 +1,197 @@
+"""The stores that are left of a group, as they lie there: what each holds, and what counts against it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import Annotated, NamedTuple
+
+import msgspec
+
+from mosaik.admin.copy import Report, counting_from, good_head
+from mosaik.admin.offline import engine_of, opened_closed
+from mosaik.admin.restore import is_founded
+from mosaik.errors import ConfigError, CorruptEntry
+from mosaik.primitives.membership import Configuration, Replica, configuration_codec
+from mosaik.primitives.position import Cursor
+from mosaik.storage.store.log import Look
+from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.verify import find_damage_in_look
+from mosaik.storage.url import StorageURL
+
+__all__ = [
+    "Found",
+    "Hex",
+    "ReplicaId",
+    "Survivor",
+    "Text",
+    "compared",
+    "damage_of",
+    "ids_of",
+    "look_at",
+    "trouble_of",
+]
+
+Text = Annotated[str, msgspec.Meta(max_length=8192)]
+Hex = Annotated[str, msgspec.Meta(max_length=128, pattern="^([0-9a-f][0-9a-f])*$")]
+#: A replica as a plan names it: peer and store in hex, and life.
+ReplicaId = tuple[str, str, int]
+
+
+class Survivor(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A store that is left.
+
+    Attributes:
+        url: where it was looked at, without its password.
+        peer, store, life: the replica that it is, in hex; empty where that cannot be read.
+        term: the newest that it knows; last_term, last: where its log ends, with its checksum in hex.
+        voter: whether it is one, by the chosen log's newest configurations.
+        suspect: the last index of a damaged end, which is cut and may have been acknowledged; 0 without one.
+        unmarked: nothing here says what was acknowledged, as with a store on a server, whose node keeps that
+            in its data directory: the server may have been restored from an old backup.
+        older: what shows that its node wrote more, so that it does not count; empty when nothing does.
+        trouble: why it cannot be chosen and does not count; empty when it can.
+    """
+
+    url: Text
+    peer: Hex = ""
+    store: Hex = ""
+    life: int = 0
+    term: int = 0
+    last_term: int = 0
+    last: int = 0
+    checksum: Hex = ""
+    voter: bool = False
+    suspect: int = 0
+    unmarked: bool = False
+    older: Text = ""
+    trouble: Text = ""
+
+    @property
+    def id(self) -> ReplicaId:
+        return self.peer, self.store, self.life
+
+
+class Found(NamedTuple):
+    """A store and its log, as they lie there.
+
+    Attributes:
+        survivor: as the plan names it.
+        group, history: whose log it is; empty where that cannot be read.
+        configurations: the two newest, since the newer may not have been committed; none of a log that
+            cannot go on.
+        hidden: whether one of these is in the damaged end: nobody knows whom it admitted.
+        mendable: its only trouble are damaged entries, which peers may give back.
+        reach: up to where it certainly held entries, readable or not.
+        floors: how far it saw others confirm what they held.
+    """
+
+    survivor: Survivor
+    group: bytes = b""
+    history: bytes = b""
+    configurations: Sequence[Configuration] = ()
+    hidden: bool = False
+    mendable: bool = False
+    reach: Cursor = Cursor()
+    floors: Sequence[tuple[Replica, Cursor]] = ()
+
+
+def look_at(url: str, choose: Callable[[list[bytes]], list[bytes]], report: Report) -> Found:
+    """A store and its log; see `mosaik.admin.force_new.plan.make_plan`."""
+    shown = StorageURL.parse(url).text()
+    try:
+        with opened_closed(url) as environment:
+            engine = engine_of(environment)
+            groups = choose([group for group, _ in engine.survey()])
+            if len(groups) != 1:
+                raise ConfigError(f"{shown} holds {len(groups)} logs; say which --group is meant")
+            return _read(shown, engine, groups[0], report)
+    except CorruptEntry as error:
+        return Found(Survivor(url=shown, trouble=f"it cannot be opened: {error.reason}"))
+
+
+def _read(shown: str, engine: EngineEnvironment, group: bytes, report: Report) -> Found:
+    configurations: Sequence[Configuration] = ()
+    try:
+        look = engine.look(group)
+    except CorruptEntry as error:
+        peer, trouble = engine.record.peer.hex(), f"damaged: {error.reason}"
+        return Found(Survivor(url=shown, peer=peer, trouble=trouble), group)
+    hard, tail = look.log.hard_state, look.log.tail
+    damage = damage_of(look, report)
+    trouble = trouble_of(look)
+    # A log that waits for a leader lies there still, and it may be the longest.
+    mendable = bool(damage) and not (trouble or (look.lost and not look.awaited))
+    if not trouble:
+        trouble = damage
+        with suppress(CorruptEntry):  # then that is the damage
+            found = [look.log.get(index) for index in good_configs(look)]
+            configurations = [configuration_codec.decode(each.payload) for each in found if each]
+            if len(configurations) < len(found):
+                trouble = "a configuration that its record names is missing"
+    survivor = Survivor(
+        url=shown,
+        peer=bytes(look.log.identity.peer).hex(),
+        store=hard.store.hex(),
+        life=hard.life,
+        term=hard.term,
+        last_term=tail.term,
+        last=tail.index,
+        checksum=f"{tail.checksum:08x}",
+        suspect=look.log.suspect.end if look.log.suspect is not None else 0,
+        unmarked=engine.header is None,
+        trouble=trouble,
+    )
+    hidden = len(good_configs(look)) < len(hard.configs)
+    reach = max(tail.cursor, look.mark.cursor)
+    if look.awaited:
+        reach = max(reach, Cursor(look.log.suspect_term, look.awaited))
+    return Found(
+        survivor, group, hard.history, configurations, hidden, mendable, reach, hard.floors
+    )
+
+
+def good_configs(look: Look) -> tuple[int, ...]:
+    """The entries of the newest configurations, but for those in a damaged end."""
+    suspect = look.log.suspect
+    return tuple(i for i in look.log.hard_state.configs if suspect is None or i not in suspect)
+
+
+def damage_of(look: Look, report: Report) -> str:
+    """What is damaged in a log, before its suspect end; empty when nothing is. Reads all of it."""
+    for damage in find_damage_in_look(look, counting_from(look.log.anchor.index, report)):
+        if not damage.suspect:
+            return f"damaged: {damage}"
+    return ""
+
+
+def trouble_of(look: Look) -> str:
+    """Why a log cannot go on, were it whole; empty when it can."""
+    log, hard = look.log, look.log.hard_state
+    if hard.quarantine:
+        return "it is quarantined: an unfinished copy, or its disk was rolled back"
+    if hard.dissolve:
+        return "its history was being dissolved into another"
+    return "" if is_founded(good_head(log.identity, log)) else "its history was never founded"
+
+
+def compared(found: Sequence[Found]) -> list[Found]:
+    """The stores, each with what another one knows better of it."""
+    seen = [(each.survivor, floor) for each in found for floor in each.floors]
+
+    def older(one: Survivor) -> str:
+        here = Cursor(one.term, max(one.last, one.suspect))
+        for other, (replica, floor) in seen:
+            if ids_of([replica]) == {one.id} and here.is_behind(floor):
+                return f"{other.url} saw it at {floor}, and it is at {here}"
+        return ""
+
+    return [
+        each._replace(survivor=msgspec.structs.replace(each.survivor, older=older(each.survivor)))
+        for each in found
+    ]
+
+
+def ids_of(replicas: Iterable[Replica]) -> set[ReplicaId]:
+    """Replicas as a plan names them."""
+    return {(each.peer.hex(), each.store.hex(), each.life) for each in replicas}

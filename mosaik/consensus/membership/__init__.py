@@ -1,0 +1,3 @@
+"""membership."""
+
+__all__: list[str] = []

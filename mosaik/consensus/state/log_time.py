@@ -1,0 +1,164 @@
+"""Log time: the timestamp of new entries, which state machines read as ``context.time_ms``.
+
+Theory of operation
+-------------------
+Log time never goes back, so one entry stamped by a wrong wall clock cannot be undone. Every replica therefore
+keeps a log clock that advances by monotonic time, and trusts the wall clock only so far:
+
+* While the two agree, entries carry the leader's wall clock.
+* If the wall clock is behind, log time keeps advancing. Within `SLEW_LIMIT_MS` it runs 1% slow until the wall
+  clock has caught up. A larger lead would take months to remove, so then it runs at the true rate.
+* If the wall clock is ahead by more than `TOLERANCE_MS`, the leader follows it only after a majority of the
+  voters has been ahead for `STEP_AFTER` seconds. Voters report their wall clocks in their replies.
+
+The leader sends its log time with every message, so its successor continues from there whatever its own wall
+clock says. A leader that has heard no log time since it started cannot measure how long the group was down.
+It begins with the latest time that both it and a majority of the voters have reached, or with the last
+entry's time if that is later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from mosaik.consensus.state.quorum import committed_index
+from mosaik.primitives.membership import Replica
+
+__all__ = ["SLEW_LIMIT_MS", "STEP_AFTER", "TOLERANCE_MS", "LogClock"]
+
+#: A wall clock that differs from log time by more than this has jumped, or is wrong.
+TOLERANCE_MS: Final = 1000
+#: Seconds for which a majority's wall clocks must be ahead before log time steps forward to them.
+STEP_AFTER: Final = 60.0
+#: Log time that is ahead of the wall clock by up to this much is slowed down.
+SLEW_LIMIT_MS: Final = 600_000
+#: By which fraction it is slowed down, or sped up within the tolerance.
+_SLEW: Final = 0.01
+#: The two clocks are not read at the same instant; a lead this small is measurement error.
+_NOISE_MS: Final = 20
+
+
+class LogClock:
+    """One replica's log time. It reads no clock itself.
+
+    Args:
+        now: the monotonic time in seconds.
+        report_lifetime: seconds for which a voter's reported wall clock is used.
+    """
+
+    def __init__(self, now: float, report_lifetime: float) -> None:
+        self._now = now
+        self._wall_ms = 0
+        #: Log time at ``_now``; None until this replica has led or heard a leader.
+        self._ms: float | None = None
+        self._report_lifetime = report_lifetime
+        #: Each voter's wall clock, and the monotonic time at which it was reported.
+        self._reports: dict[Replica, tuple[int, float]] = {}
+        self._ahead_since = float("inf")
+        #: The wall clock minus log time at the last `check`, and whether that was reported as wrong.
+        self._offset_ms = 0.0
+        self._wrong = False
+
+    def tick(self, now: float, wall_ms: int) -> None:
+        """Advances log time to the beginning of a step."""
+        elapsed_ms = (now - self._now) * 1000
+        self._now, self._wall_ms = now, wall_ms
+        if self._ms is None:
+            return
+        self._ms += elapsed_ms
+        offset = wall_ms - self._ms
+        if -SLEW_LIMIT_MS <= offset <= TOLERANCE_MS:
+            most = elapsed_ms * _SLEW
+            self._ms += max(-most, min(offset, most))
+
+    def read(self, last_entry_ms: int) -> int:
+        """The timestamp for an entry that follows one of ``last_entry_ms``."""
+        if self._ms is None or -_NOISE_MS <= self._wall_ms - self._ms <= TOLERANCE_MS:
+            return max(self._wall_ms, last_entry_ms)
+        return max(int(self._ms), last_entry_ms)
+
+    def follow(self, leader_ms: int, *, first: bool) -> None:
+        """Takes over the log time in a leader's message; 0 means that it sent none.
+
+        Args:
+            first: it is this leader's first message. Later ones only move the clock forward, since a message
+                may have been delayed.
+        """
+        self._ahead_since = float("inf")
+        if leader_ms:
+            self._ms = leader_ms if first or self._ms is None else max(self._ms, leader_ms)
+
+    def note_wall_clock(self, voter: Replica, wall_ms: int) -> None:
+        """Records a voter's wall clock. One that reports none (0) counts as agreeing with this replica."""
+        if voter not in self._reports:
+            self._reports = self._recent_reports()
+        self._reports[voter] = (wall_ms or self._wall_ms, self._now)
+
+    def take_office(self, me: Replica, voters: Collection[Replica], last_entry_ms: int) -> None:
+        """Sets the clock of a new leader, whose log ends with an entry of ``last_entry_ms``."""
+        self._ahead_since = float("inf")
+        if self._ms is None:
+            # The votes that bootstrap a group carry no clocks.
+            self._ms = self._majority_ms(me, voters) or self._wall_ms
+        self._ms = max(self._ms, last_entry_ms)
+
+    def step_forward(self, me: Replica, voters: Collection[Replica]) -> str | None:
+        """Moves a leader's log time to the wall clock if a majority has been ahead for long enough.
+
+        Returns:
+            What to log, if it did.
+        """
+        assert self._ms is not None
+        ahead = self._majority_ms(me, voters) - self._ms
+        if ahead <= TOLERANCE_MS:
+            self._ahead_since = float("inf")
+            return None
+        self._ahead_since = min(self._ahead_since, self._now)
+        if self._now - self._ahead_since < STEP_AFTER:
+            return None
+        self._ms += ahead
+        self._offset_ms, self._ahead_since = self._wall_ms - self._ms, float("inf")
+        return (
+            f"log time steps forward by {_span(ahead)}: the wall clocks of a majority of the voters have "
+            f"been ahead of it for {STEP_AFTER:g} s"
+        )
+
+    def check(self) -> str | None:
+        """What to log if the wall clock has jumped or drifted away from log time since the last call."""
+        if self._ms is None:
+            return None
+        offset = self._wall_ms - self._ms
+        jumped = abs(offset - self._offset_ms) > TOLERANCE_MS
+        self._offset_ms = offset
+        if abs(offset) <= TOLERANCE_MS:
+            recovered = self._wrong and jumped
+            if recovered or abs(offset) < TOLERANCE_MS / 2:
+                self._wrong = False
+            return "this node's wall clock agrees with log time again" if recovered else None
+        if self._wrong and not jumped:
+            return None
+        self._wrong = True
+        return (
+            f"this node's wall clock is {_span(offset)} {'ahead of' if offset > 0 else 'behind'} log time. "
+            "Log time keeps advancing by elapsed time; check the clocks of all nodes"
+        )
+
+    def _recent_reports(self) -> dict[Replica, tuple[int, float]]:
+        since = self._now - self._report_lifetime
+        return {voter: report for voter, report in self._reports.items() if report[1] >= since}
+
+    def _majority_ms(self, me: Replica, voters: Collection[Replica]) -> int:
+        """The latest time that this replica's and a majority's wall clocks have reached; 0 if unknown."""
+        clocks = {
+            voter: wall_ms + int((self._now - reported) * 1000)
+            for voter, (wall_ms, reported) in self._recent_reports().items()
+        }
+        return min(self._wall_ms, committed_index(voters, {**clocks, me: self._wall_ms}))
+
+
+def _span(ms: float) -> str:
+    seconds = abs(ms) / 1000
+    if seconds >= 86400:
+        return f"{seconds / 86400:.1f} days"
+    return f"{seconds:.1f} s"

@@ -1,0 +1,3 @@
+"""bonds."""
+
+__all__: list[str] = []

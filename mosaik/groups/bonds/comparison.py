@@ -1,0 +1,168 @@
+"""Finds peers that run the same machine under the same key with other parameters or validators.
+
+Theory of operation
+-------------------
+Such a peer has another group id and never bonds with this node. But its id ends with the same *family* (see
+`GroupConfig`), so its entry in the catalog gives it away. An entry proves nothing, so the mesh dials the peer
+as it dials any unverified peer, and the two compare the components of their ids:
+
+1. The initiator sends a `HandshakeStart` that names both groups and proves the key.
+2. The acceptor sends a `Comparison`: its own proof, and its components if it accepts the initiator's tickets.
+3. The initiator sends its components in return. It dials only peers whose tickets it accepts.
+
+Each side therefore shows its components to, and believes, only a peer that has the key and the tickets that
+this side requires. An initiator without the acceptor's tickets still learns that a key holder runs the
+machine with another id, which is a mismatch without details. The proofs cover both ids, so none of them is
+valid for a bond.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from mosaik.errors import CodecError, GroupMismatch, LinkClosed
+from mosaik.groups.bonds.handshake import Handshake, HandshakeFailed
+from mosaik.groups.bonds.wire import MAX_HANDSHAKE, Comparison, comparison_codec
+from mosaik.groups.config import GroupConfig
+from mosaik.groups.runtime.host import Node
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.peer import SignedPeerEntry
+from mosaik.transport.contract import CloseReason, Link
+
+__all__ = ["Comparisons"]
+
+#: At most this many differing groups are reported in one run.
+_MAX_REPORTED: Final = 256
+_NOT_SET: Final = "not set"
+
+
+class Comparisons:
+    """Compares one group with the other groups of its family.
+
+    Args:
+        timeout: seconds to wait for each frame.
+    """
+
+    def __init__(self, node: Node, config: GroupConfig, timeout: float) -> None:
+        self._node = node
+        self._config = config
+        self._timeout = timeout
+        #: The result for each peer and its group; None where the machines turned out to differ.
+        self._results: dict[tuple[PeerId, Digest], GroupMismatch | None] = {}
+        self._reported: set[Digest] = set()
+        self._news: list[GroupMismatch] = []
+
+    def other_group(self, signed: SignedPeerEntry) -> Digest | None:
+        """The group of this family that a peer lists in place of ours, if any."""
+        family, groups = self._config.family, signed.entry.groups
+        # Searching the encoded entry is much faster than going through up to 1024 ids.
+        if self._config.group_id in groups or family not in signed.raw:
+            return None
+        return min((group for group in groups if group.endswith(family)), default=None)
+
+    def pending(self) -> list[SignedPeerEntry]:
+        """The peers that list another group of this family and have not been compared."""
+        listed = {
+            (signed.entry.peer, group): signed
+            for signed in self._node.peers()
+            if (group := self.other_group(signed)) is not None
+        }
+        self._results = {key: found for key, found in self._results.items() if key in listed}
+        return [signed for key, signed in listed.items() if key not in self._results]
+
+    def mismatch(self) -> GroupMismatch | None:
+        """A proven mismatch with a peer that still lists its group."""
+        return next((found for found in self._results.values() if found is not None), None)
+
+    def take_news(self) -> list[GroupMismatch]:
+        """The mismatches found since the last call; one for each differing group."""
+        news, self._news = self._news, []
+        return news
+
+    def handshake(self, other: Digest) -> Handshake:
+        """Makes and checks the proofs of a comparison with the group ``other``."""
+        return Handshake(self._config, self._node.peer, self._node.network_id, other)
+
+    async def initiate(self, link: Link, other: Digest) -> None:
+        """Compares with a dialled peer whose tickets this node accepts, and closes the link.
+
+        Raises:
+            HandshakeFailed: the peer does not know the key, or sent an invalid frame.
+            LinkClosed: it closed the link. TimeoutError: it did not answer.
+        """
+        handshake = self.handshake(other)
+        link.limit_frames(MAX_HANDSHAKE)
+        handshake.start(link, self._node.entry())
+        theirs = await self._receive(link)
+        handshake.check(link, theirs.proof, by_initiator=False)
+        if theirs.components is not None:
+            link.send(comparison_codec.encode(Comparison(b"", dict(self._config.parts))))
+            # The acceptor closes the link once it has read them. This node may stop right after the result.
+            with suppress(LinkClosed, TimeoutError):
+                await link.receive(self._timeout)
+        link.close(CloseReason.SUCCESS, "compared")
+        self._record(link.remote, other, theirs.components)
+
+    async def answer(self, link: Link, other: Digest, *, admitted: bool) -> None:
+        """Compares with an initiator that has proven the key, and closes the link.
+
+        Args:
+            admitted: this node accepts the initiator's tickets.
+        """
+        proof = self.handshake(other).proof(link, by_initiator=False)
+        ours = Comparison(proof, dict(self._config.parts) if admitted else None)
+        try:
+            link.limit_frames(MAX_HANDSHAKE)
+            link.send(comparison_codec.encode(ours))
+            # An initiator that fails here dials again.
+            with suppress(HandshakeFailed, LinkClosed, TimeoutError):
+                if admitted and (theirs := (await self._receive(link)).components) is not None:
+                    self._record(link.remote, other, theirs)
+        finally:
+            link.close(CloseReason.SUCCESS, "compared")
+
+    async def _receive(self, link: Link) -> Comparison:
+        try:
+            return comparison_codec.decode(await link.receive(self._timeout))
+        except CodecError as error:
+            raise HandshakeFailed(CloseReason.INVALID_HANDSHAKE, str(error)) from error
+
+    def _record(self, peer: PeerId, other: Digest, theirs: Mapping[str, str] | None) -> None:
+        found = _mismatch(peer, other, self._config.parts, theirs)
+        self._results[peer, other] = found
+        if (
+            found is not None
+            and other not in self._reported
+            and len(self._reported) < _MAX_REPORTED
+        ):
+            self._reported.add(other)
+            self._news.append(found)
+
+
+def _mismatch(
+    peer: PeerId, other: Digest, ours: Mapping[str, str], theirs: Mapping[str, str] | None
+) -> GroupMismatch | None:
+    what = f"peer {peer.short} runs the same machine under the same key as group {other.short}"
+    if theirs is None:
+        return GroupMismatch(
+            f"{what}, with other parameters or ticket validators. It does not say which, because it requires "
+            "a ticket that this node does not have. Give this node a valid ticket, and the same validators "
+            "and parameters as that peer",
+            peer=peer,
+        )
+    pairs = {
+        name: (ours.get(name, _NOT_SET), theirs.get(name, _NOT_SET)) for name in {**ours, **theirs}
+    }
+    differences = {name: pair for name, pair in pairs.items() if pair[0] != pair[1]}
+    if not differences or "machine" in differences:
+        return None
+    listed = "; ".join(
+        f"{name} is {here} here and {there} there" for name, (here, there) in differences.items()
+    )
+    return GroupMismatch(
+        f"{what}, but {listed}. Use the same values on every node, or another key for a separate group",
+        peer=peer,
+        differences=differences,
+    )

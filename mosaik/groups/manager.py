@@ -1,0 +1,228 @@
+"""The groups of one node."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from typing import Any, Final, TypeVar
+from weakref import WeakValueDictionary
+
+from mosaik._util.logging import QuietLog
+from mosaik.errors import ConfigError, JoinConflict, LinkClosed, StoragePoisoned
+from mosaik.groups.bonds.dialer import Lanes
+from mosaik.groups.bonds.handshake import HandshakeFailed, read_start
+from mosaik.groups.bonds.mesh import HANDSHAKE_TIMEOUT
+from mosaik.groups.bonds.wire import PROTOCOL
+from mosaik.groups.builder import KeyStage
+from mosaik.groups.config import ConsensusConfig, GroupConfig
+from mosaik.groups.group import Group
+from mosaik.groups.key import GroupKey
+from mosaik.groups.runtime.host import Node
+from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.log.open import StorageChoice
+from mosaik.machines.machine import StateMachine
+from mosaik.primitives.ids import Digest
+from mosaik.tickets.validator import TicketValidator, same_keys
+from mosaik.transport.contract import CloseReason, Link
+
+__all__ = ["Groups"]
+
+log = logging.getLogger("mosaik.groups")
+_quiet: Final = QuietLog(log)
+
+C = TypeVar("C")
+Q = TypeVar("Q")
+R = TypeVar("R")
+
+#: Links whose first frame has not come yet, in all and of one peer. When there are more, the oldest goes:
+#: an honest handshake takes milliseconds, so the oldest are those that stall.
+_MOST_HALF_OPEN: Final = 256
+_MOST_OF_ONE: Final = 8
+
+
+#: Which replica's state a machine is, by its identity; whoever runs holds on to it.
+_machines: Final[WeakValueDictionary[int, RunningGroup]] = WeakValueDictionary()
+
+
+class Groups:
+    """Joins groups on a node, and gives each accepted link to the group that it names.
+
+    Get it from ``network.groups()``.
+
+    Args:
+        node: where they run.
+        auth: judge the tickets that the configuration asks for, in every group.
+    """
+
+    def __init__(self, node: Node, auth: Sequence[TicketValidator] = ()) -> None:
+        self._node = node
+        self._auth = tuple(auth)
+        self._active: dict[Digest, RunningGroup] = {}
+        self._lanes = Lanes()
+        self._half_open: dict[asyncio.Task[None], Link] = {}
+        self._closed = False
+        node.accept(PROTOCOL, self._accept)
+
+    def with_key(self, key: GroupKey) -> KeyStage:
+        """Begins to describe a group; see `mosaik.groups.builder`.
+
+        Raises:
+            ConfigError: it is not a `GroupKey`, or the configured parameters contradict each other.
+        """
+        if not isinstance(key, GroupKey):  # pyright: ignore[reportUnnecessaryIsInstance]  # for the untyped
+            raise ConfigError(
+                "with_key takes a GroupKey: GroupKey.generate(), from_secret(), from_passphrase() or "
+                f"from_file(), not {type(key).__name__}"
+            )
+        configured = ConsensusConfig.from_mapping(self._node.consensus)
+        return KeyStage(self, key, configured, self._auth)
+
+    def join(
+        self, config: GroupConfig, machine: StateMachine[C, Q, R], storage: StorageChoice
+    ) -> Group[C, Q, R]:
+        """A handle to a group, which begins to run here if it does not yet. Use the builder.
+
+        Raises:
+            ConfigError: the store is durable and the node's identity is not, or the node is closed.
+            JoinConflict: the group runs here with another machine, another storage, or other keys of a
+                ticket's issuer; or the machine is another group's, or another node's.
+        """
+        if self._closed:
+            raise ConfigError("the network is closed; join groups while it is open")
+        storage = storage.resolve(self._node)
+        running = self._active.get(config.group_id)
+        if running is not None:
+            running.release_dropped()
+        if running is None or running.over or running.closing:
+            _require_unused(machine, running)
+            after = running.task if running is not None else None
+            running = RunningGroup(
+                self._node,
+                config,
+                machine,
+                storage,
+                self._lanes,
+                after,
+                self._ended,
+                self._poisoned,
+            )
+            self._active[config.group_id] = _machines[id(machine)] = running
+        else:
+            _require_same(running, config, machine, storage)
+        return Group(running)
+
+    def validators(self) -> list[TicketValidator]:
+        """Returns the ticket validators of all groups that run on this node."""
+        return [each for running in self._active.values() for each in running.config.auth]
+
+    def _ended(self, running: RunningGroup) -> None:
+        if self._active.get(running.config.group_id) is running:
+            del self._active[running.config.group_id]
+
+    def _poisoned(self, found: RunningGroup, error: StoragePoisoned) -> None:
+        """All groups of a poisoned store let go of it, or none could open it again."""
+        store = found.store
+        for running in list(self._active.values()):
+            if running is not found and running.store is store:
+                running.let_go(error)
+
+    # -- links that arrive --------------------------------------------------------------------------
+
+    def _accept(self, link: Link) -> None:
+        if self._closed:
+            link.close(CloseReason.CANCELLED, "the node shuts down")
+            return
+        self._make_room(link)
+        task = asyncio.get_running_loop().create_task(
+            self._greet(link), name=f"mosaik handshake {link.remote.short}"
+        )
+        self._half_open[task] = link
+        task.add_done_callback(lambda done: self._half_open.pop(done, None))
+
+    def _make_room(self, link: Link) -> None:
+        of_this = [task for task, open_ in self._half_open.items() if open_.remote == link.remote]
+        for tasks, most in ((of_this, _MOST_OF_ONE), (list(self._half_open), _MOST_HALF_OPEN)):
+            if len(tasks) >= most:
+                oldest = self._half_open.pop(tasks[0], None)
+                if oldest is not None:
+                    self._refuse(oldest, CloseReason.TOO_MANY, "too many handshakes at once")
+                    tasks[0].cancel()
+
+    async def _greet(self, link: Link) -> None:
+        try:
+            start = await read_start(link, HANDSHAKE_TIMEOUT)
+        except HandshakeFailed as error:
+            _quiet.warning("%s sent no handshake: %s", link.remote.short, error)
+            self._refuse(link, error.code, str(error)[:200])
+        except TimeoutError:
+            self._refuse(link, CloseReason.TIMEOUT, "the handshake took too long")
+        except LinkClosed:
+            return
+        except asyncio.CancelledError:
+            link.close(CloseReason.CANCELLED, "the node shuts down")
+            raise
+        else:
+            running = self._active.get(Digest.from_bytes(start.group))
+            if running is None or running.over:
+                self._refuse(link, CloseReason.GROUP_NOT_FOUND, "this group does not run here")
+            else:
+                await running.mesh.accept(link, start)
+
+    def _refuse(self, link: Link, code: CloseReason, reason: str) -> None:
+        """Closes a link that has named no group of this node: it counts in all of them."""
+        for running in self._active.values():
+            running.bonds.refused[code.name] += 1
+        link.close(code, reason)
+
+    # -- the end ------------------------------------------------------------------------------------
+
+    async def close(self) -> None:
+        """Closes every group."""
+        self._closed = True
+        for task in list(self._half_open):
+            task.cancel()
+        await asyncio.gather(*(running.close() for running in list(self._active.values())))
+        await asyncio.gather(*self._half_open, return_exceptions=True)
+
+
+def _require_unused(machine: StateMachine[Any, Any, Any], before: RunningGroup | None) -> None:
+    """A machine holds the state of one replica: two would each apply their commands to it.
+
+    Args:
+        before: an earlier run of the same group, which ends before the next one begins.
+
+    Raises:
+        JoinConflict: it belongs to another replica that runs in this process.
+    """
+    user = _machines.get(id(machine))
+    if user is not None and user is not before and not user.task.done():
+        raise JoinConflict(
+            f"this {type(machine).__name__} object is the state of a replica in {user.config} already; give "
+            "each replica one of its own"
+        )
+
+
+def _require_same(
+    running: RunningGroup,
+    config: GroupConfig,
+    machine: StateMachine[Any, Any, Any],
+    storage: StorageChoice,
+) -> None:
+    group = running.config.group_id.short
+    if type(machine) is not type(running.machine):
+        raise JoinConflict(
+            f"the group {group} runs here with a {type(running.machine).__name__} and cannot be joined "
+            f"with a {type(machine).__name__}, although both have one signature()"
+        )
+    if not storage.same_as(running.storage):
+        raise JoinConflict(
+            f"the group {group} runs here on the storage {running.storage} and cannot be joined with "
+            f"{storage}; close it first"
+        )
+    # A key set enters the group's id by its name, so its keys may be others.
+    if not all(map(same_keys, running.config.auth, config.auth)):
+        raise JoinConflict(
+            f"the group {group} runs here with other keys for its tickets than it is joined with; exchange "
+            "them with replace_keys() at the validator that it runs with, or close the group first"
+        )

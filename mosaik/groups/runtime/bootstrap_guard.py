@@ -1,0 +1,204 @@
+"""Keeps a node without a log from bootstrapping a second group beside the one that it should join.
+
+Theory of operation
+-------------------
+The consensus core sees bonded peers only. Before each step of a replica without a log, the guard sums up
+what else the node knows in a `Gate`:
+
+* *Isolated*: the node was given bootstrap addresses of other nodes, none has answered, and
+  ``bootstrap_expect`` was not set. The node does not bootstrap alone.
+* *Closed*: a peer may run the group and has not been asked yet. Either the first dial of a bootstrap address
+  is still under way, or the peer's entry lists the group or another one of its family (see `comparison`).
+  Any node can list any group, and entries outlive their nodes, so this closes the gate only during the first
+  `CLAIM_TIMEOUT` seconds. There are two exceptions. The operator named the nodes at the bootstrap addresses,
+  so the gate stays closed while one is connected and has not failed to prove the key. And a node that lacks
+  the group's tickets is refused by every member, so it waits for all such peers until it has them.
+* *Closed for good*: a peer proved that it runs the same machine under the same key with other parameters or
+  validators. The node may still join its own group. If no peer offers that, it fails with `GroupMismatch`.
+
+A node with a log is never stopped. It logs each mismatch once, and each setting in which it differs from
+its log.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from typing import Final
+
+from mosaik.consensus import Gate, View, Waiting
+from mosaik.discovery import BootstrapStatus
+from mosaik.errors import GroupMismatch, InvalidTicket
+from mosaik.groups.bonds.mesh import Mesh
+from mosaik.groups.config import GroupConfig, Observer
+from mosaik.groups.runtime.host import Node
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.membership import GroupSettings
+
+__all__ = ["CLAIM_TIMEOUT", "BootstrapGuard"]
+
+log = logging.getLogger("mosaik.groups")
+
+#: Seconds for which unverified peers can delay a bootstrap: one dial and one handshake.
+CLAIM_TIMEOUT: Final = 7.0
+#: Missing initial voters are logged after this many bootstrap delays.
+_DELAYS_BEFORE_WARNING: Final = 3.0
+
+
+class BootstrapGuard:
+    """Decides whether one group may bootstrap on this node, and logs what it waits for."""
+
+    def __init__(self, node: Node, config: GroupConfig, mesh: Mesh) -> None:
+        self._node = node
+        self._config = config
+        self._mesh = mesh
+        self._loop = asyncio.get_running_loop()
+        self._began = self._loop.time()
+        #: When the node was first connected to its network; the catalog says nothing before that.
+        self._reached: float | None = None
+        self._mismatch: GroupMismatch | None = None
+        self._gate = Gate()
+        self._claimants: list[PeerId] = []
+        self._had_no_log = False
+        self._logged: set[str] = set()
+        self._settings: GroupSettings | None = None
+
+    def begin(self, *, volatile: bool) -> None:
+        """Notes that the store was opened and holds no log."""
+        self._began = self._loop.time()
+        expect = self._config.consensus.bootstrap_expect
+        if volatile or (expect or 1) > 1:
+            return
+        if expect == 1 or not self._node.bootstrap_status().addresses:
+            log.warning(
+                "%s: bootstrap_expect is 1, so this node bootstraps a durable group alone if it meets no "
+                "peer. Groups that bootstrap separately cannot be merged once they hold commands; if the "
+                "group has several nodes, set bootstrap_expect to their number",
+                self._config,
+            )
+
+    def gate(self) -> Gate:
+        """The gate for the next step of a replica without a log."""
+        now, status = self._loop.time(), self._node.bootstrap_status()
+        unreached = bool(status.addresses) and not status.reached
+        if self._reached is None and not unreached:
+            self._reached = now
+        early = now < max(self._began, self._reached or self._began) + CLAIM_TIMEOUT
+        self._mismatch = self._mismatch or self._mesh.comparisons.mismatch()
+        self._claimants = self._claims(status, early=early)
+        dialling = early and unreached and status.dialling
+        self._gate = Gate(
+            closed=dialling or bool(self._claimants) or self._mismatch is not None,
+            isolated=unreached and self._config.consensus.bootstrap_expect is None,
+        )
+        return self._gate
+
+    def _claims(self, status: BootstrapStatus, *, early: bool) -> list[PeerId]:
+        claimants = self._mesh.claimants()
+        if early or not claimants or not self._has_tickets():
+            return claimants
+        return [peer for peer in claimants if peer in status.peers]
+
+    def _has_tickets(self) -> bool:
+        try:
+            self._config.authorize_peer(self._node.entry().entry, time.time())
+        except InvalidTicket:
+            return False
+        return True
+
+    def stepped(self, view: View) -> None:
+        """Looks at the replica after a step.
+
+        Raises:
+            GroupMismatch: the replica has no log and no group to join, and a peer's group differs.
+        """
+        news = self._mesh.comparisons.take_news()
+        if view.waiting is not None:
+            self._mismatch = self._mismatch or next(iter(news), None)
+            self._had_no_log = True
+            self._without_log(view.waiting)
+            return
+        self._mismatch = None
+        if self._had_no_log:
+            self._had_no_log = False
+            self._report_ignored_claims(view)
+        for mismatch in news:
+            log.warning("%s: %s. This node has a log and goes on", self._config, mismatch)
+        settings = view.configuration.settings
+        if settings is not None and settings != self._settings:
+            self._settings = settings
+            self._compare_settings(settings)
+
+    def _without_log(self, waiting: Waiting) -> None:
+        consensus = self._config.consensus
+        waited = self._loop.time() - self._began
+        if waited < consensus.bootstrap_delay + consensus.heartbeat_interval:
+            return
+        if self._mismatch is not None and not waiting.may_join and not self._claimants:
+            raise self._mismatch
+        if self._gate.isolated and waiting.met == 1:
+            addresses = ", ".join(self._node.bootstrap_status().addresses)
+            self._warn_once(
+                "isolated",
+                f"waiting for an answer from a bootstrap address ({addresses}). This node does not bootstrap "
+                "the group alone unless bootstrap_expect=1 is set",
+            )
+        if waited < _DELAYS_BEFORE_WARNING * consensus.bootstrap_delay + consensus.election_timeout:
+            return
+        if self._claimants:
+            peers = _listed(self._claimants)
+            self._warn_once(
+                "claimed",
+                f"not bootstrapping yet: waiting for a handshake with {peers}, which may run this group. "
+                "Check that the announced addresses are reachable and that this node has a valid ticket",
+            )
+        elif waiting.expected > 1 and not isinstance(consensus.leadership, Observer):
+            self._warn_once("expected", _too_few(waiting, waited, consensus.bootstrap_expect or 1))
+
+    def _report_ignored_claims(self, view: View) -> None:
+        """Warns if the replica has just become an initial voter although unverified peers list the group."""
+        bootstraps = any(voter.peer == self._node.peer for voter in view.configuration.voters)
+        if bootstraps and (claimants := self._mesh.claimants()):
+            self._warn_once(
+                "ignored",
+                f"bootstrapping after no handshake with {_listed(claimants)}, which may run this group. If "
+                "so, there are two groups now; check that the announced addresses are reachable",
+            )
+
+    def _compare_settings(self, settings: GroupSettings) -> None:
+        consensus = self._config.consensus
+        recorded = {
+            "max_voters": settings.max_voters,
+            "on_lost_history": "forget" if settings.forget_lost_history else "block",
+        }
+        for name, value in recorded.items():
+            if (own := getattr(consensus, name)) != value:
+                text = f"{name} is {own!r} on this node and {value!r} in the group's log; using {value!r}"
+                self._warn_once(name, text)
+
+    def _warn_once(self, topic: str, text: str) -> None:
+        if topic not in self._logged:
+            self._logged.add(topic)
+            log.warning("%s: %s", self._config, text)
+
+
+def _listed(peers: list[PeerId]) -> str:
+    return ", ".join(peer.short for peer in peers[:5])
+
+
+def _too_few(waiting: Waiting, waited: float, own: int) -> str:
+    whose = "bootstrap_expect" if waiting.expected == own else "a peer's bootstrap_expect"
+    hint = (
+        "a peer may have a log whose other voters are down; see that peer's messages"
+        if waiting.may_join
+        else "the others may be down, or have other bootstrap addresses, another key or another machine"
+    )
+    if waiting.mixed and not waiting.may_join:
+        hint = (
+            "in-memory nodes do not count while a durable one is present; start more durable nodes"
+        )
+    return (
+        f"not bootstrapped after {waited:.0f} s: {waiting.met} of the {waiting.expected} nodes that {whose} "
+        f"asks for have met; {hint}"
+    )

@@ -1,0 +1,120 @@
+"""The encoding of a machine's commands, and what may enter a log."""
+
+from __future__ import annotations
+
+import reprlib
+from collections.abc import Sequence
+from typing import Any, Final
+
+from mosaik.errors import CodecError, FrameTooLarge
+from mosaik.machines.machine import StateMachine
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.depth import MAX_NESTING, too_deep
+from mosaik.primitives.encoding.type_info import has_an_end
+from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
+from mosaik.primitives.session_header import SESSION_OVERHEAD, SessionOp, unwrap
+
+__all__ = ["Commands"]
+
+_MAX_COMMAND: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD
+#: Bytes of a command from which on it is quicker to encode it again than to look at each of its values.
+_LONG: Final = 4096
+_TOO_DEEP: Final = f"more than {MAX_NESTING} containers stand in one another"
+
+
+def _brief() -> reprlib.Repr:
+    """A repr that ends, of whatever cannot be encoded: too deep, too long, or in circles."""
+    brief = reprlib.Repr()
+    brief.maxstring = brief.maxother = 200
+    return brief
+
+
+class Commands:
+    """The commands of one machine as bytes.
+
+    What no machine can read must not enter the log: every replica would end at it, at each start anew.
+    """
+
+    def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
+        self._machine = type(machine).__name__
+        codec: Codec[Any] = Codec(machine.command_type, limit=_MAX_COMMAND)
+        self._codec = codec
+        #: What the type limits need not be looked for, value by value.
+        self._has_an_end = has_an_end(machine.command_type)
+
+    def encode(self, commands: Sequence[Any]) -> list[bytes]:
+        """The commands' bytes, of which nobody knows yet whether they can be read.
+
+        Raises:
+            CodecError: one of them is no command of the machine. `FrameTooLarge`: it is too long.
+        """
+        try:
+            return self._codec.encode_all(commands)
+        except CodecError:
+            return [self._encoded(command) for command in commands]  # one of which raises
+
+    def in_order(self, command: Any) -> bytes:
+        """A command's bytes as every process has them; see `Codec.in_order`."""
+        return self._codec.in_order(command)
+
+    def _encoded(self, command: Any) -> bytes:
+        try:
+            return self._codec.encode(command)
+        except FrameTooLarge as error:
+            raise FrameTooLarge(
+                f"{error}. Store large values elsewhere and replicate a reference"
+            ) from error
+        except CodecError as error:
+            raise self._refused(command, str(error.__cause__)) from error
+
+    def prove(self, commands: Sequence[Any], payloads: Sequence[bytes]) -> None:
+        """Makes sure that every node can decode what `encode` made of these commands, as what they are.
+
+        Raises:
+            CodecError: one of them is no command of the machine, or stands too deep in itself.
+        """
+        try:
+            self._codec.prove(commands, payloads)
+        except CodecError:
+            for command, payload in zip(commands, payloads, strict=True):  # one of which raises
+                self._prove(command, payload)
+        if max(map(len, payloads)) > MAX_NESTING:
+            for command, payload in zip(commands, payloads, strict=True):
+                if self._is_deep(payload):
+                    raise self._refused(command, _TOO_DEEP)
+
+    def _is_deep(self, payload: bytes) -> bool:
+        """Whether a command that can be decoded here stands too deep in itself for others."""
+        # Beyond what the type limits there can be only what it does not know, and passes over.
+        all_known = (
+            self._has_an_end
+            and len(payload) > _LONG
+            and self._codec.encode(self._codec.decode(payload)) == payload
+        )
+        return not all_known and too_deep(payload)
+
+    def _prove(self, command: Any, payload: bytes) -> None:
+        try:
+            self._codec.prove((command,), (payload,))
+        except CodecError as error:
+            raise self._refused(command, str(error.__cause__)) from error
+
+    def _refused(self, command: Any, why: str) -> CodecError:
+        wrong = f"{_brief().repr(command):.200}"
+        return CodecError(f"{wrong} is not a command of {self._machine}: {why}")
+
+    def check(self, payload: bytes) -> None:
+        """Makes sure of what another node encoded.
+
+        Raises:
+            CodecError: it is no command of the machine, nor one of a session.
+        """
+        header, command = unwrap(payload)
+        if header is not None and header.op is not SessionOp.COMMAND:
+            return
+        try:
+            self._codec.decode(command)
+        except CodecError as error:
+            raise CodecError(f"not a command of {self._machine}: {error}") from error
+        if self._is_deep(command):
+            raise CodecError(f"not a command of {self._machine}: {_TOO_DEEP}")

@@ -1,0 +1,85 @@
+"""Limits on requests that wait for a leader: how long, how many, and how often they are retried."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from mosaik.groups.runtime.request import Call
+
+__all__ = ["MAX_HELD", "MAX_HELD_BYTES", "Backoff", "Hold"]
+
+#: Commands, and bytes, that may be submitted while earlier ones are held. Further calls fail at once.
+MAX_HELD: Final = 128 * 1024
+MAX_HELD_BYTES: Final = 128 * 1024 * 1024
+#: Seconds between two attempts at the same leader, unless the timeout is very short.
+_PAUSE: Final = 0.05
+
+
+class Backoff:
+    """When to repeat a refused request: at once for a new leader, after a pause for the same one.
+
+    The same leader has to be tried again because its transfer may fail, or its connection may come back.
+
+    Args:
+        timeout: seconds that the request may take in all.
+    """
+
+    __slots__ = ("_attempted", "_leadership", "_pause")
+
+    def __init__(self, timeout: float) -> None:
+        self._pause = min(_PAUSE, timeout / 4)
+        self._leadership: object = None
+        self._attempted = float("-inf")
+
+    def attempt(self, leadership: object, now: float) -> None:
+        """Records that a request is sent to this leader."""
+        self._leadership, self._attempted = leadership, now
+
+    def due(self, leadership: object) -> float:
+        """The earliest time of the next attempt; infinity while no leader is known."""
+        if leadership is None:
+            return float("inf")
+        return self._attempted + self._pause if leadership == self._leadership else float("-inf")
+
+
+class Hold:
+    """A period in which no leader accepts this node's commands.
+
+    Args:
+        timeout: seconds after which the held commands fail.
+
+    Attributes:
+        reason: why the last attempt failed; empty while nothing is held.
+        deadline: when the held commands fail, on the event loop's clock.
+    """
+
+    __slots__ = ("_bytes", "_commands", "_timeout", "deadline", "reason")
+
+    def __init__(self, timeout: float) -> None:
+        self._timeout = timeout
+        self.reason = ""
+        self.deadline = float("inf")
+        self._commands = self._bytes = 0
+
+    def start_timer(self, now: float) -> None:
+        """Sets the deadline, unless this period has one."""
+        self.deadline = min(self.deadline, now + self._timeout)
+
+    def end(self) -> None:
+        """A leader accepted commands, or none are left."""
+        self.reason = ""
+        self.deadline = float("inf")
+        self._commands = self._bytes = 0
+
+    def admit(self, call: Call) -> bool:
+        """Counts a new call; False if the limit has been reached.
+
+        The call's own size does not decide, or a small call could overtake a large one that was rejected.
+        """
+        if not self.reason:
+            return True
+        if self._commands >= MAX_HELD or self._bytes >= MAX_HELD_BYTES:
+            return False
+        self._commands += len(call.payloads)
+        self._bytes += sum(map(len, call.payloads))
+        return True

@@ -1,0 +1,486 @@
+"""Opening a group's log, and what consensus needs to know of it to start."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from mosaik.consensus import Recovered
+from mosaik.errors import (
+    ConfigError,
+    CorruptEntry,
+    StorageClosed,
+    StorageError,
+    StoragePoisoned,
+)
+from mosaik.groups.config import GroupConfig
+from mosaik.groups.runtime.host import Node
+from mosaik.groups.runtime.log.repair_fetch import Found
+from mosaik.machines import Map, StateMachine
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import WriteBatch
+from mosaik.primitives.membership import configuration_codec
+from mosaik.storage import (
+    Capability,
+    Description,
+    GroupLog,
+    LogIdentity,
+    Mendable,
+    Storage,
+    StorageEnvironment,
+    Writer,
+)
+from mosaik.storage.backends.user.plugin import instance_url
+from mosaik.storage.data_dir.store_check import StoreCheck, open_unrecorded
+from mosaik.storage.log_stores import native_url
+from mosaik.storage.protocol import require_storage
+from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.ownership import check_given
+from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.url import StorageURL, in_memory
+
+__all__ = [
+    "DamagedLog",
+    "OpenedLog",
+    "StorageChoice",
+    "open_damaged",
+    "open_log",
+    "recover",
+]
+
+T = TypeVar("T")
+
+_logger = logging.getLogger("mosaik.groups")
+
+#: Newest entries that consensus starts with in memory, in sealed bytes.
+_NEWEST_BYTES: Final = 256 * 1024
+_NEWEST_ENTRIES: Final = 1024
+MEMORY: Final = "memory://"
+
+
+class StorageChoice:
+    """Where a log is to be kept, as the application said it.
+
+    Args:
+        storage: a name or URL, a `Storage`, an environment, a log of one, or None for what is configured.
+        allow_volatile: take a store that does not survive this process.
+    """
+
+    __slots__ = ("allow_volatile", "storage")
+
+    def __init__(
+        self,
+        storage: str | Storage[Any] | StorageEnvironment | GroupLog[Any] | None = None,
+        *,
+        allow_volatile: bool = False,
+    ) -> None:
+        self.storage = storage
+        self.allow_volatile = allow_volatile
+
+    @classmethod
+    def checked(
+        cls,
+        storage: str | Storage[Any] | StorageEnvironment | GroupLog[Any],
+        *,
+        allow_volatile: bool,
+    ) -> StorageChoice:
+        """Returns the choice for an argument of ``with_log_storage``. A built-in store becomes its URL.
+
+        Raises:
+            ConfigError: the argument is no store, or an incomplete one.
+        """
+        if isinstance(storage, str | GroupLog | StorageEnvironment):
+            if storage == "":
+                raise ConfigError(
+                    "with_log_storage got an empty name; name a backend, or leave the call out"
+                )
+            return cls(storage, allow_volatile=allow_volatile)
+        _require_instance(storage)
+        require_storage(storage)
+        if (url := native_url(storage)) is not None:
+            storage = url.text() if storage.durable else MEMORY
+        return cls(storage, allow_volatile=allow_volatile)
+
+    def resolve(self, node: Node) -> StorageChoice:
+        """This choice, with what the node's configuration says in the place of nothing.
+
+        Raises:
+            ConfigError: the store is durable and the node's identity is not.
+        """
+        storage = self.storage if self.storage is not None else node.storage_url
+        if storage is None:
+            storage = MEMORY
+            if node.data_dir is not None:
+                _logger.warning(
+                    "no store is named, so this group is kept in memory and ends with its process; set "
+                    '[storage] url, to "sqlite" for one in %s, or to "memory" if that is meant',
+                    node.data_dir,
+                )
+        if isinstance(storage, str) and not in_memory(storage):
+            _require_identity(node, storage)
+        elif isinstance(storage, Storage) and storage.durable:
+            _require_identity(node, instance_url(storage))
+        return StorageChoice(storage, allow_volatile=self.allow_volatile)
+
+    def same_as(self, other: StorageChoice) -> bool:
+        """Whether both name the same store in the same way."""
+        mine, theirs = self.storage, other.storage
+        return mine is theirs or (isinstance(mine, str) and mine == theirs)
+
+    def __repr__(self) -> str:
+        if isinstance(self.storage, str):
+            return StorageURL.shown(self.storage)
+        if isinstance(self.storage, Storage):
+            return instance_url(self.storage)
+        return type(self.storage).__name__
+
+
+def _require_instance(storage: object) -> None:
+    if isinstance(storage, type):
+        raise ConfigError(
+            f"with_log_storage takes an instance, not a class; write {storage.__name__}(...)"
+        )
+    if isinstance(storage, os.PathLike) or type(storage).__module__ == "builtins":
+        raise ConfigError(
+            "with_log_storage takes a backend's name, a URL, or a store such as SqliteLogStore(path), "
+            f"not {storage!r}"
+        )
+
+
+def _require_identity(node: Node, storage: str) -> None:
+    if not node.durable:
+        raise ConfigError(
+            f"the store {StorageURL.shown(storage)} is durable, but this node's identity ends with its "
+            "process, so it would come back as a stranger to its own log; set [network] data_dir, or give "
+            "Network(data_dir=...) a directory or identity=... a key"
+        )
+
+
+def recover(log: GroupLog[Any], peer: bytes) -> Recovered:
+    """What a log holds, as consensus starts from it. Reads a few entries and scans nothing.
+
+    Raises:
+        CorruptEntry: a configuration entry that the hard state names is missing or damaged.
+    """
+    hard, anchor, tail = log.hard_state, log.anchor, log.tail
+    configurations: list[tuple[int, Any]] = []
+    suspect = log.suspect
+    for index in hard.configs:
+        if suspect is not None and index in suspect:
+            continue  # not in force until a leader supplies it again
+        entry = log.get(index)
+        if entry is None:
+            raise CorruptEntry(index, "the configuration that the hard state names is missing")
+        configurations.append((index, configuration_codec.decode(entry.payload)))
+    return Recovered(
+        peer=peer,
+        hard_state=hard,
+        anchor=anchor,
+        tail=tail,
+        term_starts=log.term_starts,
+        configurations=configurations,
+        newest=_newest(log),
+        suspect=suspect.end if suspect is not None else 0,
+        suspect_term=log.suspect_term,
+    )
+
+
+def _newest(log: GroupLog[Any]) -> list[Entry[Any]]:
+    """Entries up to the last one, as many as fit. Halved until they do, since sizes are unknown."""
+    last = log.tail.index
+    count = min(_NEWEST_ENTRIES, last - log.anchor.index)
+    while count > 0:
+        entries = log.get_range(last - count + 1, last, limit=_NEWEST_BYTES)
+        if entries and entries[-1].index == last:
+            return entries
+        count //= 2
+    return []
+
+
+class OpenedLog:
+    """A group's log, opened. Its store's writer thread does what blocks."""
+
+    def __init__(
+        self,
+        writer: Writer,
+        log: GroupLog[Any],
+        identity: LogIdentity,
+        recovered: Recovered,
+        checksum_at_applied: int,
+        store_check: StoreCheck | None = None,
+    ) -> None:
+        self._store_check = store_check
+        self._term_recorded = store_check is None
+        self._writer = writer
+        self._log = log
+        self.identity = identity
+        self.recovered = recovered
+        self.checksum_at_applied = checksum_at_applied
+        """The checksum that the log holds at the index that was asked about at opening."""
+        self.volatile = Capability.KILL_SAFE not in writer.environment.describe().capabilities
+        """The store does not outlive this process."""
+
+    @property
+    def store(self) -> object:
+        """The store that holds the log, in this opening; logs of other groups may lie in it."""
+        return self._writer.store
+
+    @property
+    def is_elsewhere(self) -> bool:
+        """Whether the store may be lost without notice, so that it has to be looked after; see `check`."""
+        return isinstance(self.store, EngineEnvironment) and self.store.is_elsewhere
+
+    async def check(self) -> None:
+        """Makes sure that the store is still this node's.
+
+        Raises:
+            StorageError: it is not.
+        """
+        if isinstance(self.store, EngineEnvironment):
+            await self._writer.call(self.store.check)
+
+    def write(self, batch: WriteBatch[Any], done: Callable[[StorageError | None], None]) -> None:
+        """Commits a batch; ``done`` gets None, or why not."""
+        self._writer.write(self._log, batch, done)
+        if not self._term_recorded and (hard := batch.hard_state) is not None:
+            # From the first new term on, every copy taken before this opening is known to be stale.
+            self._term_recorded = hard.term != self.recovered.hard_state.term
+            if self._term_recorded:
+                self._record_progress()
+
+    def _record_progress(self) -> None:
+        if self._store_check is not None:
+            self._writer.run(partial(self._store_check.refresh, self._log), lambda _: None)
+
+    def read(
+        self,
+        first: int,
+        last: int,
+        limit: int,
+        done: Callable[[list[Entry[Any]] | StorageError], None],
+    ) -> None:
+        """Reads entries, after what was submitted before."""
+
+        def answered(outcome: list[Entry[Any]] | Exception) -> None:
+            done(_as_storage_error(outcome) if isinstance(outcome, Exception) else outcome)
+
+        self._writer.run(lambda: self._log.get_range(first, last, limit=limit), answered)
+
+    def lend(self, first: int, limit: int, found: Found) -> None:
+        """Reads for others what can be read, be it part of this log at the moment or not."""
+        _lend(self._writer, self.identity, first, limit, found)
+
+    @property
+    def storage(self) -> GroupLog[Any]:
+        """The log itself; to be touched in a `call` only."""
+        return self._log
+
+    def describe(self) -> Description:
+        """What the store gives."""
+        return self._writer.environment.describe()
+
+    async def call(self, work: Callable[[], T]) -> T:
+        """Does something else that blocks, after what was submitted before."""
+        return await self._writer.call(work)
+
+    async def retire(self) -> None:
+        """Forgets the log for good."""
+        if self._store_check is not None:
+            await self._writer.call(self._store_check.release)
+        await self._writer.call(self._log.retire)
+
+    async def close(self) -> None:
+        """Finishes what was submitted and releases the store."""
+        with suppress(StorageClosed):
+            self._record_progress()
+            self._writer.run(self._release, lambda _: None)
+        await self._writer.close()
+
+    def _release(self) -> None:
+        if isinstance(self._log, EngineLog):
+            self._log.slot.released = True
+
+
+def _as_storage_error(error: Exception) -> StorageError:
+    if isinstance(error, StorageError):
+        return error
+    # A driver's own exception says nothing about what is on the disk.
+    poisoned = StoragePoisoned(f"the storage backend failed: {error!r}")
+    poisoned.__cause__ = error
+    return poisoned
+
+
+class DamagedLog:
+    """The log of a group while an entry of it is missed: nobody has started on it."""
+
+    def __init__(self, writer: Writer, identity: LogIdentity) -> None:
+        self._writer = writer
+        self._identity = identity
+
+    async def first_damaged(self, index: int) -> int:
+        """From where on entries have to be given back; see `Mendable`."""
+        environment, identity = self._writer.environment, self._identity
+        if not isinstance(environment, Mendable):
+            return index
+        return await self._writer.call(lambda: environment.first_damaged(identity, index))
+
+    async def mend(self, entries: Sequence[Entry[Any]]) -> bool:
+        """Whether these were missing, and are there again; see `Mendable`."""
+        environment, identity = self._writer.environment, self._identity
+        return await self._writer.call(
+            lambda: isinstance(environment, Mendable) and environment.mend(identity, entries)
+        )
+
+    def lend(self, first: int, limit: int, found: Found) -> None:
+        """Reads for others what can be read; of what cannot nothing is heard."""
+        _lend(self._writer, self._identity, first, limit, found)
+
+    async def close(self) -> None:
+        """Releases the store."""
+        await self._writer.close()
+
+
+def _lend(writer: Writer, identity: LogIdentity, first: int, limit: int, found: Found) -> None:
+    def answered(outcome: list[Entry[Any]] | Exception) -> None:
+        if not isinstance(outcome, Exception):
+            found(outcome)
+
+    environment = writer.environment
+    if isinstance(environment, Mendable):
+        writer.run(partial(environment.lend, identity, first, limit), answered)
+
+
+def _identity_of(config: GroupConfig, node: Node) -> LogIdentity:
+    return LogIdentity(
+        group=config.group_id, peer=node.peer, key=config.key.fingerprint, parts=config.parts
+    )
+
+
+def _store_check(node: Node, identity: LogIdentity) -> StoreCheck | None:
+    return StoreCheck(node.data_dir, identity) if node.data_dir is not None else None
+
+
+async def _open_writer(choice: StorageChoice, node: Node, check: StoreCheck | None) -> Writer:
+    chosen = choice.storage
+    if chosen is None:
+        raise ConfigError("no storage was chosen; resolve() the choice first")
+    if not isinstance(chosen, GroupLog | StorageEnvironment):
+        return await Writer.open(
+            partial(check.open, chosen)
+            if check
+            else partial(open_unrecorded, chosen, peer=node.peer)
+        )
+    return Writer(chosen.environment if isinstance(chosen, GroupLog) else chosen)
+
+
+async def open_damaged(choice: StorageChoice, config: GroupConfig, node: Node) -> DamagedLog:
+    """Opens the store of a log that is damaged, and not the log.
+
+    Raises:
+        StorageError: it cannot be opened.
+    """
+    identity = _identity_of(config, node)
+    return DamagedLog(await _open_writer(choice, node, _store_check(node, identity)), identity)
+
+
+async def open_log(
+    choice: StorageChoice,
+    config: GroupConfig,
+    node: Node,
+    machine: StateMachine[Any, Any, Any],
+    applied: int,
+    damaged: CorruptEntry | None = None,
+) -> OpenedLog:
+    """Opens the log of a group, off the event loop.
+
+    Args:
+        machine: the group's state machine; only its types are read.
+        applied: an index whose checksum the caller wants to compare.
+        damaged: what was found when the log was opened or read, and nobody could give back: it is to be
+            opened without that, and what follows.
+
+    Raises:
+        CorruptEntry: an acknowledged entry is damaged.
+        UnexpectedStore: the store is not the one that the data directory records.
+        StorageError: it cannot be opened. ConfigError: it is not fit for this group.
+    """
+    identity = _identity_of(config, node)
+    decode = Codec[Any](machine.command_type).decode
+    former = machine.former_signature() if isinstance(machine, Map) else None
+    given = choice.storage if isinstance(choice.storage, GroupLog) else None
+    check = _store_check(node, identity)
+    writer = await _open_writer(choice, node, check)
+
+    def opened(distrusted: bool) -> OpenedLog:
+        environment = writer.environment
+        if given is None or distrusted:
+            log: GroupLog[Any] = environment.log(identity, decode)
+        else:
+            check_given(identity, given.identity, environment.describe().url)
+            log = given
+        if check is not None:
+            check.accept(log)
+        entry = log.get(applied) if applied else None
+        recovered = recover(log, node.peer)
+        return OpenedLog(writer, log, identity, recovered, entry.checksum if entry else 0, check)
+
+    def work() -> OpenedLog:
+        _require_fitness(choice, node, writer.environment)
+        if former is not None and isinstance(writer.store, EngineEnvironment):
+            writer.store.upgrade_machine(identity, former)
+        if check is not None:
+            check.require_log(writer.environment)
+        if given is None and isinstance(writer.store, EngineEnvironment):
+            writer.store.rebind_unused(identity, check.require_expected if check else None)
+        if damaged is None or _is_there(writer.environment, identity, damaged.index):
+            return opened(distrusted=False)
+        found = damaged
+        while _distrust(writer.environment, identity, found):
+            try:
+                return opened(distrusted=True)
+            except CorruptEntry as error:
+                if error.index >= found.index:
+                    raise  # nothing was gained
+                found = error
+        raise found
+
+    try:
+        return await writer.call(work)
+    except BaseException:  # a cancellation, too, closes the store
+        await writer.close()
+        raise
+
+
+def _is_there(environment: StorageEnvironment, identity: LogIdentity, index: int) -> bool:
+    """Whether an entry that was damaged can be read again: it may be given back after all."""
+    if not index or not isinstance(environment, Mendable):
+        return False
+    try:
+        return environment.log(identity).get(index) is not None
+    except CorruptEntry:
+        return False
+
+
+def _distrust(
+    environment: StorageEnvironment, identity: LogIdentity, damaged: CorruptEntry
+) -> bool:
+    """Whether the log can be opened without a damaged entry and what follows: peers supply these."""
+    if not damaged.index or not isinstance(environment, Mendable):
+        return False  # entry 0 is none: what is damaged is the log's record, and a vote may be lost
+    return environment.distrust(identity, damaged.index)
+
+
+def _require_fitness(choice: StorageChoice, node: Node, environment: StorageEnvironment) -> None:
+    described = environment.describe()
+    if Capability.KILL_SAFE in described.capabilities:
+        _require_identity(node, described.url)
+    elif not choice.allow_volatile and not in_memory(described.url):
+        raise ConfigError(
+            f"the store {described.url} does not survive the death of its process under these settings; "
+            "choose others, or say with_log_storage(..., allow_volatile=True)"
+        )

@@ -1,0 +1,239 @@
+"""What a running group shows to its operator: where it stands, and its log as a backup.
+
+Both read through the store's own thread, between the node's writes. A backup holds the log up to what was
+committed when it began: that never changes, so the slices that it is read in make up one state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, Mapping
+from typing import TYPE_CHECKING, Literal
+
+import msgspec
+
+import mosaik
+from mosaik.admin.backup import BackupHead, cut_head, stream_backup
+from mosaik.admin.copy import LogHead, read_head
+from mosaik.errors import StorageUnavailable
+from mosaik.primitives.hard_state import Anchor
+
+if TYPE_CHECKING:
+    from mosaik.groups.runtime.lifecycle import RunningGroup
+
+__all__ = ["GroupReport", "LogReport", "MemberReport", "report_on", "stream_group"]
+
+
+class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
+    """A member of the newest configuration.
+
+    Attributes:
+        peer: its id, in hex.
+        store, life: which replica of that peer it is.
+        role: ``voter`` or ``learner``.
+        volatile: it loses its log when its process ends.
+        bonded: whether this node can speak to it; true for itself.
+        leads: whether it leads, as far as this node knows.
+    """
+
+    peer: str
+    store: str
+    life: int
+    role: str
+    volatile: bool = False
+    bonded: bool
+    leads: bool
+
+
+class LogReport(msgspec.Struct, frozen=True, kw_only=True):
+    """The log of a group in its opened store.
+
+    Attributes:
+        url, engine, sync: of the store.
+        capabilities: what it claims to survive.
+        settings: the engine's own, read back from it.
+        pruned, last: what was pruned last, and the last index.
+        suspect: first and last index of a damaged tail, if there is one.
+    """
+
+    url: str
+    engine: str
+    sync: str
+    capabilities: tuple[str, ...]
+    settings: Mapping[str, str]
+    pruned: int
+    last: int
+    suspect: tuple[int, int] | None
+
+
+class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
+    """Where a group stands on this node.
+
+    Attributes:
+        group: its id, in hex.
+        parts: what the id is made of besides the key.
+        history: the history that it is in; empty before there is one.
+        founded, lost, quarantined: see `mosaik.consensus.View`.
+        online: a leader is known and this node has caught up; see `When.online`.
+        role: follower, pre-candidate, candidate or leader.
+        leader: the leader's id, if it is known.
+        term, committed, applied, last: where the log stands; ``last`` need not be committed.
+        kind: ``durable`` or ``volatile``, as chosen at bootstrap; None until this node has a configuration.
+        members: the newest configuration.
+        bonds: ids of the peers that this node can speak to.
+        refused: how many bonds this node refused or ended, by the close reason's name; see `Bonds.refused`.
+        log: the store; None while it is not open.
+    """
+
+    group: str
+    parts: Mapping[str, str]
+    history: str
+    founded: bool
+    online: bool
+    lost: bool
+    quarantined: bool
+    role: str
+    leader: str | None
+    term: int
+    committed: int
+    applied: int
+    last: int
+    kind: Literal["durable", "volatile"] | None = None
+    members: tuple[MemberReport, ...]
+    bonds: tuple[str, ...]
+    refused: Mapping[str, int]
+    log: LogReport | None
+
+
+async def report_on(running: RunningGroup) -> GroupReport:
+    """Where the group stands.
+
+    Raises:
+        StorageUnavailable: its store is not open.
+    """
+    log = await _log_report(running)
+    view = running.replica.view
+    if view is None:
+        raise _not_open(running)
+    peers = {bond.remote for bond in running.bonds}
+    members = tuple(
+        MemberReport(
+            peer=member.replica.peer.hex(),
+            store=member.replica.store.hex(),
+            life=member.replica.life,
+            role=member.role.name.lower(),
+            volatile=member.volatile,
+            bonded=member.replica.peer in peers or member.replica.peer == running.node.peer,
+            leads=member.replica == view.leader,
+        )
+        for member in view.configuration.members
+    )
+    return GroupReport(
+        group=running.config.group_id.hex(),
+        parts=running.config.parts,
+        history=view.history.hex(),
+        founded=view.founded,
+        online=running.state.online.value,
+        lost=view.lost,
+        quarantined=view.quarantined,
+        role=view.role,
+        leader=view.leader.peer.hex() if view.leader else None,
+        term=view.term,
+        committed=running.state.commit_index,
+        applied=running.replica.applier.applied,
+        last=view.last,
+        kind=("durable" if view.configuration.durable else "volatile") if members else None,
+        members=members,
+        bonds=tuple(sorted(peer.hex() for peer in peers)),
+        refused=dict(running.bonds.refused),
+        log=log,
+    )
+
+
+async def _log_report(running: RunningGroup) -> LogReport:
+    opened = running.opened
+    if opened is None:
+        raise _not_open(running)
+    described = opened.describe()
+    log = opened.storage
+
+    def read() -> LogReport:
+        suspect = log.suspect
+        return LogReport(
+            url=described.url,
+            engine=described.engine,
+            sync=described.sync,
+            capabilities=tuple(sorted(described.capabilities)),
+            settings=described.settings,
+            pruned=log.anchor.index,
+            last=log.tail.index,
+            suspect=(suspect.start, suspect.end) if suspect else None,
+        )
+
+    return await opened.call(read)
+
+
+def _not_open(running: RunningGroup) -> StorageUnavailable:
+    if running.over:
+        return StorageUnavailable(f"the group {running.config.group_id.short} has ended here")
+    return StorageUnavailable(
+        f"the store of group {running.config.group_id.short} is being opened; try again in a moment"
+    )
+
+
+async def _learn_what_is_committed(running: RunningGroup) -> None:
+    try:
+        await asyncio.wait_for(running.caught_up(), running.patience)
+    except TimeoutError:
+        volatile = running.opened is not None and running.opened.volatile
+        cure = (
+            "do not stop it: what it holds is in memory only"
+            if volatile
+            else "once the node is stopped, `mosaik log backup` keeps all that it has"
+        )
+        raise StorageUnavailable(
+            f"this node could not learn within {running.patience:g} s what the group has committed, or lacks "
+            f"some of it; {cure}"
+        ) from None
+
+
+async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
+    """The bytes of a backup of what is committed; where a majority forgot its history, of all that is here.
+
+    Raises:
+        StorageUnavailable: the store is not open, or was closed meanwhile; or this node cannot learn, or does
+            not have, all that is committed.
+        CorruptEntry: an entry is damaged, or the log's end is suspect.
+    """
+    if running.store is None:
+        raise _not_open(running)
+    lost = running.replica.view is not None and running.replica.view.lost
+    if not lost:  # nobody can tell any more: then all that is here is kept
+        await _learn_what_is_committed(running)
+    opened, view = running.opened, running.replica.view
+    if opened is None or view is None:
+        raise _not_open(running)
+    # Since the store was opened again the core may know of fewer commits than were applied before.
+    committed = view.last if lost else max(view.applicable, running.replica.applier.applied)
+    log, identity = opened.storage, opened.identity
+
+    def read() -> LogHead:
+        whole = read_head(identity, log)
+        if committed >= whole.tail.index:
+            return whole
+        entry = log.get(committed)
+        if entry is None:
+            return cut_head(whole, whole.anchor)
+        return cut_head(whole, Anchor(entry.term, entry.index, entry.checksum))
+
+    head = BackupHead(
+        made_ms=time.time_ns() // 1_000_000,
+        version=mosaik.__version__,
+        url=opened.describe().url,
+        peer=bytes(running.node.peer),
+        hot=True,
+    )
+    log_head = await opened.call(read)
+    async for piece in stream_backup(head, [(log_head, log)], opened.call):
+        yield piece

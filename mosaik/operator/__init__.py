@@ -1,0 +1,3 @@
+"""operator."""
+
+__all__: list[str] = []

@@ -1,0 +1,3 @@
+"""encoding."""
+
+__all__: list[str] = []

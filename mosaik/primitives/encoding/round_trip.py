@@ -1,0 +1,160 @@
+"""Finds what a value lost between encoding and decoding.
+
+A type cannot reveal every loss: `Any` may hold a tuple, a field may hold an instance of a subclass, and
+``__post_init__`` may change a field each time it runs. The sender therefore compares each command with its
+decoded copy. Almost always they are equal. If they are not, `loss` decides whether that matters. It does not
+where msgspec converted a value to the declared type (a list given for a tuple), or where equal content does
+not compare equal (NaN, classes without ``__eq__``).
+"""
+
+from __future__ import annotations
+
+import reprlib
+from collections.abc import Iterable, Iterator
+from dataclasses import is_dataclass
+from datetime import UTC, datetime
+from typing import Any, Final
+
+import msgspec
+from msgspec import inspect
+
+from mosaik.primitives.encoding.type_info import class_of
+
+__all__ = ["equal", "loss"]
+
+_ANY: Final = inspect.AnyType()
+_ARRAYS: Final = (list, tuple, set, frozenset)
+_RECORDS: Final = (inspect.StructType, inspect.DataclassType, inspect.NamedTupleType)
+#: The step from a value to a part of it, the part as sent and as arrived, and its declared type.
+_Part = tuple[str, Any, Any, inspect.Type]
+
+
+def loss(sent: Any, arrived: Any, declared: inspect.Type, path: str = "") -> str:
+    """Describes the first part of a value that did not arrive as it was sent; empty if there is none."""
+    # A class may define an equality that ignores what its subclass adds.
+    if equal(sent, arrived) and (type(sent) is type(arrived) or not _has_fields(_class(sent))):
+        return ""
+    declared = _member(declared, arrived)
+    if problem := _changed(sent, arrived, declared):
+        return f"at {path.lstrip('.')}, {problem}" if path else problem
+    for step, before, after, of in _parts(sent, arrived, declared):
+        if problem := loss(before, after, of, path + step):
+            return problem
+    return ""
+
+
+def equal(sent: Any, arrived: Any) -> bool:
+    """Whether two values compare equal. False if they cannot be compared."""
+    try:
+        return bool(sent == arrived)
+    except Exception:  # noqa: BLE001 - Decimal("sNaN") raises, and so may a user's __eq__
+        return False
+
+
+def _changed(sent: Any, arrived: Any, declared: inspect.Type) -> str:
+    """Judges two unequal values without looking into their parts."""
+    before, after = _class(sent), _class(arrived)
+    if before is not after and declared is _ANY:
+        if issubclass(before, list | dict):  # a subclass is judged by its items
+            return ""
+        return f"{_change(before, after)}; declare its type instead of Any"
+    if before is not after and _has_fields(before):
+        return f"{_change(before, after)}; declare that class, or a union of tagged structs"
+    if isinstance(declared, inspect.TypedDictType):
+        extra = [key for key in sent if key not in arrived]
+        return f"the key {extra[0]!r} would be dropped; declare it" if extra else ""
+    if before is not after:  # converted to the declared type
+        return "UNSET would arrive as the field's default" if sent is msgspec.UNSET else ""
+    if issubclass(before, (*_ARRAYS, dict)):
+        if len(sent) == len(arrived):
+            return ""
+    elif _has_fields(before) or _same_content(sent, arrived):
+        return ""
+    return (
+        f"{reprlib.repr(sent)} would arrive as {reprlib.repr(arrived)}; __post_init__ runs again on every "
+        "node and must leave an initialized value unchanged"
+    )
+
+
+def _same_content(sent: Any, arrived: Any) -> bool:
+    """Whether two scalars of one class are unequal only by the rules of their comparison."""
+    if isinstance(sent, datetime) and sent.tzinfo and arrived.tzinfo:
+        return bool(sent.astimezone(UTC) == arrived)  # an ambiguous local time equals no UTC time
+    return msgspec.msgpack.encode(sent, enc_hook=bytes) == msgspec.msgpack.encode(
+        arrived, enc_hook=bytes
+    )
+
+
+def _member(declared: inspect.Type, arrived: Any) -> inspect.Type:
+    """The member of a union that a value was decoded as, as far as its parts depend on that."""
+    if isinstance(declared, inspect.Metadata):
+        return _member(declared.type, arrived)
+    if isinstance(declared, inspect.AnyType) or getattr(declared, "cls", None) is object:
+        return _ANY
+    if not isinstance(declared, inspect.UnionType):
+        return declared
+    members = [_member(each, arrived) for each in declared.types]
+    if any(each is _ANY for each in members):
+        return _ANY
+    return next((each for each in members if _holds(each, arrived)), declared)
+
+
+def _holds(member: inspect.Type, arrived: Any) -> bool:
+    if isinstance(member, _RECORDS):
+        return type(arrived) is class_of(member)
+    if isinstance(member, inspect.DictType | inspect.TypedDictType):
+        return isinstance(arrived, dict)
+    return (
+        isinstance(member, inspect.CollectionType | inspect.TupleType) and type(arrived) in _ARRAYS
+    )
+
+
+def _parts(sent: Any, arrived: Any, declared: inspect.Type) -> Iterator[_Part]:
+    if isinstance(declared, _RECORDS):
+        for field in declared.fields if type(sent) is type(arrived) else ():
+            name = field.name
+            yield f".{name}", getattr(sent, name, None), getattr(arrived, name, None), field.type
+    elif isinstance(declared, inspect.TypedDictType):
+        for field in declared.fields:
+            if field.name in sent and field.name in arrived:
+                yield f"[{field.name!r}]", sent[field.name], arrived[field.name], field.type
+    elif isinstance(sent, dict) and isinstance(arrived, dict):
+        yield from _entries(sent, arrived, declared)
+    elif isinstance(sent, _ARRAYS) and isinstance(arrived, _ARRAYS):
+        yield from _items(sent, arrived, declared)
+
+
+def _entries(sent: Any, arrived: Any, declared: inspect.Type) -> Iterator[_Part]:
+    keys, values = getattr(declared, "key_type", _ANY), getattr(declared, "value_type", _ANY)
+    # The order of `dict.items` is the one that was encoded, also for an OrderedDict.
+    pairs: Iterable[Any] = zip(dict[Any, Any].items(sent), arrived.items(), strict=False)
+    for (key, before), (new_key, after) in pairs:
+        yield "[key]", key, new_key, keys
+        yield f"[{reprlib.repr(key)}]", before, after, values
+
+
+def _items(sent: Any, arrived: Any, declared: inspect.Type) -> Iterator[_Part]:
+    item: inspect.Type = getattr(declared, "item_type", _ANY)
+    if type(arrived) in (set, frozenset):
+        # The items of a set cannot be paired. Only an item whose class did not arrive is examined.
+        classes = set(map(type, arrived))
+        for before in sent if arrived else ():
+            if type(before) not in classes and (before.__hash__ is None or before not in arrived):
+                yield "[item]", before, next(iter(arrived)), item
+        return
+    for number, (before, after) in enumerate(zip(sent, arrived, strict=False)):
+        of = declared.item_types[number] if isinstance(declared, inspect.TupleType) else item
+        yield f"[{number}]", before, after, of
+
+
+def _class(value: object) -> type[object]:
+    return type(value)
+
+
+def _change(before: type[object], after: type[object]) -> str:
+    return f"a {before.__name__} would arrive as a {after.__name__}"
+
+
+def _has_fields(cls: type[object]) -> bool:
+    """Whether msgspec encodes the instances field by field."""
+    return issubclass(cls, msgspec.Struct) or is_dataclass(cls) or hasattr(cls, "__attrs_attrs__")

@@ -1,0 +1,3 @@
+"""backends."""
+
+__all__: list[str] = []

@@ -1,0 +1,3 @@
+"""rocksdb."""
+
+__all__: list[str] = []

@@ -1,0 +1,309 @@
+"""PostgreSQL, through psycopg 3.
+
+A store needs a server session of its own: its settings and its advisory lock belong to the session. Poolers
+refuse or silently drop settings that are sent as startup options, so they are set after connecting and then
+read back. A pooler that shares sessions among clients is refused.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import closing, suppress
+from hashlib import blake2s
+from typing import TYPE_CHECKING, Any, Final
+
+from mosaik.errors import StorageUnavailable
+from mosaik.storage.backends.sql.dialect import ServerOptions, Settings
+from mosaik.storage.backends.sql.server import ServerPlugin
+from mosaik.storage.url import StorageURL
+
+if TYPE_CHECKING:
+    import psycopg
+    from sqlalchemy import Connection, Engine, Executable, Table
+
+__all__ = ["Postgres", "PostgresOptions", "postgresql"]
+
+#: What durability rests on; https://www.postgresql.org/docs/current/runtime-config-wal.html
+_SHOWN: Final = ("fsync", "synchronous_commit", "full_page_writes", "data_checksums")
+_VERIFIED: Final = ("search_path", "synchronous_commit", "default_transaction_isolation")
+#: With these a commit has been written and flushed here when it returns; the rest is about standbys.
+_FLUSHED: Final = {"on", "local", "remote_write", "remote_apply"}
+#: disk_full and out_of_memory are refusals; only the first is about room for the batch.
+_DISK_FULL: Final = "53100"
+#: Seconds that a second connection waits for a free session of the pool.
+_PROBE_TIMEOUT: Final = 1.0
+_PROBE_ROUNDS: Final = 8
+_SHARED_SESSIONS: Final = (
+    "the connection pooler uses transaction pooling or statement pooling, but a store needs a session of "
+    "its own for its lock and its settings; use session pooling (in PgBouncer: pool_mode = session for "
+    "this database or user), or connect to PostgreSQL directly"
+)
+
+
+class PostgresOptions(ServerOptions, frozen=True, kw_only=True):
+    """Options of a ``postgresql://`` URL. Without user, password or host libpq looks where it always does:
+    its environment variables, ``.pgpass``, the local socket.
+
+    Attributes:
+        schema: where the tables are; it must exist.
+        sslmode: as libpq has it.
+    """
+
+    schema: str = ""
+    sslmode: str = ""
+
+
+class Postgres:
+    """Implements `Server`."""
+
+    def __init__(self) -> None:
+        #: The server process of the session, if it is reached through a pooler.
+        self._pooled_backend: int | None = None
+
+    def connect(self, url: StorageURL, options: PostgresOptions, store: str) -> Engine:
+        from sqlalchemy import create_engine, event
+        from sqlalchemy.engine import URL
+        from sqlalchemy.pool import StaticPool
+
+        address = URL.create(
+            "postgresql+psycopg",
+            username=url.user or None,
+            password=url.password or None,
+            host=url.host or None,
+            port=url.port or None,
+            database=url.path.strip("/"),
+        )
+        milliseconds = round(options.timeout * 1000)
+        settings = {
+            "synchronous_commit": "on",
+            "default_transaction_isolation": "read committed",
+            "statement_timeout": milliseconds,
+            "idle_in_transaction_session_timeout": milliseconds,
+            # How soon the server finds out that this machine is gone, and lets go of the lock.
+            "tcp_keepalives_idle": 10,
+            "tcp_keepalives_interval": 5,
+            "tcp_keepalives_count": 3,
+            "tcp_user_timeout": milliseconds,  # while an answer of its own is under way
+            "client_min_messages": "error",
+        }
+        if options.schema:
+            settings["search_path"] = '"' + options.schema.replace('"', '""') + '"'
+        arguments: dict[str, Any] = {
+            "connect_timeout": max(2, round(options.timeout)),
+            "tcp_user_timeout": milliseconds,
+            "keepalives_idle": 10,
+            "application_name": f"mosaik {store}"[:63],
+            "client_encoding": "utf8",
+            "autocommit": True,
+        }
+        if options.sslmode:
+            arguments["sslmode"] = options.sslmode
+        engine = create_engine(
+            address,
+            connect_args=arguments,
+            poolclass=StaticPool,
+            isolation_level="AUTOCOMMIT",
+            hide_parameters=True,  # errors are logged, and what an application says is not for the log
+        )
+        impatient = _impatient(options.timeout)
+
+        def connect(
+            _: object, record: object, args: Sequence[Any], known: dict[str, Any]
+        ) -> object:
+            driver = impatient.connect(*args, **known)
+            try:
+                self._pooled_backend = _pooled_backend(
+                    driver, lambda: _impatient(_PROBE_TIMEOUT).connect(*args, **known), url.text()
+                )
+                _configure(driver, settings, url.text())
+            except BaseException:  # whatever it was, the connection is closed
+                driver.close()
+                raise
+            return driver
+
+        event.listen(engine, "do_connect", connect)
+        return engine
+
+    def descriptor(self, driver: psycopg.Connection[Any]) -> int:
+        return driver.fileno()
+
+    def enter(self, connection: Connection, url: str) -> str:
+        from sqlalchemy import func, select, text
+
+        # Whoever is idle keeps its lock. The setting is there since PostgreSQL 14.
+        connection.execute(
+            text(
+                "SELECT set_config(name, '0', false) FROM pg_settings "
+                "WHERE name = 'idle_session_timeout'"
+            )
+        )
+        where = select(func.current_database(), func.current_schema())
+        database, schema = connection.execute(where).one()
+        if schema is None:
+            raise StorageUnavailable(
+                "the database has no such schema; make it with CREATE SCHEMA, or name another in "
+                "?schema=…",
+                url=url,
+            )
+        return f"{database}\0{schema}"
+
+    def check_session(self, connection: Connection, url: str) -> None:
+        if self._pooled_backend is None:
+            return
+        backend = connection.exec_driver_sql("SELECT pg_backend_pid()").scalar()
+        if backend != self._pooled_backend:
+            raise StorageUnavailable(_SHARED_SESSIONS, url=url)
+
+    def lock(self, connection: Connection, name: str) -> bool:
+        from sqlalchemy import func, select
+
+        return bool(connection.execute(select(func.pg_try_advisory_lock(_number(name)))).scalar())
+
+    def holder(self, connection: Connection, name: str) -> str:
+        from sqlalchemy import text
+
+        number = _number(name) & (1 << 64) - 1
+        row = connection.execute(
+            text(
+                "SELECT a.pid, a.application_name, a.client_addr FROM pg_locks l "
+                "JOIN pg_stat_activity a ON a.pid = l.pid WHERE l.locktype = 'advisory' AND l.granted "
+                "AND l.classid = :high AND l.objid = :low AND l.database = "
+                "(SELECT oid FROM pg_database WHERE datname = current_database())"
+            ),
+            {"high": number >> 32, "low": number & 0xFFFFFFFF},
+        ).first()
+        if row is None:
+            return ""
+        return f"session {row[0]} ({row[1]}, from {row[2] or 'the local socket'})"
+
+    def unlock(self, connection: Connection, name: str) -> None:
+        from sqlalchemy import func, select
+
+        connection.execute(select(func.pg_advisory_unlock(_number(name))))
+
+    def upsert(self, table: Table) -> Executable:
+        from sqlalchemy.dialects.postgresql import insert
+
+        new = insert(table)
+        keys = [column.name for column in table.primary_key]
+        rest = {c.name: new.excluded[c.name] for c in table.columns if c.name not in keys}
+        return new.on_conflict_do_update(index_elements=keys, set_=rest)
+
+    def settings(self, connection: Connection, url: str) -> Settings:
+        from sqlalchemy import text
+
+        del url
+        values = {name: str(connection.execute(text(f"SHOW {name}")).scalar()) for name in _SHOWN}
+        version = connection.execute(text("SHOW server_version")).scalar()
+        flushed = values["synchronous_commit"] in _FLUSHED
+        return Settings(
+            engine=f"PostgreSQL {version}",
+            values=values,
+            kill_safe=flushed,
+            power_safe=flushed and values["fsync"] == "on" == values["full_page_writes"],
+        )
+
+    def is_full(self, error: BaseException) -> bool:
+        return getattr(error, "sqlstate", None) == _DISK_FULL
+
+
+def _backend(driver: psycopg.Connection[Any]) -> int:
+    """The id of the server process that runs this connection's next statement."""
+    [(pid,)] = driver.execute("SELECT pg_backend_pid()", prepare=False).fetchall()
+    return int(pid)
+
+
+def _pooled_backend(
+    driver: psycopg.Connection[Any], connect: Callable[[], psycopg.Connection[Any]], url: str
+) -> int | None:
+    """Return the session's server process if a pooler is in between, and None for a direct connection.
+
+    No query tells a client the pool mode, and a lone client gets the same session every time. So a second
+    client takes turns with the first: a pooler that shares sessions gives it the first one's, or moves one of
+    them. This changes nothing in sessions that other applications may use next.
+
+    Raises:
+        StorageUnavailable: the pooler shares sessions.
+    """
+    import psycopg
+
+    own = _backend(driver)
+    if own == driver.info.backend_pid:  # a pooler invents the process id of the startup message
+        return None
+    mine, theirs = {own}, set[int]()
+    # A pool without a free session does not answer; `Postgres.check_session` covers that case.
+    with suppress(psycopg.OperationalError), closing(connect()) as second:
+        for _ in range(_PROBE_ROUNDS):
+            theirs |= {_backend(second), _backend(second)}  # twice, in case sessions rotate
+            mine.add(_backend(driver))
+    if len(mine) > 1 or len(theirs) > 1 or own in theirs:
+        raise StorageUnavailable(_SHARED_SESSIONS, url=url)
+    return own
+
+
+def _configure(driver: psycopg.Connection[Any], settings: Mapping[str, object], url: str) -> None:
+    """Set the session's settings, and verify those that the schema and durability depend on.
+
+    Raises:
+        StorageUnavailable: one of them did not take effect.
+    """
+    driver.execute(
+        "SELECT set_config(name, value, false) FROM unnest(%s::text[], %s::text[]) AS s(name, value)",
+        ([*settings], [str(value) for value in settings.values()]),
+    )
+    for name in _VERIFIED:
+        [(found,)] = driver.execute("SELECT current_setting(%s)", (name,)).fetchall()
+        if found != settings.get(name, found):
+            raise StorageUnavailable(
+                f"{name} was set to {settings[name]}, but the session has {found}; a pooler or proxy in "
+                "between must use session pooling and keep the session's settings",
+                url=url,
+            )
+
+
+def _impatient(seconds: float) -> type[psycopg.Connection[Any]]:
+    """Connections that give up when the server does not answer.
+
+    The server's own timeouts need a server that still runs, and a COMMIT has none. libpq waits for ever.
+    """
+    import psycopg
+
+    def bounded(steps: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
+        # Beyond the protocol: each step says what it waits for, and is told what is ready; nothing, now
+        # and then, so that it may look around.
+        deadline = time.monotonic() + seconds
+        try:
+            wanted = next(steps)
+            while True:
+                ready = yield wanted
+                if not ready and time.monotonic() >= deadline:
+                    raise TimeoutError
+                wanted = steps.send(ready)
+        except StopIteration as end:
+            return end.value
+
+    class Impatient(psycopg.Connection[Any]):
+        def wait(self, gen: Generator[Any, Any, Any], *args: Any, **known: Any) -> Any:
+            try:
+                return super().wait(bounded(gen), *args, **known)
+            except TimeoutError as error:
+                self.close()
+                raise psycopg.OperationalError(
+                    f"no answer within {seconds:g} s; the connection was closed"
+                ) from error
+
+    return Impatient
+
+
+def _number(name: str) -> int:
+    return int.from_bytes(blake2s(name.encode(), digest_size=8).digest(), "big", signed=True)
+
+
+postgresql: Final = ServerPlugin(
+    "postgresql",
+    PostgresOptions,
+    Postgres,
+    drivers=("psycopg",),
+    install="pip install 'mosaik-raft[postgres]'",
+)

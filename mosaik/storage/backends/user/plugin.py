@@ -1,0 +1,335 @@
+"""Opening a `Storage`: as an instance, by an entry point that names its class, or by a ``python://`` URL.
+
+Theory of operation
+-------------------
+A URL is turned into an instance first, and all three ways then take the same steps. A store that an
+application wrote as an instance can therefore be opened by the command line tools through a URL.
+
+The lock and the watermark depend on the instance alone. With a ``path`` they lie beside it, and the lock is
+taken before the store is opened. Without one they lie in the data directory, under a name that the store
+itself holds, and the store is treated like one on a server (see `mosaik.storage.backends.sql.rollback`). A volatile
+store has neither.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Generator
+from contextlib import ExitStack, closing, contextmanager
+from glob import escape
+from pathlib import Path
+from pkgutil import resolve_name
+from typing import Any, Final
+
+import msgspec
+
+from mosaik._util.fs import make_directory
+from mosaik.errors import ConfigError, MosaikError, StorageUnavailable
+from mosaik.storage.backends.user.adapter import RemoteStorageEngine, StorageEngine
+from mosaik.storage.backends.user.thread import StoreMethodError
+from mosaik.storage.contract import Capability, StorageEnvironment
+from mosaik.storage.log_stores import LogStore, native_url
+from mosaik.storage.plugin import API_VERSION, Layout, Probe, Schema
+from mosaik.storage.protocol import Storage, capabilities_of, path_of, require_storage
+from mosaik.storage.store.fork_safety import store_files
+from mosaik.storage.store.format.metadata import FORMAT
+from mosaik.storage.store.open import Beside, StoreLock, absent, engine_environment
+from mosaik.storage.store.ownership import read_owner
+from mosaik.storage.store.pool import share
+from mosaik.storage.url import StorageURL, read_options
+
+__all__ = [
+    "ClassPlugin",
+    "class_url",
+    "instance_url",
+    "open_instance",
+    "opens_by_url",
+    "probe_instance",
+    "python",
+]
+
+_PYTHON: Final = "python"
+
+
+class _NoOptions(msgspec.Struct, frozen=True):
+    """An instance was configured by its constructor."""
+
+
+class _PythonOptions(msgspec.Struct, frozen=True):
+    """Options of a ``python://`` URL.
+
+    Attributes:
+        name: ``class`` in the URL: the `Storage` class, as ``module:Class``.
+    """
+
+    name: str = msgspec.field(name="class")
+
+
+def class_url(name: str, path: str) -> str:
+    """Returns the ``python://`` URL of the class ``module:Class``. ``path`` is used as given."""
+    return f"{_PYTHON}://{path}?class={name}"
+
+
+def instance_url(store: Storage[Any]) -> str:
+    """Returns the URL that describes an instance. It opens the store if the path is its only argument."""
+    name = f"{type(store).__module__}:{type(store).__qualname__}"
+    path = path_of(store)
+    return StorageURL(scheme=_PYTHON, path=str(path or ""), query={"class": name}).text()
+
+
+def opens_by_url(url: StorageURL) -> bool:
+    """Returns False if a ``python://`` URL may not lead to the store that it describes.
+
+    The URL of an instance holds its ``path`` attribute, which the constructor may have derived from other
+    arguments. The class is not constructed to find out, because that might create files.
+    """
+    if url.scheme != _PYTHON:
+        return True
+    name = url.query.get("class", "")
+    if name.startswith("__main__:"):
+        return False
+    try:
+        cls = _import_class(name)
+        location = _location_of(cls)
+        inspect.signature(cls).bind(url.path)
+    except (MosaikError, TypeError, ValueError):
+        return False
+    return bool(url.host) or (location is not None and location.name == "path")
+
+
+def open_instance(store: Storage[Any], *, peer: bytes, data_dir: Path | None) -> StorageEnvironment:
+    """Opens a store, or shares the opening if this instance is open. See `open_storage`."""
+    require_storage(store)
+    if native_url(store) is not None:
+        assert isinstance(store, LogStore)
+        options = read_options(store.url, store.plugin.options)
+        return store.plugin.open(store.url, options, data_dir=data_dir, peer=peer)
+    # Not by path: two instances with one path may differ in an argument that selects the data.
+    key, url = f"{type(store).__qualname__}#{id(store):x}", instance_url(store)
+    return share(key, _NoOptions(), lambda: _open(store, key, url, peer, data_dir), peer=peer)
+
+
+def probe_instance(store: Storage[Any], url: str, *, peer: bytes, data_dir: Path | None) -> Probe:
+    """Tells whether a store's files exist, without opening it. A store without a path is presumed to."""
+    if native_url(store) is not None:
+        assert isinstance(store, LogStore)
+        options = read_options(store.url, store.plugin.options)
+        return store.plugin.probe(store.url, options, data_dir=data_dir, peer=peer) or Probe(url)
+    with _typed_errors(store, url):
+        path, beside = path_of(store), _beside(store)
+        if path is None or beside is None:
+            return Probe(url)
+        probe = Probe(url, watermark=beside.watermark)
+        if path.is_dir() and not any(path.iterdir()):
+            return probe._replace(missing=f"{path} is empty")
+        # Some libraries, such as dbm, add suffixes to the path.
+        real = path.resolve()
+        files = {*real.parent.glob(f"{escape(real.name)}.*")}
+        files -= {*real.parent.glob(f"{escape(real.name)}.mosaik.*")}
+        return probe if files or path.exists() else absent(probe, path)
+
+
+class ClassPlugin:
+    """Implements `Plugin` for `Storage` classes.
+
+    The constructor's first argument is the URL's path, or the whole URL if it names a host. Its other
+    parameters are the URL's options.
+
+    Args:
+        scheme: the URL scheme.
+        cls: the class; None if each URL names one.
+
+    Raises:
+        ConfigError: the class does not implement `Storage`.
+    """
+
+    def __init__(self, scheme: str, cls: type | None = None) -> None:
+        self.scheme: Final = scheme
+        self.drivers: Final = ()
+        self.install: Final = ""
+        self.api_version: Final = API_VERSION
+        self._cls = cls
+        self.options: type[msgspec.Struct] = _PythonOptions
+        self.capabilities = frozenset[Capability]()
+        self.delegates: Final = cls is None
+        """The capabilities are those of the class that a URL names."""
+        if cls is not None:
+            require_storage(cls)
+            self.options = _options_of(cls)
+            self.capabilities = capabilities_of(cls)
+
+    def open(
+        self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None, peer: bytes
+    ) -> StorageEnvironment:
+        """See `Plugin.open`."""
+        store = self._construct(url, options, data_dir)
+        if native_url(store) is not None:
+            return open_instance(store, peer=peer, data_dir=data_dir)
+        shown = self._shown(url, store)
+        key = f"{type(store).__qualname__}:{shown}"
+        if not store.durable:
+            key += f"#{peer.hex()}"
+        return share(key, options, lambda: _open(store, key, shown, peer, data_dir), peer=peer)
+
+    def probe(
+        self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None, peer: bytes
+    ) -> Probe:
+        """See `EnginePlugin.probe`."""
+        store = self._construct(url, options, data_dir)
+        return probe_instance(store, self._shown(url, store), peer=peer, data_dir=data_dir)
+
+    def owner(self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None) -> bytes:
+        """See `EnginePlugin.owner`."""
+        store = self._construct(url, options, data_dir)
+        if native_url(store) is not None:
+            assert isinstance(store, LogStore)
+            native = read_options(store.url, store.plugin.options)
+            return store.plugin.owner(store.url, native, data_dir=data_dir)
+        shown = self._shown(url, store)
+        with _typed_errors(store, shown), ExitStack() as held:
+            if (beside := _beside(store)) is not None:
+                if not beside.found:
+                    raise StorageUnavailable("there is no store", url=shown)
+                held.callback(StoreLock(beside.lock).release)
+            return read_owner(held.enter_context(closing(StorageEngine(store, shown))), shown)
+
+    def format(self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None) -> Schema:
+        """See `EnginePlugin.format`."""
+        self.owner(url, options, data_dir=data_dir)
+        return Schema(str(FORMAT), str(FORMAT))
+
+    def _shown(self, url: StorageURL, store: Storage[Any]) -> str:
+        path = path_of(store)
+        if url.host or url.path or path is None:
+            return url.text()
+        return StorageURL.of_path(self.scheme, path, url.query).text()
+
+    def _construct(
+        self, url: StorageURL, options: msgspec.Struct, data_dir: Path | None
+    ) -> Storage[Any]:
+        keywords = msgspec.structs.asdict(options)
+        cls = self._cls or _import_class(keywords.pop("name"))
+        arguments: list[str] = []
+        if url.host:
+            arguments = [msgspec.structs.replace(url, query={}).text(password=True)]
+        elif url.path:
+            arguments = [url.path]
+        elif (location := _location_of(cls)) is not None and location.default is location.empty:
+            if data_dir is None:
+                raise ConfigError(
+                    f"{url} does not say where the store is; name the node's data directory (data_dir, "
+                    f"or --data-dir), or a URL such as {self.scheme}:///var/lib/app/raft"
+                )
+            arguments = [str(data_dir / (self.scheme if self._cls else cls.__name__))]
+        try:
+            store: Storage[Any] = cls(*arguments, **keywords)
+        except MosaikError:
+            raise
+        except Exception as error:  # the application's constructor may raise anything
+            raise ConfigError(
+                f"{cls.__qualname__} cannot be constructed for {url}: {error!r}"
+            ) from error
+        require_storage(store)
+        return store
+
+    def __repr__(self) -> str:
+        return f"ClassPlugin({self.scheme!r})"
+
+
+def _import_class(name: str) -> type:
+    try:
+        cls: object = resolve_name(name)
+    except Exception as error:  # the application's module may raise anything
+        raise StorageUnavailable(
+            f"the storage class {name!r} cannot be imported: {error}. Write it as module:Class, and "
+            "install the module or add its directory to PYTHONPATH"
+        ) from error
+    if not isinstance(cls, type):
+        raise ConfigError(f"{name} is not a class")
+    require_storage(cls)
+    return cls
+
+
+def _location_of(cls: type) -> inspect.Parameter | None:
+    """The constructor's first parameter, if it can be passed by position."""
+    first = next(iter(inspect.signature(cls).parameters.values()), None)
+    return first if first is not None and first.kind <= first.POSITIONAL_OR_KEYWORD else None
+
+
+def _options_of(cls: type) -> type[msgspec.Struct]:
+    """The constructor's other parameters as a struct. A parameter without a type or default is a string."""
+    try:
+        signature = inspect.signature(cls, eval_str=True)
+    except NameError:  # an annotation names something that is imported only for type checkers
+        signature = inspect.signature(cls)
+    parameters = list(signature.parameters.values())
+    fields: list[Any] = []
+    for each in parameters[1 if _location_of(cls) else 0 :]:
+        if each.kind not in {each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY}:
+            continue
+        required = each.default is each.empty
+        of: object = each.annotation
+        if of is each.empty or isinstance(of, str):
+            default: object = each.default
+            of = Any if required or default is None else type(default)
+        fields.append((each.name, of) if required else (each.name, of, each.default))
+    return msgspec.defstruct("Options", fields, frozen=True, kw_only=True)
+
+
+def _beside(store: Storage[Any]) -> Beside | None:
+    path = path_of(store)
+    if path is None:
+        return None
+    # The infix keeps them apart from a lock file of the store's own.
+    path = path.resolve()
+    return Beside.of(path.with_name(f"{path.name}.mosaik"), Layout.FILE)
+
+
+def _open(
+    store: Storage[Any], key: str, url: str, peer: bytes, data_dir: Path | None
+) -> StorageEnvironment:
+    def environment(
+        connect: Callable[[], StorageEngine], beside: Beside | None, notes: Path | None = None
+    ) -> StorageEnvironment:
+        if beside is not None:
+            make_directory(beside.lock.parent)
+        return engine_environment(
+            connect,
+            key=key,
+            url=url,
+            peer=peer,
+            beside=beside,
+            notes=notes,
+            is_engine_file=store_files(path_of(store)),
+        )
+
+    with _typed_errors(store, url), ExitStack() as undo:
+        beside = _beside(store)
+        if beside is not None or not store.durable:
+            return environment(lambda: StorageEngine(store, url), beside)
+        engine = undo.enter_context(closing(RemoteStorageEngine(store, url)))
+        if data_dir is not None:
+            beside = Beside.of(data_dir / f"storage-{engine.name}", Layout.FILE)
+        opened = environment(lambda: engine, beside, beside.watermark if beside else None)
+        undo.pop_all()
+        return opened
+
+
+@contextmanager
+def _typed_errors(store: Storage[Any], url: str) -> Generator[None]:
+    try:
+        yield
+    except MosaikError:
+        raise
+    except StoreMethodError as error:
+        early = "thread" in str(error.__cause__) or "closed" in str(error.__cause__)
+        hint = ". Connect in open(), not in the constructor" if early else ""
+        raise StorageUnavailable(f"{error}{hint}", url=url) from error.__cause__
+    except Exception as error:  # the application's store may raise anything
+        raise StorageUnavailable(
+            f"{type(store).__qualname__} cannot be opened: {error!r}", url=url
+        ) from error
+
+
+#: The backend of ``python:///path?class=module:Class``.
+python: Final = ClassPlugin(_PYTHON)

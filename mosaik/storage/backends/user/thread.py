@@ -1,0 +1,128 @@
+"""One opening of a `Storage`, with all its calls on one thread.
+
+The framework opens a store on one thread and writes it on another. Many drivers, ``sqlite3`` among them,
+bind a connection to the thread that made it, so an application's store gets a thread of its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future
+from inspect import getfile
+from queue import SimpleQueue
+from threading import Thread
+from traceback import extract_tb
+from typing import Any, Final, TypeVar
+
+from mosaik.errors import MosaikError, StorageUnavailable
+from mosaik.storage.protocol import Batch, Storage
+
+__all__ = ["StoreMethodError", "StoreThread"]
+
+T = TypeVar("T")
+#: The frames between a caller and the store's method.
+_OWN_FILES: Final = (__file__, getfile(Future))
+
+
+class StoreMethodError(Exception):
+    """A method of a `Storage` raised ``__cause__``. Callers turn this into a `StorageError`."""
+
+
+class StoreThread:
+    """Opens a store and forwards calls to it. Each call blocks.
+
+    A `MosaikError` of the store is raised as it is, any other exception as a `StoreMethodError`.
+
+    Attributes:
+        name: the name of the store's class, for messages.
+        url: the store's URL, for messages.
+    """
+
+    def __init__(self, store: Storage[Any], url: str) -> None:
+        self.name: Final = type(store).__qualname__
+        self.url: Final = url
+        self._store = store
+        self._open = False
+        self._calls: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
+        # A daemon like the writer thread: a process that does not close its stores can still exit.
+        self._thread = Thread(target=self._run, name=f"mosaik-store {self.name}", daemon=True)
+        self._thread.start()
+        try:
+            self._connect()
+        except BaseException:  # the thread ends in every case
+            self.close()
+            raise
+
+    def state(self) -> bytes | None:
+        """See `Storage.state`."""
+        found = self._call("state", self._store.state)
+        return None if found is None else self._bytes(found, "state() must return bytes or None")
+
+    def read(self, first: int, last: int) -> dict[int, bytes]:
+        """Returns the entries of `Storage.read` by index."""
+        # A cursor or a generator has to be consumed on the store's thread, too.
+        pairs = self._call(
+            "read", lambda: [(index, data) for index, data in self._store.read(first, last)]
+        )
+        rule = "read() must return (index, bytes) pairs"
+        return {index: self._bytes(data, rule) for index, data in pairs}
+
+    def write(self, batch: Batch) -> None:
+        """See `Storage.write`."""
+        self._call("write", lambda: self._store.write(batch))
+
+    def reopen(self) -> None:
+        """Closes the store and opens it again."""
+        self._disconnect()
+        self._connect()
+
+    def close(self) -> None:
+        """Closes the store and ends the thread. Closing twice does nothing."""
+        try:
+            self._disconnect()
+        finally:
+            self._calls.put(None)
+            self._thread.join()
+
+    def _connect(self) -> None:
+        self._call("open", self._store.open)
+        self._open = True
+
+    def _disconnect(self) -> None:
+        if self._open:
+            self._open = False
+            self._call("close", self._store.close)
+
+    def _bytes(self, value: object, rule: str) -> bytes:
+        if not isinstance(value, bytes | bytearray | memoryview):
+            raise StorageUnavailable(
+                f"{self.name}.{rule}, but gave a {type(value).__name__}", url=self.url
+            )
+        return bytes(value)  # pyright: ignore[reportUnknownArgumentType]
+
+    def _call(self, method: str, work: Callable[[], T]) -> T:
+        result: Future[T] = Future()
+        self._calls.put((work, result))
+        try:
+            return result.result()
+        except MosaikError:
+            raise
+        except Exception as error:  # the application's store may raise anything
+            what = (
+                f"{self.name}.{method}() raised {type(error).__name__}{_location(error)}: {error}"
+            )
+            raise StoreMethodError(what) from error
+
+    def _run(self) -> None:
+        while (call := self._calls.get()) is not None:
+            work, result = call
+            try:
+                result.set_result(work())
+            except BaseException as error:  # noqa: BLE001  # raised again in the calling thread
+                result.set_exception(error)
+
+
+def _location(error: Exception) -> str:
+    """The line of the store's method at which an exception arose; empty if the method had returned."""
+    frames = [each for each in extract_tb(error.__traceback__) if each.filename not in _OWN_FILES]
+    return f" at {frames[0].filename}:{frames[0].lineno}" if frames else ""

@@ -1,0 +1,3 @@
+"""data_dir."""
+
+__all__: list[str] = []

@@ -1,0 +1,209 @@
+"""The manifest: the data directory's record of which store holds each of the node's logs.
+
+It is the directory ``manifest`` with one small JSON file per log. A file is named after the group key's
+fingerprint and the state machine, not after the group id, which changes with the group's parameters. Files
+are replaced atomically. `mosaik.storage.data_dir.store_check` compares stores with them. Every method blocks.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from hashlib import blake2s
+from pathlib import Path
+from typing import Annotated, Final, Literal
+
+import msgspec
+
+from mosaik._util.fs import make_directory, sync_directory
+from mosaik.errors import (
+    ConfigError,
+    StorageFull,
+    StorageUnavailable,
+    UnexpectedStore,
+)
+from mosaik.storage.contract import LogIdentity
+from mosaik.storage.url import StorageURL
+
+__all__ = ["Manifest", "ManifestEntry", "same_location", "without_secrets"]
+
+_DIRECTORY: Final = "manifest"
+#: In bytes. An entry is a URL of at most 8,192 characters and a few ids.
+_MAX_SIZE: Final = 64 * 1024
+_SECRET_OPTION: Final = re.compile(r"pass|pwd|secret|token|key|credential", re.IGNORECASE)
+#: The options that select a store within a database; the others only say how to open it.
+_SELECTING_OPTIONS: Final = ("schema", "store", "class")
+#: The servers for which that is known. Any option of another server may select a store.
+_KNOWN_SERVERS: Final = ("postgresql", "mariadb")
+#: Stands for the data directory in a stored URL, so that the URL stays right when the directory is moved.
+_DATA_DIR: Final = "://{data_dir}/"
+
+_Id = Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$")]
+
+
+class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Which store holds one log.
+
+    Attributes:
+        format: the version of this file.
+        group, key: the group id and the key's fingerprint, in hex.
+        machine: the state machine's signature.
+        url: where the store was last opened, without secrets.
+        store: the log's store id, in hex.
+        progress: a lower bound of the log's incarnation, its term, and its last index in that term.
+        reset: the log was reset or the node left the group, so any store is accepted at the next join.
+    """
+
+    format: Literal[1]
+    group: _Id
+    key: _Id
+    machine: str
+    url: str
+    store: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{32}$")]
+    progress: tuple[int, int, int]
+    reset: bool
+
+
+class Manifest:
+    """The manifest of one data directory.
+
+    Methods raise `StorageUnavailable` or `StorageFull` if a file cannot be read or written.
+    """
+
+    def __init__(self, data_dir: Path) -> None:
+        self.data_dir: Final = data_dir
+        self._directory: Final = data_dir / _DIRECTORY
+        self._prefix: Final = StorageURL.of_path("", data_dir.absolute()).text() + "/"
+
+    def get(self, identity: LogIdentity) -> ManifestEntry | None:
+        """Return the entry of the log with this identity's key and state machine, if there is one.
+
+        Raises:
+            UnexpectedStore: the entry is corrupt.
+        """
+        return self._read(self._path(identity.key.hex(), identity.parts.get("machine", "")))
+
+    def with_key(self, key: bytes) -> list[ManifestEntry]:
+        """Return the entries of all logs with this key fingerprint; raises like `get`."""
+        entries = map(self._read, self._files(f"{key.hex()[:32]}-"))
+        return [entry for entry in entries if entry is not None]
+
+    def entries(self) -> list[ManifestEntry]:
+        """Return all readable entries. A corrupt one stops only its own group."""
+        found: list[ManifestEntry] = []
+        for path in self._files(""):
+            with suppress(UnexpectedStore):
+                if (entry := self._read(path)) is not None:
+                    found.append(entry)
+        return found
+
+    def put(self, entry: ManifestEntry) -> None:
+        """Write an entry durably, replacing the one with the same key and state machine."""
+        path = self._path(entry.key, entry.machine)
+        draft = path.with_suffix(".tmp")
+        entry = msgspec.structs.replace(entry, url=entry.url.replace(self._prefix, _DATA_DIR, 1))
+        with _mapped(path, "written"):
+            make_directory(self._directory)
+            with draft.open("wb") as file:
+                file.write(msgspec.json.encode(entry) + b"\n")
+                file.flush()
+                if os.geteuid() == 0:  # the node must still be able to use what root has written
+                    owner = self._directory.stat()
+                    with suppress(PermissionError):
+                        os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
+                os.fsync(file.fileno())
+            draft.replace(path)
+            sync_directory(self._directory)
+
+    def remove(self, entry: ManifestEntry) -> None:
+        """Delete an entry that another one has superseded."""
+        path = self._path(entry.key, entry.machine)
+        with _mapped(path, "removed"):
+            path.unlink(missing_ok=True)
+            sync_directory(self._directory)
+
+    def mark_reset(self, entry: ManifestEntry) -> None:
+        """Allow the entry's group to start with an empty log, once."""
+        if not entry.reset:
+            self.put(msgspec.structs.replace(entry, reset=True))
+
+    def rebind(self, old: LogIdentity, new: LogIdentity) -> None:
+        """Move a log's entry to the identity that `mosaik log rebind` gave the log."""
+        if (entry := self.get(old)) is None:
+            return
+        machine = new.parts.get("machine", "")
+        self.put(msgspec.structs.replace(entry, group=new.group.hex(), machine=machine))
+        if machine != entry.machine:
+            self.remove(entry)
+
+    def _path(self, key: str, machine: str) -> Path:
+        digest = blake2s(machine.encode(), digest_size=8).hexdigest()
+        return self._directory / f"{key[:32]}-{digest}.json"
+
+    def _files(self, prefix: str) -> list[Path]:
+        with _mapped(self._directory, "read"):
+            try:
+                paths = sorted(self._directory.iterdir())
+            except FileNotFoundError:
+                return []
+        return [path for path in paths if path.suffix == ".json" and path.name.startswith(prefix)]
+
+    def _read(self, path: Path) -> ManifestEntry | None:
+        with _mapped(path, "read"):
+            try:
+                with path.open("rb") as file:
+                    content = file.read(_MAX_SIZE)
+            except FileNotFoundError:
+                return None
+        try:
+            entry = msgspec.json.decode(content, type=ManifestEntry)
+        except (ValueError, msgspec.DecodeError) as error:
+            raise UnexpectedStore(
+                f"{path} records which store holds this group's log, but it is corrupt or was written by "
+                f"a newer mosaik ({error}). Make sure that the node is configured with the right store "
+                "and that its volume is mounted, then delete the file; the next start writes it again",
+                found="a corrupt manifest entry",
+            ) from error
+        return msgspec.structs.replace(entry, url=entry.url.replace(_DATA_DIR, self._prefix, 1))
+
+
+@contextmanager
+def _mapped(path: Path, verb: str) -> Generator[None]:
+    try:
+        yield
+    except OSError as error:
+        full = error.errno in {errno.ENOSPC, errno.EDQUOT}
+        raise (StorageFull if full else StorageUnavailable)(
+            f"the manifest {path} cannot be {verb}: {error.strerror}; the node needs a writable data "
+            "directory with free space"
+        ) from error
+
+
+def without_secrets(url: str) -> str:
+    """Return a store's URL without its password and without options that may hold a secret."""
+    try:
+        parsed = StorageURL.parse(url)
+    except ConfigError:  # a user's store may describe itself in any way
+        return StorageURL.shown(url) if {"@", "="} & {*url} else url[:1024]
+    query = {name: value for name, value in parsed.query.items() if not _SECRET_OPTION.search(name)}
+    return msgspec.structs.replace(parsed, password="", query=query).text()
+
+
+def same_location(one: str, other: str) -> bool:
+    """Return True if two URLs differ at most in the user and in how the store is opened."""
+    return _location(one) == _location(other)
+
+
+def _location(url: str) -> object:
+    try:
+        parsed = StorageURL.parse(url)
+    except ConfigError:
+        return url
+    path = os.path.realpath(parsed.path) if parsed.path and not parsed.host else parsed.path
+    scheme = parsed.scheme.rpartition("+")[2]
+    names = parsed.query if parsed.host and scheme not in _KNOWN_SERVERS else _SELECTING_OPTIONS
+    selecting = {name: parsed.query.get(name) for name in names}
+    return scheme, parsed.host, parsed.port, path, selecting

@@ -1,0 +1,392 @@
+"""The check that keeps a node from starting an empty log by accident.
+
+Theory of operation
+-------------------
+The data directory's manifest (`mosaik.storage.data_dir.manifest`) has an entry for each durable log. The entry is
+written after the log is created and before consensus uses it, so a log without an entry has promised nothing.
+A join checks the configured store in three steps. Each runs before the step that would create something:
+
+1. `StoreCheck.open`: the store exists. Otherwise opening would create one, perhaps on an unmounted volume.
+2. `StoreCheck.require_log`: the store holds the log. Otherwise an empty one would block `mosaik log copy`.
+3. `StoreCheck.accept`: the log is the recorded replica, and not an older copy of it.
+
+Identity decides, not location: a store may be moved or copied anywhere. The identity is the store id in the
+log's hard state. Reset, restore and recovery give a log a *successor* of its store id (`next_store_id`), and
+the check accepts successors. So these tools need no access to the data directory, and cannot crash between
+changing the store and changing the manifest. An *empty* successor is accepted only in the recorded location:
+anywhere else it is the source of an earlier copy that was reset afterwards.
+
+A copy has the store id of its source, so the entry also holds a lower bound of the log's progress. It is
+raised when the log is opened, when its term first changes, and when it is closed. Commits do not update it,
+so it misses a copy taken since then; peers detect such a rollback (`mosaik.consensus.faults.rollback`).
+
+Every method blocks. Without a data directory nothing is recorded, and only a dangling link is refused.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from shlex import quote
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from mosaik.admin.offline import engine_of
+from mosaik.errors import (
+    ConfigError,
+    CorruptEntry,
+    StorageError,
+    StorageMismatch,
+    StorageUnavailable,
+    UnexpectedStore,
+)
+from mosaik.primitives.ids import short
+from mosaik.primitives.membership import is_successor
+from mosaik.storage.backends.user.plugin import opens_by_url
+from mosaik.storage.contract import Capability, GroupLog, LogIdentity, StorageEnvironment
+from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
+from mosaik.storage.data_dir.unlisted_logs import refuse_left_behind
+from mosaik.storage.plugin import Probe
+from mosaik.storage.protocol import Storage
+from mosaik.storage.registry import open_storage, probe_storage
+from mosaik.storage.store.fork_safety import Guard
+from mosaik.storage.url import StorageURL, in_memory
+
+__all__ = ["StoreCheck", "open_unrecorded"]
+
+_logger = logging.getLogger(__name__)
+
+_locks: Final[WeakValueDictionary[tuple[Path, str], Guard]] = WeakValueDictionary()
+_locks_lock: Final = Guard()
+
+
+def _lock_of(data_dir: Path, host: str = "") -> Guard:
+    """The lock that keeps a group from probing a store while another group creates or reads it.
+
+    Each server has its own, so that one that does not answer delays no other store.
+    """
+    with _locks_lock:
+        return _locks.setdefault((data_dir, host), Guard())
+
+
+def open_unrecorded(where: str | Storage[Any], *, peer: bytes) -> StorageEnvironment:
+    """Open the store of a node without a data directory.
+
+    Raises:
+        UnexpectedStore: its path leads through a dangling symbolic link.
+        StorageError, ConfigError: as `open_storage`.
+    """
+    if not (isinstance(where, str) and StorageURL.parse(where).host):
+        probe = probe_storage(where, peer=peer, data_dir=None)
+        if probe is not None and probe.dangling:
+            raise _dangling(probe)
+    return open_storage(where, peer=peer)
+
+
+class StoreCheck:
+    """Checks one opening of one log against the manifest, and keeps its entry current.
+
+    Args:
+        data_dir: the node's data directory.
+        identity: the log to open.
+    """
+
+    def __init__(self, data_dir: Path, identity: LogIdentity) -> None:
+        self._manifest: Final = Manifest(data_dir)
+        self._identity: Final = identity
+        self._probe: Probe | None = None
+        self._url = ""
+        self._recorded: ManifestEntry | None = None
+
+    def open(self, where: str | Storage[Any]) -> StorageEnvironment:
+        """Open a store, given as a name, a URL or an instance; create it only if no log is expected.
+
+        Raises:
+            UnexpectedStore: the store does not exist, or belongs to another node.
+            StorageError, ConfigError: as `open_storage`.
+        """
+        data_dir, peer = self._manifest.data_dir, self._identity.peer
+        with _lock_of(data_dir, StorageURL.parse(where).host if isinstance(where, str) else ""):
+            self._probe = probe = probe_storage(where, peer=peer, data_dir=data_dir)
+            self._url = without_secrets(probe.url if probe else str(where))
+            if probe is not None and probe.missing:
+                self._permit_creation(probe)
+            elif probe is not None and probe.unsynced:
+                # The documented price of sync=os: after a machine crash, opening empties the store.
+                for entry in self._entries_here():
+                    self._manifest.mark_reset(entry)
+            with self._naming_the_expected_store():
+                return open_storage(where, peer=peer, data_dir=data_dir)
+
+    def require_log(self, environment: StorageEnvironment) -> None:
+        """Refuse a store that lacks the log, unless the log is new or was reset.
+
+        Raises:
+            UnexpectedStore: opening the log would create an empty one in place of the expected one.
+        """
+        if self._probe is None:
+            self._url = without_secrets(environment.describe().url)
+        if _may_hold(environment, self._identity):
+            return
+        entry, durable = self._entry(), _is_durable(environment)
+        if entry is None:
+            with _lock_of(self._manifest.data_dir):
+                refuse_left_behind(
+                    self._manifest, self._identity, self._url, self._probe, durable=durable
+                )
+        elif entry.reset:
+            return
+        elif not durable:
+            what = "in memory" if in_memory(self._url) else f"in the volatile store {self._url}"
+            raise self._refusal(entry, f"this node is configured to keep it {what}", copy=False)
+        else:
+            found = f"{self._url} holds no log of this group"
+            raise self._refusal(entry, found, copy=not environment.logs())
+
+    def require_expected(self, log: GroupLog[Any]) -> None:
+        """Refuse a log that is not the expected one.
+
+        Raises:
+            UnexpectedStore: it is another replica's log, or an older copy of the expected one.
+        """
+        expected = self._entry()
+        if expected is None or expected.reset:
+            return
+        if problem := _difference(expected, self._entry_for(log), suspect=log.suspect is not None):
+            raise self._refusal(expected, f"{self._url} holds {problem}", occupied=True)
+
+    def accept(self, log: GroupLog[Any]) -> None:
+        """Refuse a log that is not the expected one; record it otherwise.
+
+        Raises:
+            UnexpectedStore: it is another replica's log, or an older copy of the expected one.
+            StorageUnavailable, StorageFull: a new entry cannot be written.
+        """
+        self.require_expected(log)
+        expected, found = self._entry(), self._entry_for(log)
+        live = expected if expected is not None and not expected.reset else None
+        if live is not None and (live.store, live.machine) == (found.store, found.machine):
+            self._recorded = live
+            self.refresh(log)
+            return
+        if not _is_durable(log.environment):
+            return
+        self._manifest.put(found)
+        self._recorded = found
+        for other in self._manifest.with_key(self._identity.key):
+            if other.machine != found.machine and _is_same_replica(other, found):
+                self._manifest.remove(other)  # the log was rebound to another state machine
+            elif other.machine != found.machine and not other.reset and not any(found.progress):
+                # Not refused: groups with one key and different machines are independent.
+                _logger.warning(
+                    "group %s starts with an empty log in %s. This node has a log with the same key and "
+                    "another state machine in %s; to continue that log, see `mosaik log rebind`",
+                    short(self._identity.group),
+                    self._url,
+                    other.url,
+                )
+
+    def refresh(self, log: GroupLog[Any]) -> None:
+        """Record the log's progress. A failure is only logged, because the old entry stays true."""
+        if (old := self._recorded) is None or log.environment.poisoned is not None:
+            return
+        try:
+            new = self._entry_for(log)
+            if new != old and (new.store != old.store or new.progress >= old.progress):
+                self._manifest.put(new)
+                self._recorded = new
+        except StorageError as error:
+            _logger.warning("group %s: %s", short(self._identity.group), error)
+
+    def adopt(self, where: str, log: GroupLog[Any]) -> None:
+        """Make sure that the node will accept a log that was just restored into the store ``where``.
+
+        An entry that accepts it already is kept, so that a trial restore does not lock the node out of
+        its store.
+        """
+        probe = probe_storage(where, peer=self._identity.peer, data_dir=self._manifest.data_dir)
+        self._url = without_secrets(probe.url if probe else log.environment.describe().url)
+        expected, found = None, self._entry_for(log)
+        with suppress(UnexpectedStore):  # a corrupt entry is replaced
+            expected = self._manifest.get(self._identity)
+        if expected is None or expected.reset or _difference(expected, found, suspect=False):
+            self._manifest.put(found)
+
+    def release(self) -> None:
+        """Stop expecting the log. Call this before deleting it, so that a crash in between does no harm."""
+        if self._recorded is not None:
+            self._manifest.mark_reset(self._recorded)
+            self._recorded = None
+
+    def _entry(self) -> ManifestEntry | None:
+        """The entry to compare with. A store holds one log per key, whatever its state machine is."""
+        own = self._manifest.get(self._identity)
+        if (own is not None and not own.reset) or not _has_location(self._url):
+            return own
+        others = self._manifest.with_key(self._identity.key)
+        here = (each for each in others if not each.reset and same_location(each.url, self._url))
+        return next(here, own)
+
+    def _entries_here(self) -> list[ManifestEntry]:
+        return [each for each in self._manifest.entries() if same_location(each.url, self._url)]
+
+    def _entry_for(self, log: GroupLog[Any]) -> ManifestEntry:
+        hard, tail = log.hard_state, log.tail
+        # A leader never overwrites its own entries, so only this index never decreases within a term.
+        index = tail.index if tail.term == hard.term else 0
+        return ManifestEntry(
+            format=1,
+            group=self._identity.group.hex(),
+            key=self._identity.key.hex(),
+            machine=self._identity.parts.get("machine", ""),
+            url=self._url,
+            store=hard.store.hex(),
+            progress=(hard.life, hard.term, index),
+            reset=False,
+        )
+
+    def _permit_creation(self, probe: Probe) -> None:
+        """Raise unless the missing store may be created."""
+        own = self._entry()
+        # A new group must not create the store in place of one that holds other groups' logs.
+        entries = [own] if own is not None else self._entries_here()
+        for entry in entries:
+            if not entry.reset:
+                raise self._refusal(entry, f"there is no store at {self._url}: {probe.missing}")
+        if entries:
+            _set_aside(probe.watermark)
+        elif probe.dangling:
+            raise _dangling(probe)
+        else:
+            with _lock_of(self._manifest.data_dir):
+                refuse_left_behind(self._manifest, self._identity, self._url, probe, durable=True)
+
+    @contextmanager
+    def _naming_the_expected_store(self) -> Generator[None]:
+        try:
+            yield
+        except StorageMismatch as error:
+            entry = self._entry()
+            if error.part != "peer" or entry is None or entry.reset:
+                raise
+            found = f"{self._url} belongs to another node ({error})"
+            raise self._refusal(entry, found, foreign=True) from error
+
+    def _refusal(
+        self,
+        entry: ManifestEntry,
+        found: str,
+        *,
+        copy: bool = True,
+        occupied: bool = False,
+        foreign: bool = False,
+    ) -> UnexpectedStore:
+        """Build the error with the remedies that work in this situation.
+
+        Args:
+            copy: the configured store can be the target of `mosaik log copy`.
+            occupied: it holds another log of the group.
+            foreign: it belongs to another node, so it must not be reset.
+        """
+        option = f"--data-dir {quote(str(self._manifest.data_dir))}"
+        if same_location(entry.url, self._url):
+            keep = "Put that store back, or mount its volume"
+        elif copy and not (occupied or foreign) and _is_openable(entry.url, self._url):
+            command = f"mosaik log copy {quote(entry.url)} {quote(self._url)} {option}"
+            keep = f"Configure that store again, or move the log with `{command}`"
+        else:
+            keep = "Configure that store again; `mosaik log copy` can move it to a new store"
+        reset = f"run `mosaik log reset {option} --group {entry.group[:10]}`"
+        if occupied and _is_openable(self._url):
+            group = short(self._identity.group)
+            reset = f"run `mosaik log reset {quote(self._url)} {option} --group {group}`"
+        elif occupied or foreign:
+            reset = f"configure an empty store and {reset}"
+        return UnexpectedStore(
+            f"the log of group {entry.group[:10]} is expected in {entry.url} (store id "
+            f"{entry.store[:10]}), but {found}. {keep}. To give that log up and start with an empty "
+            f"one, losing what no other member holds, {reset}",
+            expected=entry.url,
+            found=found,
+            part="peer" if foreign else "store",
+        )
+
+
+def _dangling(probe: Probe) -> UnexpectedStore:
+    url = without_secrets(probe.url)
+    return UnexpectedStore(
+        f"there is no store at {url}: {probe.missing}. Mount the volume. To start with an empty log, "
+        "create the link's target (an empty directory, or an empty file for a store in one file) or "
+        "remove the link",
+        expected=url,
+        found=probe.missing,
+    )
+
+
+def _has_location(url: str) -> bool:
+    """Return False for a `Storage` instance without a path: all instances of its class have one URL."""
+    try:
+        parsed = StorageURL.parse(url)
+    except ConfigError:
+        return True
+    return bool(parsed.path or parsed.host)
+
+
+def _is_openable(*urls: str) -> bool:
+    """Return False if the command line tools cannot open one of these stores by its URL."""
+    try:
+        return all(_has_location(url) and opens_by_url(StorageURL.parse(url)) for url in urls)
+    except ConfigError:
+        return False
+
+
+def _is_durable(environment: StorageEnvironment) -> bool:
+    return Capability.KILL_SAFE in environment.describe().capabilities
+
+
+def _may_hold(environment: StorageEnvironment, identity: LogIdentity) -> bool:
+    """Return False only if the store certainly has no log with this identity's key."""
+    try:
+        with suppress(
+            ConfigError
+        ):  # only stores over an engine can answer without reading every log
+            if engine_of(environment).holds(identity.group):
+                return True
+        return any(held.key == identity.key for held in environment.logs())
+    except CorruptEntry:
+        return True  # opening the log reports it, and creates no log beside an unreadable one
+
+
+def _is_same_replica(expected: ManifestEntry, found: ManifestEntry) -> bool:
+    old, new = bytes.fromhex(expected.store), bytes.fromhex(found.store)
+    return old == new or is_successor(new, old)
+
+
+def _difference(expected: ManifestEntry, found: ManifestEntry, *, suspect: bool) -> str:
+    """Describe why the log that was found is not the expected one; empty if it is."""
+    in_place = found.store == expected.store or same_location(expected.url, found.url)
+    if not _is_same_replica(expected, found) or not (in_place or any(found.progress)):
+        what = "another replica's log" if any(found.progress) else "an empty log"
+        return f"{what} (store id {found.store[:10]})"
+    # A log with a corrupt tail is shorter until a leader has repaired it, and knows that.
+    fields = 2 if suspect else 3
+    if found.store == expected.store and found.progress[:fields] < expected.progress[:fields]:
+        return (
+            f"an older copy of it (incarnation, term and index are {found.progress}, and had reached "
+            f"{expected.progress})"
+        )
+    return ""
+
+
+def _set_aside(watermark: Path | None) -> None:
+    """Rename the watermark of a store that is gone and was reset; it would refuse the new store."""
+    if watermark is None:
+        return
+    try:
+        watermark.replace(watermark.with_name(f"{watermark.name}.reset"))
+    except (FileNotFoundError, NotADirectoryError):
+        return
+    except OSError as error:
+        raise StorageUnavailable(f"{watermark} cannot be renamed: {error.strerror}") from error

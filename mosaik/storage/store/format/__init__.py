@@ -1,0 +1,3 @@
+"""format."""
+
+__all__: list[str] = []

@@ -1,0 +1,3 @@
+"""workload."""
+
+__all__: list[str] = []

@@ -1,0 +1,3 @@
+"""harness."""
+
+__all__: list[str] = []
