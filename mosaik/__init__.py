@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from mosaik.errors import GroupTerminated as GroupTerminated
     from mosaik.errors import MosaikError as MosaikError
     from mosaik.errors import NetworkError as NetworkError
-    from mosaik.errors import NumberTaken as NumberTaken
     from mosaik.errors import Offline as Offline
     from mosaik.errors import OutcomeUnknown as OutcomeUnknown
     from mosaik.errors import QueryOffline as QueryOffline
+    from mosaik.errors import SequenceConflict as SequenceConflict
     from mosaik.errors import SessionExpired as SessionExpired
     from mosaik.errors import SessionFull as SessionFull
     from mosaik.errors import StorageError as StorageError
@@ -53,7 +53,7 @@ __all__ = [
     "MosaikError",
     "Network",
     "NetworkError",
-    "NumberTaken",
+    "SequenceConflict",
     "Offline",
     "OutcomeUnknown",
     "PeerId",
@@ -89,7 +89,7 @@ _HOMES = {
     "MosaikError": _ERRORS,
     "Network": "mosaik.network",
     "NetworkError": _ERRORS,
-    "NumberTaken": _ERRORS,
+    "SequenceConflict": _ERRORS,
     "Offline": _ERRORS,
     "OutcomeUnknown": _ERRORS,
     "PeerId": _DIGEST,

@@ -131,7 +131,7 @@ class ConsensusSection(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     bootstrap_expect: int | None = None
     max_voters: int | None = None
     dead_voter_timeout: float | None = None
-    on_lost_history: Literal["block", "forget"] | None = None
+    on_state_loss: Literal["block", "forget"] | None = None
     leadership: Literal["normal", "reluctant", "observer"] | None = None
 
     def settings(self) -> dict[str, Any]:

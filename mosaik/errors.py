@@ -31,7 +31,7 @@
     │   │   ├── NoCommands            an empty batch
     │   │   ├── Offline               certainly not done; may be sent again
     │   │   └── OutcomeUnknown        done or not done; nobody here can tell
-    │   ├── NumberTaken               a session's number has been another command's; this one is not applied
+    │   ├── SequenceConflict               a session's number has been another command's; this one is not applied
     │   ├── SessionExpired            the replicas forgot the session; nothing of it is applied now
     │   ├── SessionFull               a number reserved long before has to be given first; not done
     │   ├── QueryError                carries ``query``
@@ -40,7 +40,7 @@
     │   ├── JoinConflict              this group is running here with other parts
     │   ├── GroupMismatch             a peer has other parameters or validators; carries ``differences``
     │   ├── LastVoter                 leaving would end the history
-    │   ├── HistoryLost               a majority of a volatile group forgot, or this store was rolled back
+    │   ├── ClusterLost               a majority of a volatile group forgot, or this store was rolled back
     │   └── GroupTerminated           the group has ended; ``__cause__`` says why
     └── InternalError                 a broken invariant: a bug in mosaik, please report it
 
@@ -66,7 +66,7 @@ __all__ = [
     "GroupError",
     "GroupMismatch",
     "GroupTerminated",
-    "HistoryLost",
+    "ClusterLost",
     "IdentityError",
     "InternalError",
     "InvalidBatch",
@@ -78,7 +78,7 @@ __all__ = [
     "NetworkError",
     "NoCommands",
     "Offline",
-    "NumberTaken",
+    "SequenceConflict",
     "OutcomeUnknown",
     "ProtocolViolation",
     "QueryError",
@@ -315,7 +315,7 @@ class OutcomeUnknown(CommandError):
     """The leader changed or fell silent in flight: the commands may or may not have been applied."""
 
 
-class NumberTaken(GroupError):
+class SequenceConflict(GroupError):
     """The number that a session's command was given under has been another command's; it was not applied."""
 
 
@@ -380,10 +380,10 @@ class GroupMismatch(GroupError):
 
 
 class LastVoter(GroupError):
-    """The only voter cannot leave: that would end the history. See ``leave(end_history=True)``."""
+    """The only voter cannot leave: that would end the history. See ``leave(end_cluster=True)``."""
 
 
-class HistoryLost(GroupError):
+class ClusterLost(GroupError):
     """This node takes no more commands, as a history is lost: a majority of a volatile group forgot what had
     been acknowledged, or this node's own store was rolled back."""
 

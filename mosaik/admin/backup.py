@@ -46,8 +46,8 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.entry import Damage, Entry, join_sealed, split_sealed
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.entry import Corruption, Entry, join_sealed, split_sealed
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import GroupLog
 
@@ -231,7 +231,7 @@ def _frame(kind: int, body: bytes) -> bytes:
     return _FRAME_HEAD.pack(len(body), crc32(rest), kind) + body
 
 
-def cut_head(head: LogHead, tail: Anchor) -> LogHead:
+def cut_head(head: LogHead, tail: LogId) -> LogHead:
     """What the log's head would be if the log ended there."""
     hard, index = head.hard_state, tail.index
 
@@ -241,9 +241,9 @@ def cut_head(head: LogHead, tail: Anchor) -> LogHead:
     hard = msgspec.structs.replace(
         hard,
         configs=tuple(at for at in hard.configs if at <= index),
-        founded=reached(hard.founded),
+        bootstrapped=reached(hard.bootstrapped),
         first_command=reached(hard.first_command),
-        dissolve=reached(hard.dissolve),
+        abandon=reached(hard.abandon),
     )
     starts = tuple(start for start in head.term_starts if start[0] <= index)
     return msgspec.structs.replace(head, hard_state=hard, tail=tail, term_starts=starts)
@@ -273,7 +273,7 @@ async def stream_backup(
     yield hashed(_frame(_HEAD, _heads.encode(head)))
     for log_head, log in logs:
         yield hashed(_frame(_LOG, _logs.encode(log_head)))
-        before = log_head.anchor
+        before = log_head.last_pruned
         while before.index < log_head.tail.index:
             run = await call(_reading(log, before.index + 1, log_head.tail.index))
             before = follow(before, run)
@@ -368,7 +368,7 @@ class _Reader:
         self._name = name
         self._digest = blake3()
         self._log: LogHead | None = None
-        self._end = Anchor()
+        self._end = LogId()
         self._count = 0
 
     def pieces(self) -> Iterator[Piece]:
@@ -382,7 +382,7 @@ class _Reader:
             if kind == _LOG:
                 self._finish_log()
                 self._log = head = self._decoded(_logs, body)
-                self._end = head.anchor
+                self._end = head.last_pruned
                 yield head
             elif kind == _ENTRIES:
                 yield self._run(body)
@@ -433,7 +433,7 @@ class _Reader:
             raise self._damaged("it holds entries of no log")
         try:
             run = split_sealed(body, first=self._end.index + 1)
-        except Damage as damage:
+        except Corruption as damage:
             raise self._damaged(damage.reason, damage.index) from damage
         try:
             self._end = follow(self._end, run)

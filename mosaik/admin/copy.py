@@ -22,9 +22,9 @@ import msgspec
 
 from mosaik.errors import CorruptEntry, StorageError, StorageMismatch
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import Anchor, HardState, SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.ids import short
-from mosaik.storage.contract import GroupLog, LogIdentity, StorageEnvironment
+from mosaik.storage.contract import GroupLog, LogIdentity, Store
 
 __all__ = [
     "LogHead",
@@ -50,7 +50,7 @@ Report = Callable[[int], None]
 
 
 def counting_from(start: int, report: Report) -> Callable[[int], None]:
-    """For what tells the index that it has reached, such as `StorageEnvironment.verify`."""
+    """For what tells the index that it has reached, such as `Store.verify`."""
 
     def reached(index: int) -> None:
         nonlocal start
@@ -73,15 +73,15 @@ class LogHead(msgspec.Struct, frozen=True, array_like=True):
 
     identity: LogIdentity
     hard_state: HardState
-    anchor: Anchor
-    tail: Anchor
+    last_pruned: LogId
+    tail: LogId
     term_starts: tuple[tuple[int, int], ...] = ()
     snapshot: SnapshotRef | None = None
 
     @property
     def count(self) -> int:
         """How many entries there are."""
-        return self.tail.index - self.anchor.index
+        return self.tail.index - self.last_pruned.index
 
 
 def read_head(identity: LogIdentity, log: GroupLog[Any]) -> LogHead:
@@ -106,7 +106,9 @@ def require_finished(heads: Sequence[LogHead], url: str) -> None:
     Raises:
         CorruptEntry: it is such a one.
     """
-    begun = [head for head in heads if head.hard_state.quarantine and not head.hard_state.history]
+    begun = [
+        head for head in heads if head.hard_state.quarantine and not head.hard_state.cluster_id
+    ]
     # All logs are begun at first, and made live at once at the end.
     together = len(heads) > 1 and all(head.hard_state.quarantine for head in heads)
     unfinished = [head for head in begun if head.count or together]
@@ -125,7 +127,7 @@ def good_head(identity: LogIdentity, log: GroupLog[Any]) -> LogHead:
     return LogHead(
         identity=identity,
         hard_state=log.hard_state,
-        anchor=log.anchor,
+        last_pruned=log.last_pruned,
         tail=log.tail,
         term_starts=tuple((first, term) for first, term in log.term_starts),
         snapshot=log.snapshot,
@@ -138,7 +140,7 @@ def read_entries(log: GroupLog[Any], head: LogHead) -> Iterator[list[Entry[Any]]
     Raises:
         CorruptEntry: one is damaged or missing, or does not continue the one before it.
     """
-    before = head.anchor
+    before = head.last_pruned
     while before.index < head.tail.index:
         run = log.get_range(before.index + 1, head.tail.index, limit=_SLICE)
         before = follow(before, run)
@@ -147,7 +149,7 @@ def read_entries(log: GroupLog[Any], head: LogHead) -> Iterator[list[Entry[Any]]
         raise CorruptEntry(before.index, "it is not the entry with which the log ends")
 
 
-def follow(before: Anchor, run: list[Entry[Any]]) -> Anchor:
+def follow(before: LogId, run: list[Entry[Any]]) -> LogId:
     """Where a log ends that ended at ``before``, once this run was added.
 
     Raises:
@@ -158,10 +160,10 @@ def follow(before: Anchor, run: list[Entry[Any]]) -> Anchor:
         raise CorruptEntry(before.index + 1, "it is missing")
     if first.previous != before.checksum or first.term < before.term:
         raise CorruptEntry(first.index, "it does not continue the entry before it")
-    return Anchor(last.term, last.index, last.checksum)
+    return LogId(last.term, last.index, last.checksum)
 
 
-def require_new(environment: StorageEnvironment) -> None:
+def require_new(environment: Store) -> None:
     """Refuses a store that holds logs.
 
     Raises:
@@ -176,15 +178,17 @@ def require_new(environment: StorageEnvironment) -> None:
         )
 
 
-def begin_log(environment: StorageEnvironment, head: LogHead) -> GroupLog[Any]:
+def begin_log(environment: Store, head: LogHead) -> GroupLog[Any]:
     """Makes a log in a store that has none of this group, or begins it again, quarantined for now.
 
     Raises:
         StorageError: the store refuses it.
     """
     log = environment.log(head.identity)
-    hard = HardState(store=head.hard_state.store, life=head.hard_state.life, quarantine=True)
-    log.write(WriteBatch(hard_state=hard, reset_to=head.anchor))
+    hard = HardState(
+        store=head.hard_state.store, incarnation=head.hard_state.incarnation, quarantine=True
+    )
+    log.write(WriteBatch(hard_state=hard, reset_to=head.last_pruned))
     return log
 
 
@@ -213,7 +217,7 @@ def complete_log(log: GroupLog[Any], head: LogHead) -> None:
     log.write(WriteBatch(hard_state=_quarantined(head).hard_state, snapshot=head.snapshot))
 
 
-def finish_logs(environment: StorageEnvironment, heads: Iterable[LogHead]) -> None:
+def finish_logs(environment: Store, heads: Iterable[LogHead]) -> None:
     """Ends the quarantine of complete logs, of all of them at once.
 
     Raises:
@@ -233,8 +237,8 @@ def _quarantined(head: LogHead) -> LogHead:
 
 
 def copy_log(
-    source: StorageEnvironment,
-    destination: StorageEnvironment,
+    source: Store,
+    destination: Store,
     identity: LogIdentity,
     report: Report | None = None,
 ) -> LogHead:
@@ -253,8 +257,8 @@ def copy_log(
 
 
 def require_equal(
-    source: StorageEnvironment,
-    destination: StorageEnvironment,
+    source: Store,
+    destination: Store,
     identity: LogIdentity,
     report: Report | None = None,
 ) -> None:
@@ -281,7 +285,7 @@ def require_equal(
     for one, other in pairs:
         done += 1
         if one is None or other is None or one.sealed != other.sealed:
-            where = heads[0].anchor.index + done
+            where = heads[0].last_pruned.index + done
             raise _difference(identity, f"entry {where} is not the same", destination)
         if report is not None and done % 4096 == 0:
             report(4096)
@@ -289,7 +293,7 @@ def require_equal(
         report(done % 4096)
 
 
-def _difference(identity: LogIdentity, what: str, environment: StorageEnvironment) -> StorageError:
+def _difference(identity: LogIdentity, what: str, environment: Store) -> StorageError:
     return StorageError(
         f"the copy of group {short(identity.group)} differs from its source: {what}; do not use it",
         url=environment.describe().url,

@@ -12,7 +12,7 @@ from pwd import getpwuid
 from shlex import quote
 
 from mosaik.errors import ConfigError, StorageUnavailable
-from mosaik.storage.contract import StorageEnvironment
+from mosaik.storage.contract import Store
 from mosaik.storage.registry import examine_storage, load_plugin, open_existing
 from mosaik.storage.store.pool import SharedEnvironment
 from mosaik.storage.store.store import EngineEnvironment
@@ -24,7 +24,7 @@ __all__ = ["engine_of", "opened_closed", "require_its_user"]
 @contextmanager
 def opened_closed(
     where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None
-) -> Generator[StorageEnvironment]:
+) -> Generator[Store]:
     """A store that nobody has open, open for the time of a block.
 
     Raises:
@@ -68,7 +68,7 @@ def require_its_user(
     )
 
 
-def engine_of(environment: StorageEnvironment) -> EngineEnvironment:
+def engine_of(environment: Store) -> EngineEnvironment:
     """The environment over an engine behind this handle: what can be looked into and mended.
 
     Raises:

@@ -10,12 +10,12 @@ from __future__ import annotations
 from mosaik.admin.offline import engine_of
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import short
-from mosaik.storage.contract import LogIdentity, StorageEnvironment
+from mosaik.storage.contract import LogIdentity, Store
 
 __all__ = ["rebind"]
 
 
-def rebind(environment: StorageEnvironment, identity: LogIdentity) -> LogIdentity:
+def rebind(environment: Store, identity: LogIdentity) -> LogIdentity:
     """Gives the log that has this identity's key the rest of this identity.
 
     Interrupted at any moment, the log is whole under the old identity or under the new one.

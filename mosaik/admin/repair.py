@@ -16,7 +16,7 @@ from mosaik.admin.copy import Report, counting_from
 from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.errors import CorruptEntry
 from mosaik.storage.contract import LogIdentity
-from mosaik.storage.engine import ROW_SIZE
+from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.store.store import EngineEnvironment
 from mosaik.storage.store.verify import Finding, find_damage_in_look
 from mosaik.storage.url import StorageURL
@@ -105,14 +105,14 @@ class _Log:
 
     def _read(self) -> list[Finding]:
         look = self._engine.look(self._group)
-        return [*find_damage_in_look(look, counting_from(look.log.anchor.index, self._report))]
+        return [*find_damage_in_look(look, counting_from(look.log.last_pruned.index, self._report))]
 
     def _fill(self, gap: int, other: _Log) -> bool:
-        first = self._engine.first_damaged(self._identity, gap)
-        limit = ROW_SIZE
+        first = self._engine.first_corrupt(self._identity, gap)
+        limit = SEGMENT_SIZE
         while limit <= _LONGEST:
-            lent = other._engine.lend(other._identity, first, limit)
-            if self._engine.mend(self._identity, lent):
+            lent = other._engine.read_for_repair(other._identity, first, limit)
+            if self._engine.repair(self._identity, lent):
                 return True
             if sum(len(entry.sealed) for entry in lent) < limit:
                 break  # that is all it has

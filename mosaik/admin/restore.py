@@ -31,7 +31,7 @@ from mosaik.admin.backup import read_runs
 from mosaik.admin.copy import LogHead, Report, begin_log, complete_log, fill_log
 from mosaik.errors import ConfigError
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import Anchor, HardState
+from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.membership import (
     Configuration,
@@ -41,15 +41,15 @@ from mosaik.primitives.membership import (
     configuration_codec,
     next_store_id,
 )
-from mosaik.storage.contract import LogIdentity, StorageEnvironment
+from mosaik.storage.contract import LogIdentity, Store
 from mosaik.storage.store.batch import STORE_ID_SIZE
 
-__all__ = ["found_anew", "is_founded", "reborn", "restore_log"]
+__all__ = ["found_anew", "is_bootstrapped", "reborn", "restore_log"]
 
 
-def is_founded(head: LogHead) -> bool:
+def is_bootstrapped(head: LogHead) -> bool:
     """Whether the log certainly belongs to a founded history, so that it may hold what was acknowledged."""
-    return bool(head.hard_state.history) and 0 < head.hard_state.founded <= head.tail.index
+    return bool(head.hard_state.cluster_id) and 0 < head.hard_state.bootstrapped <= head.tail.index
 
 
 def reborn(head: LogHead, peer: bytes, replaces: bytes = b"") -> LogHead:
@@ -62,19 +62,21 @@ def reborn(head: LogHead, peer: bytes, replaces: bytes = b"") -> LogHead:
     identity = LogIdentity(
         group=head.identity.group, peer=peer, key=head.identity.key, parts=head.identity.parts
     )
-    if not is_founded(head):
-        pristine = HardState(store=store, dissolved=old.dissolved)
-        return LogHead(identity=identity, hard_state=pristine, anchor=Anchor(), tail=Anchor())
+    if not is_bootstrapped(head):
+        pristine = HardState(store=store, abandoned=old.abandoned)
+        return LogHead(identity=identity, hard_state=pristine, last_pruned=LogId(), tail=LogId())
     hard_state = HardState(
         term=old.term,
         store=store,
-        history=old.history,
+        cluster_id=old.cluster_id,
         configs=old.configs,
-        founded=old.founded,
+        bootstrapped=old.bootstrapped,
         first_command=old.first_command,
-        dissolve=old.dissolve,
-        dissolved=old.dissolved,
-        floors=tuple((replica, seen) for replica, seen in old.floors if replica.peer != peer),
+        abandon=old.abandon,
+        abandoned=old.abandoned,
+        acked_positions=tuple(
+            (replica, seen) for replica, seen in old.acked_positions if replica.peer != peer
+        ),
     )
     return msgspec.structs.replace(head, identity=identity, hard_state=hard_state)
 
@@ -93,36 +95,39 @@ def found_anew(head: LogHead, time_ms: int) -> tuple[LogHead, Entry[bytes]]:
         ConfigError: the log's history was not founded, or was being dissolved into another.
     """
     hard, end = head.hard_state, head.tail
-    if not is_founded(head):
+    if not is_bootstrapped(head):
         raise ConfigError(
             "the log's history was never founded, so there is nothing to begin a new one with; restore it "
             "without a new history, or start the node with an empty store"
         )
-    if hard.dissolve:
+    if hard.abandon:
         raise ConfigError(
             "the log's history was being dissolved into another, which is where its node belongs; restore "
             "it without a new history"
         )
-    me = Replica(head.identity.peer, hard.store, hard.life)
+    me = Replica(head.identity.peer, hard.store, hard.incarnation)
     # The only initial voter is durable, so the new cluster is durable whatever the old one was.
     alone = Configuration((Member(me, Role.VOTER, joined=end.index + 1),))
     payload = configuration_codec.encode(alone)
     entry = seal(EntryKind.CONFIG, end.index + 1, end.term, time_ms, payload, end.checksum)
-    history = Digest.hash(b"mosaik-history-restored", hard.history, me.peer, me.store)
+    cluster_id = Digest.hash(b"mosaik-history-restored", hard.cluster_id, me.peer, me.store)
     hard_state = msgspec.structs.replace(
-        hard, history=bytes(history), configs=(*hard.configs[-1:], entry.index), floors=()
+        hard,
+        cluster_id=bytes(cluster_id),
+        configs=(*hard.configs[-1:], entry.index),
+        acked_positions=(),
     )
-    tail = Anchor(entry.term, entry.index, entry.checksum)
+    tail = LogId(entry.term, entry.index, entry.checksum)
     return msgspec.structs.replace(head, hard_state=hard_state, tail=tail), entry
 
 
 def restore_log(
-    environment: StorageEnvironment,
+    environment: Store,
     backup: Path,
     head: LogHead,
     peer: bytes,
     *,
-    new_history: bool = False,
+    new_cluster: bool = False,
     replaces: bytes = b"",
     report: Report | None = None,
 ) -> LogHead:
@@ -132,7 +137,7 @@ def restore_log(
         backup: the file, which was found good.
         head: the log's, as it stands there.
         peer: the node that the store belongs to.
-        new_history: found it anew, with this replica as its only voter.
+        new_cluster: found it anew, with this replica as its only voter.
         replaces: see `reborn`.
         report: is called with the number of entries written since the last call.
 
@@ -143,12 +148,12 @@ def restore_log(
         ConfigError: it cannot begin a new history. StorageError: the store refuses it.
     """
     made = reborn(head, peer, replaces)
-    if new_history:
+    if new_cluster:
         found_anew(made, 0)  # what is wrong with that is said before anything is written
     log = begin_log(environment, made)
     if made.count:
         fill_log(log, read_runs(backup, head), report)
-    if new_history:
+    if new_cluster:
         last = log.get(made.tail.index)
         made, entry = found_anew(made, last.time_ms if last else 0)
         log.append([entry])

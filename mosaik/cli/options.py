@@ -16,7 +16,7 @@ import click
 from mosaik.cli.node.run import load_config
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import short
-from mosaik.storage.contract import Capability, StorageEnvironment
+from mosaik.storage.contract import Capability, Store
 
 __all__ = [
     "QUARANTINED",
@@ -93,7 +93,7 @@ def unfinished(url: str) -> Generator[None]:
         raise
 
 
-def require_durable(environment: StorageEnvironment) -> None:
+def require_durable(environment: Store) -> None:
     """Refuses a destination that forgets.
 
     Raises:

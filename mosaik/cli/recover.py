@@ -127,7 +127,7 @@ def _end_of(made: RecoveryPlan) -> tuple[int, int]:
 
 
 def _lines(made: RecoveryPlan) -> Iterator[str]:
-    yield f"group {made.group[:10]}, history {made.history[:10]}"
+    yield f"group {made.group[:10]}, history {made.cluster_id[:10]}"
     rows: list[tuple[object, ...]] = [
         ("node", "last entry", "voter", "what becomes of it", "store")
     ]
@@ -170,7 +170,7 @@ def _lines(made: RecoveryPlan) -> Iterator[str]:
 @recover.command()
 @click.argument("urls", nargs=-1, required=True)
 @json_option
-def mend(urls: tuple[str, ...], as_json: bool) -> None:
+def repair(urls: tuple[str, ...], as_json: bool) -> None:
     """Put damaged entries back into the stores at URLS, from those among them that can read these.
 
     An entry is put back only where that very entry stood. Ends with status 1 if something is left damaged.

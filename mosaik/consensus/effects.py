@@ -88,15 +88,15 @@ class Done(msgspec.Struct, frozen=True, gc=False):
 class Notice(StrEnum):
     """What an operator or an application wants to hear of."""
 
-    FOUNDED = "founded"
+    BOOTSTRAPPED = "bootstrapped"
     JOINED = "joined"
     LEFT = "left"
     CONFIGURATION = "configuration"
     QUORUM_LOST = "quorum lost"
     QUORUM_RESTORED = "quorum restored"
-    DISSOLVED = "dissolved"
-    DIVERGENT_HISTORY = "divergent history"
-    HISTORY_LOST = "history lost"
+    ABANDONED = "abandoned"
+    DIVERGENT_CLUSTER = "divergent history"
+    CLUSTER_LOST = "history lost"
     STORE_ROLLED_BACK = "store rolled back"
     QUARANTINED = "quarantined"
     SUSPECT_TAIL = "suspect tail"
@@ -158,8 +158,8 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     commit: int
     applicable: int
     last: int
-    history: bytes
-    founded: bool
+    cluster_id: bytes
+    bootstrapped: bool
     online: bool
     configuration: Configuration
     role: str

@@ -9,7 +9,7 @@ import msgspec
 
 from mosaik.consensus.messages import Envelope
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import Anchor, HardState
+from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.membership import Configuration
 
 __all__ = [
@@ -46,8 +46,8 @@ class Recovered(msgspec.Struct, frozen=True, kw_only=True):
 
     peer: bytes
     hard_state: HardState
-    anchor: Anchor = Anchor()
-    tail: Anchor = Anchor()
+    last_pruned: LogId = LogId()
+    tail: LogId = LogId()
     term_starts: Sequence[tuple[int, int]] = ()
     configurations: Sequence[tuple[int, Configuration]] = ()
     newest: Sequence[Entry[Any]] = ()
@@ -132,7 +132,7 @@ class Leave(msgspec.Struct, frozen=True):
 
     token: int
     replica_of: bytes | None = None
-    end_history: bool = False
+    end_cluster: bool = False
 
 
 class Gate(msgspec.Struct, frozen=True):

@@ -13,8 +13,8 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.hard_state import Anchor
-from mosaik.primitives.membership import Attempt, Member, Replica
+from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.membership import BootstrapProposal, Member, Replica
 from mosaik.primitives.position import Count, Cursor
 
 __all__ = [
@@ -23,9 +23,9 @@ __all__ = [
     "AppendReply",
     "Body",
     "ClientClass",
-    "DissolvedNotice",
+    "AbandonedNotice",
     "Envelope",
-    "HistoryInfo",
+    "ClusterInfo",
     "InstallSnapshot",
     "JoinReply",
     "JoinRequest",
@@ -49,7 +49,7 @@ __all__ = [
 
 
 #: The id of a history, where none other will do: an empty one would sort below all others.
-HistoryId = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
+ClusterId = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 
 
 class Phase(IntEnum):
@@ -83,7 +83,7 @@ class Body(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
 class Status(Body, frozen=True, tag=1):
     """What a replica says of itself: at bonding, on change, and with each refusal.
 
-    ``founded`` means that the founding is committed, as far as this replica knows. ``asks`` is a nonce that
+    ``bootstrapped`` means that the founding is committed, as far as this replica knows. ``asks`` is a nonce that
     the receiver sends back as ``echo``: its status is then newer than the question. ``quarantined`` says
     that the replica takes no part any more. ``damaged`` is the first index of a damaged tail, which ends at
     ``last``; 0 without one. ``bootstrap_expect`` is the replica's own setting. ``departed`` are the members
@@ -93,14 +93,14 @@ class Status(Body, frozen=True, tag=1):
     phase: Phase
     term: Count
     last: Cursor
-    founded: bool
+    bootstrapped: bool
     has_client: bool
     leader: Replica | None
     observer: bool
     volatile: bool
     reluctance: int
     member: bool
-    dissolved: tuple[tuple[bytes, bytes], ...] = ()
+    abandoned: tuple[tuple[bytes, bytes], ...] = ()
     lost: bool = False
     asks: int = 0
     echo: int = 0
@@ -113,7 +113,7 @@ class Status(Body, frozen=True, tag=1):
 class Propose(Body, frozen=True, tag=2):
     """Asks a founder to accept an attempt, or to say that it never will."""
 
-    attempt: Attempt
+    attempt: BootstrapProposal
     giving_up: bool = False
 
 
@@ -122,14 +122,14 @@ class ProposeVerdict(IntEnum):
 
     ACCEPTED = 0
     DEAD = 1
-    DISSOLVED = 2
+    ABANDONED = 2
     BUSY = 3
 
 
 class ProposeReply(Body, frozen=True, tag=3):
     """A founder's answer; ``ACCEPTED`` is its vote for the proposer in term 1 as well."""
 
-    history: HistoryId
+    cluster_id: ClusterId
     verdict: ProposeVerdict
     into: bytes = b""
 
@@ -169,11 +169,11 @@ class AppendEntries(Body, frozen=True, tag=6):
     """
 
     term: Count
-    previous: Anchor
+    previous: LogId
     entries: bytes
     commit: Count
     round: Count
-    floors: tuple[tuple[Replica, Cursor], ...] = ()
+    acked_positions: tuple[tuple[Replica, Cursor], ...] = ()
     time_ms: Count = 0
 
 
@@ -197,7 +197,7 @@ class InstallSnapshot(Body, frozen=True, tag=8):
     """One chunk of a snapshot (§5). The state transfer that sends it is not built yet."""
 
     term: Count
-    anchor: Anchor
+    last_pruned: LogId
     offset: Count
     data: bytes
     done: bool
@@ -230,13 +230,13 @@ class ReadIndexReply(Body, frozen=True, tag=12):
     leader: Replica | None = None
 
 
-class HistoryInfo(Body, frozen=True, tag=13):
+class ClusterInfo(Body, frozen=True, tag=13):
     """From a leader to the leader of another history. ``confirmed``: by a quorum, just now.
     ``volatile``: the kind of its group."""
 
-    history: HistoryId
+    cluster_id: ClusterId
     term: Count
-    founded: bool
+    bootstrapped: bool
     confirmed: bool
     client: ClientClass
     volatile: bool = False
@@ -279,13 +279,13 @@ class RolledBack(Body, frozen=True, tag=18):
     """Tells a replica that its store claims less than it once showed: what it acknowledged, and its life."""
 
     seen: Cursor
-    life: Count
+    incarnation: Count
 
 
-class DissolvedNotice(Body, frozen=True, tag=19):
-    """``history`` was dissolved; ``into`` names where its members go, empty for nowhere."""
+class AbandonedNotice(Body, frozen=True, tag=19):
+    """``cluster_id`` was dissolved; ``into`` names where its members go, empty for nowhere."""
 
-    history: HistoryId
+    cluster_id: ClusterId
     into: bytes
 
 
@@ -302,13 +302,13 @@ AnyBody = (
     | TimeoutNow
     | ReadIndex
     | ReadIndexReply
-    | HistoryInfo
+    | ClusterInfo
     | JoinRequest
     | JoinReply
     | LeaveRequest
     | LeaveReply
     | RolledBack
-    | DissolvedNotice
+    | AbandonedNotice
 )
 
 
@@ -316,7 +316,7 @@ class Target(NamedTuple):
     """The store and life a message is for; empty for whoever this peer is now."""
 
     store: bytes
-    life: Count
+    incarnation: Count
 
 
 class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -329,7 +329,7 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
         body: what is said.
     """
 
-    history: bytes
+    cluster_id: bytes
     sender: Replica
     target: Target
     body: AnyBody

@@ -22,7 +22,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
         reluctance: multiplies this replica's own election timers and its bootstrap delay; 1 is normal.
         observer: it never becomes a voter.
         volatile: its store does not outlive its process.
-        forget_lost_history: on a lost volatile history, start over instead of blocking. Used only while the
+        reset_on_state_loss: on a lost volatile history, start over instead of blocking. Used only while the
             log holds no value.
         window: unacknowledged AppendEntries messages a follower may have in flight.
         message_bytes: sealed bytes in one AppendEntries, unless one entry is larger.
@@ -43,7 +43,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     reluctance: int = 1
     observer: bool = False
     volatile: bool = False
-    forget_lost_history: bool = False
+    reset_on_state_loss: bool = False
     window: int = 64
     message_bytes: int = 256 * 1024
     write_bytes: int = 256 * 1024
@@ -51,7 +51,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     tail_bytes: int = 16 * 1024 * 1024
 
     @property
-    def genesis_timeout(self) -> float:
+    def bootstrap_timeout(self) -> float:
         """How long an attempt or a join may take before it is given up."""
         return max(self.bootstrap_delay, 2 * self.election_timeout)
 

@@ -24,7 +24,7 @@ from typing import Any, Final, assert_never
 from mosaik.consensus import messages
 from mosaik.consensus.effects import Accepted, Effects, Notice, Refused, View
 from mosaik.consensus.faults import corrupt_tail as suspect
-from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.faults import volatile as lost
 from mosaik.consensus.inputs import (
     Bonded,
@@ -47,7 +47,7 @@ from mosaik.consensus.membership import join as joining
 from mosaik.consensus.membership import leave as leaving
 from mosaik.consensus.membership import merge as histories
 from mosaik.consensus.membership import reconfigure as changes
-from mosaik.consensus.messages import DissolvedNotice, Envelope, Status, Target
+from mosaik.consensus.messages import AbandonedNotice, Envelope, Status, Target
 from mosaik.consensus.parameters import Parameters
 from mosaik.consensus.raft import election, readiness
 from mosaik.consensus.raft import follower as following
@@ -88,13 +88,13 @@ _HANDLERS: Final[dict[type, Callable[[Core, Replica, Any], None]]] = {
     messages.TimeoutNow: election.on_timeout_now,
     messages.ReadIndex: reads.on_read_index,
     messages.ReadIndexReply: reads.on_read_index_reply,
-    messages.HistoryInfo: histories.on_history_info,
+    messages.ClusterInfo: histories.on_cluster_info,
     messages.JoinRequest: changes.on_join_request,
     messages.JoinReply: joining.on_join_reply,
     messages.LeaveRequest: changes.on_leave_request,
     messages.LeaveReply: leaving.on_leave_reply,
-    messages.RolledBack: floors.on_rolled_back,
-    messages.DissolvedNotice: histories.on_dissolved,
+    messages.RolledBack: acked_positions.on_rolled_back,
+    messages.AbandonedNotice: histories.on_abandoned,
 }
 
 
@@ -136,8 +136,8 @@ class Consensus:
             applicable=min(core.commit, core.log.stable),
             last=core.log.last.index,
             last_term=core.log.last.term,
-            history=core.history,
-            founded=0 < core.marks.founded <= core.commit,
+            cluster_id=core.cluster_id,
+            bootstrapped=0 < core.marks.bootstrapped <= core.commit,
             online=core.is_leader or (core.online and core.leader is not None),
             configuration=core.configuration,
             role=core.standing.value,
@@ -251,24 +251,24 @@ def _receive(core: Core, envelope: Envelope) -> None:
         elif not isinstance(body, messages.RolledBack):
             core.send_peer(sender.peer, status_of(core))
         return
-    if envelope.target.store and envelope.target != Target(core.me.store, core.me.life):
+    if envelope.target.store and envelope.target != Target(core.me.store, core.me.incarnation):
         if isinstance(body, messages.Propose):
             # It cites an earlier life of this store: that is answered with a proof.
             genesis.on_propose(core, sender, body)
         else:
             core.send_peer(sender.peer, status_of(core))
         return
-    if isinstance(body, RAFT) and envelope.history != core.history:
-        into = core.dissolved.get(envelope.history)
+    if isinstance(body, RAFT) and envelope.cluster_id != core.cluster_id:
+        into = core.abandoned.get(envelope.cluster_id)
         if into is not None:
-            core.send_peer(sender.peer, DissolvedNotice(envelope.history, into))
+            core.send_peer(sender.peer, AbandonedNotice(envelope.cluster_id, into))
         core.send_peer(sender.peer, status_of(core))
         return
     leaves = isinstance(body, messages.LeaveRequest)
-    if isinstance(body, RAFT) and floors.doubtful(core, sender) and not leaves:
+    if isinstance(body, RAFT) and acked_positions.doubtful(core, sender) and not leaves:
         # Nothing that it says is counted and nothing that it asks is granted, but to go: it may lack what it
         # confirmed. It is wrong to doubt it if an old status came late; then it says so.
-        floors.object_to(core, sender)
+        acked_positions.object_to(core, sender)
         return
     handler = _HANDLERS.get(type(body))
     if handler is not None:
@@ -280,22 +280,22 @@ def _on_status(core: Core, envelope: Envelope, status: Status) -> None:
     known = neighbour.replica
     neighbour.status, neighbour.heard = status, core.now
     neighbour.replica = envelope.sender
-    neighbour.history = envelope.history
+    neighbour.cluster_id = envelope.cluster_id
     neighbour.echo = status.echo or neighbour.echo
     genesis.on_status(core, envelope.sender, status)
     if status.asks:
         core.send_peer(envelope.sender.peer, status_of(core, echo=status.asks))
-    floors.check(core, envelope.sender, status, envelope.history)
-    into = core.dissolved.get(envelope.history)
+    acked_positions.check(core, envelope.sender, status, envelope.cluster_id)
+    into = core.abandoned.get(envelope.cluster_id)
     if into is not None:
-        core.send_peer(envelope.sender.peer, DissolvedNotice(envelope.history, into))
-    for history, onward in status.dissolved:
-        histories.on_dissolved(core, envelope.sender, DissolvedNotice(history, onward))
-    if core.attempt is not None and not core.founded and known != envelope.sender:
+        core.send_peer(envelope.sender.peer, AbandonedNotice(envelope.cluster_id, into))
+    for cluster_id, onward in status.abandoned:
+        histories.on_abandoned(core, envelope.sender, AbandonedNotice(cluster_id, onward))
+    if core.attempt is not None and not core.bootstrapped and known != envelope.sender:
         genesis.propose_to_all(core)
     departures.on_status(core, status)
     if known is None:
-        departures.on_return(core, envelope.sender, envelope.history, status)
+        departures.on_return(core, envelope.sender, envelope.cluster_id, status)
     lost.consider(core)
     changes.next_change(core)  # whoever came back as somebody new may be gone again in a moment
 
@@ -333,8 +333,8 @@ def _resubmit(core: Core) -> None:
 def _dissolve_fetched(core: Core, fetched: Fetched) -> None:
     core.dissolve_fetch = 0
     for entry in fetched.entries:
-        committed = entry.index == core.marks.dissolve <= core.commit
-        if committed and entry.kind is EntryKind.DISSOLVE:
+        committed = entry.index == core.marks.abandon <= core.commit
+        if committed and entry.kind is EntryKind.ABANDON:
             histories.end(core, entry.payload)
 
 
@@ -385,14 +385,14 @@ def _deadline(core: Core) -> float:
         bool(core.leave_tokens)
         or bool(core.remote_removals)
         or core.pristine
-        or not core.founded
+        or not core.bootstrapped
         or core.configuration.find(core.me) is None
     )
     if waiting:
         due = min(due, core.now + p.heartbeat_interval / 2)
     elif not core.is_leader:
         # Somebody removed while away is spoken to by nobody: it has to wake up by itself to notice.
-        silent = core.included + p.genesis_timeout
+        silent = core.included + p.bootstrap_timeout
         due = min(due, silent if silent > core.now else core.now + p.heartbeat_interval / 2)
     if core.loss is not None:
         due = min(due, core.loss.due)

@@ -27,7 +27,7 @@ from mosaik.groups.runtime.log.open import StorageChoice
 from mosaik.machines.machine import StateMachine
 from mosaik.machines.noop import NoOp
 from mosaik.primitives.encoding.declared_types import require_encodable, require_round_trip
-from mosaik.storage.contract import GroupLog, StorageEnvironment
+from mosaik.storage.contract import GroupLog, Store
 from mosaik.storage.protocol import Storage
 from mosaik.tickets.validator import TicketValidator, class_of, signature_of
 
@@ -202,7 +202,7 @@ class MachineStage(_Joinable[C, Q, R]):
 
     def with_log_storage(
         self,
-        storage: str | Storage[C] | StorageEnvironment | GroupLog[C],
+        storage: str | Storage[C] | Store | GroupLog[C],
         *,
         allow_volatile: bool = False,
     ) -> StorageStage[C, Q, R]:

@@ -101,7 +101,7 @@ class ConsensusConfig:
     """The parameters of a group's consensus.
 
     The first eight are part of the group id, so every member must use the same values. ``max_voters`` and
-    ``on_lost_history`` are recorded in the log at bootstrap, and every member follows the log. The others
+    ``on_state_loss`` are recorded in the log at bootstrap, and every member follows the log. The others
     may differ between nodes. Times are kept as seconds.
 
     Attributes:
@@ -120,7 +120,7 @@ class ConsensusConfig:
             bootstrap addresses does not bootstrap alone.
         max_voters: at most so many members vote; the rest learn.
         dead_voter_timeout: while this node leads, it replaces a voter that is silent for so long.
-        on_lost_history: what a group on memory storage does when a majority forgot: ``"block"``
+        on_state_loss: what a group on memory storage does when a majority forgot: ``"block"``
             refuses writes until somebody decides; ``"forget"`` starts a new history, as a cache may.
         leadership: how gladly this node leads.
     """
@@ -136,7 +136,7 @@ class ConsensusConfig:
     bootstrap_expect: int | None
     max_voters: int
     dead_voter_timeout: float
-    on_lost_history: Literal["block", "forget"]
+    on_state_loss: Literal["block", "forget"]
     leadership: LeadershipPreference
 
     def __init__(
@@ -153,7 +153,7 @@ class ConsensusConfig:
         bootstrap_expect: int | None = None,
         max_voters: int = 5,
         dead_voter_timeout: Seconds = 60.0,
-        on_lost_history: Literal["block", "forget"] = "block",
+        on_state_loss: Literal["block", "forget"] = "block",
         leadership: LeadershipPreference | None = None,
     ) -> None:
         """Every default is that of the table in ``docs/groups.md``.
@@ -180,7 +180,7 @@ class ConsensusConfig:
             "bootstrap_expect": bootstrap_expect,
             "max_voters": _whole("max_voters", max_voters, 1, 1000),
             "dead_voter_timeout": seconds("dead_voter_timeout", dead_voter_timeout, least=0.001),
-            "on_lost_history": on_lost_history,
+            "on_state_loss": on_state_loss,
             "leadership": _preference(leadership),
         }
         for name, value in values.items():
@@ -209,10 +209,8 @@ class ConsensusConfig:
                 f"bootstrap_expect ({self.bootstrap_expect}) may not exceed max_voters "
                 f"({self.max_voters}): every founder votes"
             )
-        if self.on_lost_history not in ("block", "forget"):
-            raise ConfigError(
-                f'on_lost_history is "block" or "forget", not {self.on_lost_history!r}'
-            )
+        if self.on_state_loss not in ("block", "forget"):
+            raise ConfigError(f'on_state_loss is "block" or "forget", not {self.on_state_loss!r}')
 
     @classmethod
     def default(cls) -> Self:
@@ -285,7 +283,7 @@ class ConsensusConfig:
             reluctance=preference.factor if isinstance(preference, Reluctant) else 1,
             observer=isinstance(preference, Observer),
             volatile=volatile,
-            forget_lost_history=self.on_lost_history == "forget",
+            reset_on_state_loss=self.on_state_loss == "forget",
             # A follower verifies a message at once: this much takes it one or two milliseconds.
             message_bytes=32 * 1024,
         )
@@ -348,9 +346,9 @@ class ConsensusConfigBuilder:
         """Sets the silence after which a learner replaces a voter. Default: 60 s."""
         return self._with("dead_voter_timeout", value)
 
-    def with_on_lost_history(self, value: Literal["block", "forget"]) -> Self:
+    def with_on_state_loss(self, value: Literal["block", "forget"]) -> Self:
         """Sets what a volatile group does when a majority lost its state. Default: ``"block"``."""
-        return self._with("on_lost_history", value)
+        return self._with("on_state_loss", value)
 
     def build(self) -> ConsensusConfig:
         """The configuration with these settings, and defaults for the others.

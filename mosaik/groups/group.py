@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
 from mosaik.admin.backup import write_backup
-from mosaik.errors import ConfigError, GroupTerminated, HistoryLost, NoCommands
+from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, NoCommands
 from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.results import Consistency, Pending
@@ -122,7 +122,7 @@ class Group(Generic[C, Q, R]):
         Raises:
             CodecError: the command is not one that the machine knows, or it is too long or too deep.
             Offline: certainly not done. OutcomeUnknown: done or not done.
-            HistoryLost: the group forgot what it had acknowledged and refuses writes, or this node's store
+            ClusterLost: the group forgot what it had acknowledged and refuses writes, or this node's store
                 was rolled back.
         """
         return self._give([command], many=False, feed=False)
@@ -165,12 +165,12 @@ class Group(Generic[C, Q, R]):
         self._require_open()
         view = self._replica.view
         if view is not None and view.lost:
-            raise HistoryLost(
+            raise ClusterLost(
                 "a majority of this group's volatile stores forgot its history, so it takes no more "
                 "commands; restart the node to forget it too"
             )
         if view is not None and view.quarantined:
-            raise HistoryLost(
+            raise ClusterLost(
                 "this node's store was rolled back, as by a restored backup, so it takes no part in the "
                 "group any more; close the group and start over with a new store (`mosaik log reset`)"
             )
@@ -205,7 +205,7 @@ class Group(Generic[C, Q, R]):
 
         Raises:
             ConfigError: there is one of the two without the other.
-            HistoryLost: the group forgot what it had acknowledged and refuses writes, or this node's store
+            ClusterLost: the group forgot what it had acknowledged and refuses writes, or this node's store
                 was rolled back.
         """
         if (id is None) != (next is None):
@@ -308,11 +308,11 @@ class Group(Generic[C, Q, R]):
         self._require_open()
         await self._running.remove(peer)
 
-    async def leave(self, *, end_history: bool = False) -> None:
+    async def leave(self, *, end_cluster: bool = False) -> None:
         """Leaves the group for good: this node's replica is removed and its log forgotten.
 
         Args:
-            end_history: leave even as the only voter, and with it end the history and all it holds.
+            end_cluster: leave even as the only voter, and with it end the history and all it holds.
 
         Raises:
             LastVoter: this is the only voter; the group goes on here. OutcomeUnknown: no leader answered; the
@@ -321,7 +321,7 @@ class Group(Generic[C, Q, R]):
             StorageUnavailable: the replica was removed, and its store failed before the log was forgotten.
         """
         self._require_open()
-        await self._running.leave(end_history=end_history)
+        await self._running.leave(end_cluster=end_cluster)
         self._open = False
         self._running.handles -= 1
 

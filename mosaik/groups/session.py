@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 from mosaik.errors import (
     ConfigError,
     GroupError,
-    NumberTaken,
     Offline,
     OutcomeUnknown,
+    SequenceConflict,
     SessionExpired,
     SessionFull,
 )
@@ -108,12 +108,12 @@ class Session(Generic[C, Q, R]):
             SessionExpired: replicas have forgotten the session.
             SessionFull: certainly not done; a number that was reserved long before has to be given first.
             Offline: the time passed before there was room among the commands under way: certainly not done.
-            NumberTaken: another command was given under this number before; this one was not applied.
+            SequenceConflict: another command was given under this number before; this one was not applied.
             OutcomeUnknown: the time passed, and the command may be given again under its number; or it has
                 a number that the session had an answer for.
             CodecError: the command is not one that the machine knows, or it is too long.
             ConfigError: no session has such a number.
-            HistoryLost: this node takes no more commands. GroupTerminated: the group ended on it.
+            ClusterLost: this node takes no more commands. GroupTerminated: the group ended on it.
         """
         if self._closed:
             raise SessionExpired(f"session {self.id} was closed")
@@ -141,7 +141,7 @@ class Session(Generic[C, Q, R]):
                 self._require_near(self._next)
                 try:
                     return await self._numbered(command, payload, self.reserve(), until, new=True)
-                except NumberTaken:
+                except SequenceConflict:
                     continue  # another process has gone on with the session
         finally:
             self._room.release()
@@ -214,7 +214,7 @@ class Session(Generic[C, Q, R]):
                     self._next = beyond(answer.floor)
                     self._reserved.clear()  # all of them are past
                 if new:
-                    raise NumberTaken(
+                    raise SequenceConflict(
                         f"session {self.id} has gone past the number of a new command"
                     )
                 raise OutcomeUnknown(
@@ -223,7 +223,7 @@ class Session(Generic[C, Q, R]):
                     [command],
                 )
             if isinstance(answer, Taken):
-                raise NumberTaken(
+                raise SequenceConflict(
                     f"command {number} of session {self.id} was another one; this one was not applied"
                 )
             assert isinstance(answer, Expired), answer

@@ -17,7 +17,7 @@ import mosaik
 from mosaik.admin.backup import BackupHead, cut_head, stream_backup
 from mosaik.admin.copy import LogHead, read_head
 from mosaik.errors import StorageUnavailable
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 
 if TYPE_CHECKING:
     from mosaik.groups.runtime.lifecycle import RunningGroup
@@ -39,7 +39,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
 
     peer: str
     store: str
-    life: int
+    incarnation: int
     role: str
     volatile: bool = False
     bonded: bool
@@ -88,8 +88,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
 
     group: str
     parts: Mapping[str, str]
-    history: str
-    founded: bool
+    cluster_id: str
+    bootstrapped: bool
     online: bool
     lost: bool
     quarantined: bool
@@ -121,7 +121,7 @@ async def report_on(running: RunningGroup) -> GroupReport:
         MemberReport(
             peer=member.replica.peer.hex(),
             store=member.replica.store.hex(),
-            life=member.replica.life,
+            incarnation=member.replica.incarnation,
             role=member.role.name.lower(),
             volatile=member.volatile,
             bonded=member.replica.peer in peers or member.replica.peer == running.node.peer,
@@ -132,8 +132,8 @@ async def report_on(running: RunningGroup) -> GroupReport:
     return GroupReport(
         group=running.config.group_id.hex(),
         parts=running.config.parts,
-        history=view.history.hex(),
-        founded=view.founded,
+        cluster_id=view.cluster_id.hex(),
+        bootstrapped=view.bootstrapped,
         online=running.state.online.value,
         lost=view.lost,
         quarantined=view.quarantined,
@@ -166,7 +166,7 @@ async def _log_report(running: RunningGroup) -> LogReport:
             sync=described.sync,
             capabilities=tuple(sorted(described.capabilities)),
             settings=described.settings,
-            pruned=log.anchor.index,
+            pruned=log.last_pruned.index,
             last=log.tail.index,
             suspect=(suspect.start, suspect.end) if suspect else None,
         )
@@ -224,8 +224,8 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
             return whole
         entry = log.get(committed)
         if entry is None:
-            return cut_head(whole, whole.anchor)
-        return cut_head(whole, Anchor(entry.term, entry.index, entry.checksum))
+            return cut_head(whole, whole.last_pruned)
+        return cut_head(whole, LogId(entry.term, entry.index, entry.checksum))
 
     head = BackupHead(
         made_ms=time.time_ns() // 1_000_000,

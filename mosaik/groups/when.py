@@ -258,8 +258,8 @@ log = logging.getLogger("mosaik.groups")
 
 _LEVELS: Final = {
     Notice.QUORUM_LOST: logging.WARNING,
-    Notice.DIVERGENT_HISTORY: logging.ERROR,
-    Notice.HISTORY_LOST: logging.ERROR,
+    Notice.DIVERGENT_CLUSTER: logging.ERROR,
+    Notice.CLUSTER_LOST: logging.ERROR,
     Notice.STORE_ROLLED_BACK: logging.ERROR,
     Notice.QUARANTINED: logging.ERROR,
     Notice.SUSPECT_TAIL: logging.WARNING,
@@ -296,7 +296,7 @@ class Publisher:
         # A core that was rebuilt from the store learns the commit index again.
         state.commit_index = max(state.commit_index, view.commit)
         state.voter.set(view.voter)
-        connected = view.online and view.founded and writable
+        connected = view.online and view.bootstrapped and writable
         self._catch_up_index = view.catch_up_index if connected else 0
         self._show_online()
         if connected:

@@ -43,7 +43,7 @@ __all__ = [
     "HEADER_SIZE",
     "MAX_ENTRY_SIZE",
     "SEAL_VERSION",
-    "Damage",
+    "Corruption",
     "Entry",
     "EntryKind",
     "join_sealed",
@@ -68,10 +68,10 @@ class EntryKind(IntEnum):
     """What an entry is for. Only ``COMMAND`` reaches the state machine."""
 
     CONFIG = 1
-    FOUNDED = 2
+    BOOTSTRAPPED = 2
     NOOP = 3
     COMMAND = 4
-    DISSOLVE = 5
+    ABANDON = 5
 
 
 _KINDS: dict[int, EntryKind] = {int(kind): kind for kind in EntryKind}
@@ -152,7 +152,7 @@ class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
         return f"Entry({self.kind.name} i:{self.index} t:{self.term} {size} B #{self.checksum:08x})"
 
 
-class Damage(CodecError):
+class Corruption(CodecError):
     """Sealed bytes are not what was sealed.
 
     Attributes:
@@ -204,7 +204,7 @@ def unseal(
         Damage: it is cut short, of an unknown version or kind, misplaced, or its checksum is wrong.
     """
     if len(blob) - offset < HEADER_SIZE:
-        raise Damage(
+        raise Corruption(
             expected, f"cut short: {len(blob) - offset} bytes of a header of {HEADER_SIZE}"
         )
     version, kind_number, reserved, length, index, term, time_ms, previous, checksum = (
@@ -212,16 +212,20 @@ def unseal(
     )
     end = offset + HEADER_SIZE + length
     if end > len(blob):
-        raise Damage(expected or index, f"cut short: {len(blob) - offset} bytes of {end - offset}")
+        raise Corruption(
+            expected or index, f"cut short: {len(blob) - offset} bytes of {end - offset}"
+        )
     sealed = blob[offset:end]
     if crc32(sealed[HEADER_SIZE:], crc32(sealed[:36])) != checksum:
-        raise Damage(expected or index, "its checksum does not match its content")
+        raise Corruption(expected or index, "its checksum does not match its content")
     if expected and index != expected:
-        raise Damage(expected, f"entry {index} lies in its place")
+        raise Corruption(expected, f"entry {index} lies in its place")
     kind = _KINDS.get(kind_number)
     # Checked after the checksum: a good checksum over an unknown version is a newer writer, not rot.
     if version != SEAL_VERSION or kind is None or reserved:
-        raise Damage(index, f"sealed in an unknown format (version {version}, kind {kind_number})")
+        raise Corruption(
+            index, f"sealed in an unknown format (version {version}, kind {kind_number})"
+        )
     return Entry(index, term, kind, time_ms, previous, checksum, sealed, decode)
 
 
@@ -249,9 +253,9 @@ def split_sealed(
         entry = unseal(blob, offset, expected=before.index + 1 if before else first, decode=decode)
         if before is not None:
             if entry.previous != before.checksum:
-                raise Damage(entry.index, "it does not continue the entry before it")
+                raise Corruption(entry.index, "it does not continue the entry before it")
             if entry.term < before.term or entry.time_ms < before.time_ms:
-                raise Damage(entry.index, "its term or time goes back")
+                raise Corruption(entry.index, "its term or time goes back")
         entries.append(entry)
         offset += len(entry.sealed)
         before = entry

@@ -12,12 +12,12 @@ import msgspec
 
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.membership import Attempt, Replica
+from mosaik.primitives.membership import BootstrapProposal, Replica
 from mosaik.primitives.position import Count, Cursor
 
 __all__ = [
-    "DISSOLVED_KEPT",
-    "Anchor",
+    "ABANDONED_KEPT",
+    "LogId",
     "HardState",
     "SnapshotRef",
     "WriteBatch",
@@ -27,10 +27,10 @@ __all__ = [
 C = TypeVar("C")
 
 #: How many dissolved histories a store remembers, for laggards.
-DISSOLVED_KEPT: Final = 64
+ABANDONED_KEPT: Final = 64
 
 
-class Anchor(NamedTuple):
+class LogId(NamedTuple):
     """The place from which a log continues: the last entry that it does not hold.
 
     Attributes:
@@ -57,7 +57,7 @@ class SnapshotRef(msgspec.Struct, frozen=True, array_like=True):
         digest: BLAKE3 of its content.
     """
 
-    anchor: Anchor
+    last_pruned: LogId
     name: str
     size: int
     digest: bytes
@@ -72,12 +72,12 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
         store: the store's id, 16 random bytes; empty only before the first write.
         life: how often this store was erased lawfully. Never goes back.
         history: the history this life is bound to; empty while pristine.
-        attempt: the genesis attempt that made ``history``, when this replica accepted one.
+        attempt: the genesis attempt that made ``cluster_id``, when this replica accepted one.
         configs: indices of the two newest ``CONFIG`` entries, oldest first, and of those in a damaged tail.
-        founded: index of the ``FOUNDED`` entry, 0 without one.
+        founded: index of the ``BOOTSTRAPPED`` entry, 0 without one.
         first_command: index of the first ``COMMAND`` entry, 0 without one.
-        dissolve: index of the ``DISSOLVE`` entry, 0 without one.
-        dissolved: histories left through a committed ``DISSOLVE``, with where they went (empty: nowhere).
+        dissolve: index of the ``ABANDON`` entry, 0 without one.
+        dissolved: histories left through a committed ``ABANDON``, with where they went (empty: nowhere).
         quarantine: a peer proved that this store was rolled back; it takes no part any more.
         floors: the highest (term, match) seen from each replica.
     """
@@ -85,16 +85,16 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     term: int = 0
     voted_for: Replica | None = None
     store: bytes = b""
-    life: int = 0
-    history: bytes = b""
-    attempt: Attempt | None = None
+    incarnation: int = 0
+    cluster_id: bytes = b""
+    attempt: BootstrapProposal | None = None
     configs: tuple[int, ...] = ()
-    founded: int = 0
+    bootstrapped: int = 0
     first_command: int = 0
-    dissolve: int = 0
-    dissolved: tuple[tuple[bytes, bytes], ...] = ()
+    abandon: int = 0
+    abandoned: tuple[tuple[bytes, bytes], ...] = ()
     quarantine: bool = False
-    floors: tuple[tuple[Replica, Cursor], ...] = ()
+    acked_positions: tuple[tuple[Replica, Cursor], ...] = ()
 
 
 hard_state_codec: Codec[HardState] = Codec(HardState, limit=4 * 1024 * 1024)
@@ -113,7 +113,7 @@ class WriteBatch(msgspec.Struct, Generic[C], frozen=True):
     """
 
     hard_state: HardState | None = None
-    reset_to: Anchor | None = None
+    reset_to: LogId | None = None
     truncate_from: int | None = None
     entries: Sequence[Entry[C]] = ()
     prune_to: int | None = None

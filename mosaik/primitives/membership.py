@@ -15,7 +15,7 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest
 
 __all__ = [
-    "Attempt",
+    "BootstrapProposal",
     "Configuration",
     "GroupSettings",
     "Member",
@@ -56,10 +56,10 @@ class Replica(NamedTuple):
 
     peer: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
     store: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
-    life: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
+    incarnation: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 
     def __str__(self) -> str:
-        return f"{self.peer[:5].hex()}/{self.store[:3].hex()}.{self.life}"
+        return f"{self.peer[:5].hex()}/{self.store[:3].hex()}.{self.incarnation}"
 
 
 class Role(IntEnum):
@@ -94,11 +94,11 @@ class GroupSettings(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         max_voters: the leader promotes no learner beyond this number of voters.
-        forget_lost_history: a volatile group whose majority lost its state starts over instead of blocking.
+        reset_on_state_loss: a volatile group whose majority lost its state starts over instead of blocking.
     """
 
     max_voters: Annotated[int, msgspec.Meta(ge=1)]
-    forget_lost_history: bool
+    reset_on_state_loss: bool
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
@@ -174,7 +174,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 configuration_codec: Codec[Configuration] = Codec(Configuration, limit=1024 * 1024)
 
 
-class Attempt(msgspec.Struct, frozen=True, array_like=True):
+class BootstrapProposal(msgspec.Struct, frozen=True, array_like=True):
     """A proposal to found a history.
 
     Attributes:
@@ -182,18 +182,18 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True):
         proposer: who proposes, and gets the founders' votes in term 1.
         nonce: 16 random bytes that keep two attempts of equal content apart.
         entry: entry 1, sealed by the proposer.
-        history: the id of the history, see `history_id`.
+        history: the id of the history, see `derive_cluster_id`.
     """
 
     founders: Configuration
     proposer: Replica
     nonce: bytes
     entry: bytes
-    history: bytes
+    cluster_id: bytes
 
     @staticmethod
-    def history_id(group: bytes, entry: bytes, proposer: Replica, nonce: bytes) -> Digest:
+    def derive_cluster_id(group: bytes, entry: bytes, proposer: Replica, nonce: bytes) -> Digest:
         """The name of the history whose first entry this is: it commits to every founder."""
         tag = b"mosaik-history"
-        who = proposer.peer + proposer.store + proposer.life.to_bytes(8, "big")
+        who = proposer.peer + proposer.store + proposer.incarnation.to_bytes(8, "big")
         return Digest.hash(tag, group, len(entry).to_bytes(8, "big"), entry, who, nonce)

@@ -4,7 +4,7 @@ An application passes a built-in store such as `LmdbLogStore`, or its own `Stora
 ``with_log_storage``. `Engine` with `EnginePlugin` is the lower level, on which the built-in backends stand.
 ``docs/storage-backends.md`` shows both, and ``docs/storage.md`` has the rules.
 
-`open_storage` opens a store, `StorageEnvironment.log` opens a group's log in it, and `Writer` makes the
+`open_storage` opens a store, `Store.log` opens a group's log in it, and `Writer` makes the
 blocking calls off the event loop.
 """
 
@@ -15,18 +15,18 @@ from mosaik.storage.contract import (
     Description,
     GroupLog,
     LogIdentity,
-    Mendable,
-    StorageEnvironment,
+    Repairable,
+    Store,
     SyncMode,
 )
-from mosaik.storage.engine import ROW_SIZE, Change, Engine
+from mosaik.storage.engine import SEGMENT_SIZE, Change, Engine
 from mosaik.storage.log_stores import (
     InMemoryLogStore,
     LmdbLogStore,
     RocksDbLogStore,
     SqliteLogStore,
 )
-from mosaik.storage.plugin import EnginePlugin, Layout, Place, Plugin, WrapperPlugin
+from mosaik.storage.plugin import EnginePlugin, Layout, Location, Plugin, WrapperPlugin
 from mosaik.storage.protocol import Batch, Storage
 from mosaik.storage.registry import (
     Backend,
@@ -39,7 +39,7 @@ from mosaik.storage.url import Seconds, Size, StorageURL
 from mosaik.storage.writer import Writer
 
 __all__ = [
-    "ROW_SIZE",
+    "SEGMENT_SIZE",
     "Backend",
     "Batch",
     "Storage",
@@ -54,13 +54,13 @@ __all__ = [
     "EnginePlugin",
     "Layout",
     "LogIdentity",
-    "Mendable",
-    "Place",
+    "Repairable",
+    "Location",
     "Plugin",
     "Seconds",
     "Size",
     "GroupLog",
-    "StorageEnvironment",
+    "Store",
     "StorageURL",
     "SyncMode",
     "WrapperPlugin",

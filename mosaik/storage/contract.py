@@ -2,9 +2,9 @@
 
 Theory of operation
 -------------------
-A `StorageEnvironment` is one opened store. It holds the logs of any number of groups, has one writer,
+A `Store` is one opened store. It holds the logs of any number of groups, has one writer,
 and commits batches of several logs in one transaction with one sync. A `GroupLog` is the log of one
-group in it. Every change goes through one door, `StorageEnvironment.commit`; the rest of the verbs
+group in it. Every change goes through one door, `Store.commit`; the rest of the verbs
 are one-line calls of it.
 
 Every method blocks. The framework calls them from the environment's one writer thread, never from an
@@ -20,16 +20,16 @@ from typing import Any, Protocol, TypeVar, overload, runtime_checkable
 import msgspec
 
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import Anchor, HardState, SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.position import Cursor, IndexRange
 
 __all__ = [
     "Capability",
     "Description",
     "LogIdentity",
-    "Mendable",
+    "Repairable",
     "GroupLog",
-    "StorageEnvironment",
+    "Store",
     "SyncMode",
 ]
 
@@ -96,7 +96,7 @@ class GroupLog(Protocol[C]):
     """
 
     @property
-    def environment(self) -> StorageEnvironment:
+    def environment(self) -> Store:
         """The store that holds this log."""
         ...
 
@@ -111,12 +111,12 @@ class GroupLog(Protocol[C]):
         ...
 
     @property
-    def anchor(self) -> Anchor:
+    def last_pruned(self) -> LogId:
         """The last pruned (or reset) position; all zero when nothing was ever pruned."""
         ...
 
     @property
-    def tail(self) -> Anchor:
+    def tail(self) -> LogId:
         """The last entry's cursor and checksum; the `anchor` when there is no entry."""
         ...
 
@@ -193,7 +193,7 @@ class GroupLog(Protocol[C]):
         """Removes every entry up to and including ``up_to``; the rest keep their indices."""
         ...
 
-    def reset_to(self, anchor: Anchor) -> None:
+    def reset_to(self, anchor: LogId) -> None:
         """Removes everything; the next entry continues after ``anchor``."""
         ...
 
@@ -203,7 +203,7 @@ class GroupLog(Protocol[C]):
 
 
 @runtime_checkable
-class StorageEnvironment(Protocol):
+class Store(Protocol):
     """One opened store: its logs, its one writer, its one sync."""
 
     @property
@@ -271,11 +271,11 @@ class StorageEnvironment(Protocol):
 
 
 @runtime_checkable
-class Mendable(Protocol):
+class Repairable(Protocol):
     """An environment that helps a replica to get acknowledged entries back that are damaged. Without this the
     group ends on such a node."""
 
-    def first_damaged(self, identity: LogIdentity, index: int) -> int:
+    def first_corrupt(self, identity: LogIdentity, index: int) -> int:
         """Where the damage began that somebody met at an index: those before it may be unreadable, too.
 
         Raises:
@@ -283,7 +283,7 @@ class Mendable(Protocol):
         """
         ...
 
-    def mend(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
+    def repair(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
         """Puts damaged entries of a log back where they stood.
 
         Args:
@@ -294,7 +294,7 @@ class Mendable(Protocol):
         """
         ...
 
-    def lend(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
+    def read_for_repair(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
         """Reads entries for a replica that lacks them, also from a log that is damaged itself, or that was
         opened without some.
 
@@ -307,7 +307,7 @@ class Mendable(Protocol):
         """
         ...
 
-    def distrust(self, identity: LogIdentity, first: int) -> bool:
+    def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
         """Opens a log, anew if it was open, without its entries from ``first`` on: that one was acknowledged
         and is damaged, and nobody gave it back. They are `GroupLog.suspect` from then on, until others are
         written in their place.

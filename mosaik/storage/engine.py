@@ -6,12 +6,12 @@ Validation, sealing, identity, locks, the watermark, poisoning and typed reads a
 store and live in `mosaik.storage.store.store`. What is left for a backend is an ordered table of rows
 with one atomic, synced commit.
 
-A *row* is a run of sealed entries, at most `ROW_SIZE` bytes unless one entry is larger, stored under
+A *row* is a run of sealed entries, at most `SEGMENT_SIZE` bytes unless one entry is larger, stored under
 ``(log, index of its first entry)``: few large rows cost a Python program far less than many small
 ones. The framework cuts rows when it truncates or prunes inside one; an engine never looks inside.
 *Meta* is one opaque value per log, a few hundred bytes, replaced when it changes.
 
-A backend may implement `StorageEnvironment` and `GroupLog` directly instead; then all of the contract
+A backend may implement `Store` and `GroupLog` directly instead; then all of the contract
 is its own business.
 """
 
@@ -24,10 +24,10 @@ import msgspec
 
 from mosaik.storage.contract import Description
 
-__all__ = ["ROW_SIZE", "Change", "CountsOpenings", "Engine", "SetsAside"]
+__all__ = ["SEGMENT_SIZE", "Change", "Fenced", "Engine", "SavesCopy"]
 
 #: Entries are packed into rows of at most this many bytes, unless a single entry is larger.
-ROW_SIZE: Final = 64 * 1024
+SEGMENT_SIZE: Final = 64 * 1024
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -83,7 +83,7 @@ class Engine(Protocol):
         """
         ...
 
-    def last_row(self, log: bytes) -> tuple[int, bytes] | None:
+    def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
         """The row with the greatest first index."""
         ...
 
@@ -101,7 +101,7 @@ class Engine(Protocol):
 
 
 @runtime_checkable
-class CountsOpenings(Protocol):
+class Fenced(Protocol):
     """An engine whose store is elsewhere, and may be opened from here and there."""
 
     @property
@@ -126,7 +126,7 @@ class CountsOpenings(Protocol):
 
 
 @runtime_checkable
-class SetsAside(Protocol):
+class SavesCopy(Protocol):
     """An engine that copies what its opening would drop for damage, since that may have been acknowledged."""
 
     @property

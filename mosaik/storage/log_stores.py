@@ -27,7 +27,7 @@ from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.backends.user.adapter import WINDOW
 from mosaik.storage.contract import SyncMode
 from mosaik.storage.engine import Change, Engine
-from mosaik.storage.plugin import EnginePlugin, Place
+from mosaik.storage.plugin import EnginePlugin, Location
 from mosaik.storage.protocol import METHODS, Batch
 from mosaik.storage.store.fork_safety import store_files
 from mosaik.storage.store.format.metadata import STORE_KEY
@@ -139,7 +139,7 @@ class LogStore:
         resources.callback(track_files(store_files(path, plugin.files)))
         options = read_options(self.url, plugin.options)
         with driver_needed(plugin, self.url.text()):
-            engine = plugin.connect(Place(url=self.url, path=path), options)
+            engine = plugin.connect(Location(url=self.url, path=path), options)
         resources.callback(engine.close)
         return engine
 

@@ -23,7 +23,7 @@ from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar, runtime_c
 
 import msgspec
 
-from mosaik.storage.contract import Capability, StorageEnvironment
+from mosaik.storage.contract import Capability, Store
 from mosaik.storage.engine import Engine
 from mosaik.storage.url import StorageURL
 
@@ -32,7 +32,7 @@ __all__ = [
     "ENTRY_POINTS",
     "EnginePlugin",
     "Layout",
-    "Place",
+    "Location",
     "Plugin",
     "Probe",
     "Schema",
@@ -81,9 +81,7 @@ class Plugin(Protocol[O]):
         """The `API_VERSION` it was written for."""
         ...
 
-    def open(
-        self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes
-    ) -> StorageEnvironment:
+    def open(self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes) -> Store:
         """Opens the store, making it when it is not there.
 
         Args:
@@ -152,7 +150,7 @@ class Probe(NamedTuple):
     watermark: Path | None = None
 
 
-class Place(msgspec.Struct, frozen=True, kw_only=True):
+class Location(msgspec.Struct, frozen=True, kw_only=True):
     """Where an engine is to open its store.
 
     Attributes:
@@ -173,7 +171,7 @@ class EnginePlugin(Generic[O]):
         options: the frozen struct of options. A field named ``sync`` of type `SyncMode` is customary.
         connect: opens the engine at a place with these options. Raises ``ImportError`` when the
             driver is missing, ``StorageUnavailable`` when the engine cannot be opened.
-        layout: what ``Place.path`` is.
+        layout: what ``Location.path`` is.
         capabilities: what it claims to survive with its default options.
         drivers: the modules that must be importable.
         install: the command that adds them.
@@ -190,7 +188,7 @@ class EnginePlugin(Generic[O]):
         self,
         scheme: str,
         options: type[O],
-        connect: Callable[[Place, O], Engine],
+        connect: Callable[[Location, O], Engine],
         *,
         layout: Layout = Layout.DIRECTORY,
         capabilities: frozenset[Capability] = frozenset(),
@@ -198,8 +196,8 @@ class EnginePlugin(Generic[O]):
         install: str = "",
         suffix: str = "",
         files: Sequence[str] = ("*",),
-        inspect: Callable[[Place], None] | None = None,
-        schema: Callable[[Place, O], Schema] | None = None,
+        inspect: Callable[[Location], None] | None = None,
+        schema: Callable[[Location, O], Schema] | None = None,
     ) -> None:
         self.scheme: Final = scheme
         self.options: Final = options
@@ -214,9 +212,7 @@ class EnginePlugin(Generic[O]):
         self.schema: Final = schema
         self.api_version: Final = API_VERSION
 
-    def open(
-        self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes
-    ) -> StorageEnvironment:
+    def open(self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes) -> Store:
         """Opens the store, or shares it when this process has it open with the same options.
 
         Raises:

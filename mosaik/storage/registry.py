@@ -26,7 +26,7 @@ from mosaik.storage.backends.user.plugin import (
     open_instance,
     probe_instance,
 )
-from mosaik.storage.contract import GroupLog, StorageEnvironment
+from mosaik.storage.contract import GroupLog, Store
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, AnyPlugin, Probe, Schema
 from mosaik.storage.protocol import Storage
 from mosaik.storage.url import StorageURL, check_option_names, option_names, read_options
@@ -86,11 +86,11 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def open_storage(
-    where: str | StorageURL | Storage[Any] | StorageEnvironment | GroupLog[Any],
+    where: str | StorageURL | Storage[Any] | Store | GroupLog[Any],
     *,
     peer: bytes,
     data_dir: str | os.PathLike[str] | None = None,
-) -> StorageEnvironment:
+) -> Store:
     """Opens a store, making it when it is not there. Blocks.
 
     Two openings of one store in a process share it; it closes with the last of them.
@@ -109,7 +109,7 @@ def open_storage(
     """
     if isinstance(where, GroupLog):
         return where.environment
-    if isinstance(where, StorageEnvironment):
+    if isinstance(where, Store):
         return where
     if len(peer) != DIGEST_SIZE:
         raise ConfigError(f"a node's id has {DIGEST_SIZE} bytes, not {len(peer)}")
@@ -162,7 +162,7 @@ def examine_storage(
 
 def open_existing(
     where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None
-) -> StorageEnvironment:
+) -> Store:
     """Opens a store that is there, as the node that it belongs to: for tools, while that node is stopped.
 
     Blocks. Raises:

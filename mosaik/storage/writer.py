@@ -39,7 +39,7 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.storage.contract import GroupLog, StorageEnvironment
+from mosaik.storage.contract import GroupLog, Store
 from mosaik.storage.store.fork_safety import Guard
 from mosaik.storage.store.format.watermark import LATENESS
 from mosaik.storage.store.pool import SharedEnvironment
@@ -51,7 +51,7 @@ _logger = logging.getLogger(__name__)
 
 #: Sealed bytes of one transaction, unless a single batch is larger.
 MAX_TRANSACTION: Final = 1 << 20
-#: Seconds without work after which `StorageEnvironment.idle` is called.
+#: Seconds without work after which `Store.idle` is called.
 IDLE: Final = 0.1
 
 #: These say that nothing of the transaction was written. A log may have been retired by another group.
@@ -93,7 +93,7 @@ class Worker:
         broken: the first exception out of the store's writing that was the backend's own.
     """
 
-    def __init__(self, environment: StorageEnvironment) -> None:
+    def __init__(self, environment: Store) -> None:
         self.environment: Final = environment
         self.users = 0
         self.queue: Final[SimpleQueue[Item]] = SimpleQueue()
@@ -247,13 +247,13 @@ class _Opening:
     which may have ended by then: a store that stays open keeps every other process out.
     """
 
-    def __init__(self, opener: Callable[[], StorageEnvironment]) -> None:
+    def __init__(self, opener: Callable[[], Store]) -> None:
         self._opener = opener
         self._lock = Lock()
-        self._opened: StorageEnvironment | None = None
+        self._opened: Store | None = None
         self._given_up = False
 
-    def open(self) -> StorageEnvironment:
+    def open(self) -> Store:
         environment = self._opener()
         with self._lock:
             self._opened = environment
@@ -280,7 +280,7 @@ class Writer:
         owned: `close` closes it.
     """
 
-    def __init__(self, environment: StorageEnvironment, *, owned: bool = False) -> None:
+    def __init__(self, environment: Store, *, owned: bool = False) -> None:
         self.environment: Final = environment
         self._owned = owned
         inner = environment.shared if isinstance(environment, SharedEnvironment) else environment
@@ -298,7 +298,7 @@ class Writer:
         self._worker = worker
 
     @classmethod
-    async def open(cls, opener: Callable[[], StorageEnvironment]) -> Self:
+    async def open(cls, opener: Callable[[], Store]) -> Self:
         """Opens a store off the loop and gives its writer, which closes it.
 
         Raises:

@@ -16,7 +16,7 @@ from mosaik.storage import open_storage
 from mosaik.storage.store.format.segments import HEAD_SIZE
 from tests.storage.stores import place_of, require, url_of
 from tests.storage.support import PEER
-from tests.storage.test_transfer import founded
+from tests.storage.test_transfer import bootstrapped
 
 __all__ = ["damage", "lose_last_row", "lose_log", "made", "said"]
 
@@ -27,7 +27,7 @@ def made(backend: str, directory: Path, count: int = 1000) -> str:
         require(backend)
     url = url_of(backend, directory)
     with closing(open_storage(url, peer=PEER)) as environment:
-        founded(environment, count)
+        bootstrapped(environment, count)
     return url
 
 

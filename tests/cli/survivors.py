@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.membership import (
     Configuration,
     Member,
@@ -51,22 +51,22 @@ def survivor(
     members = Configuration(tuple(Member(replica(each), Role.VOTER) for each in voters))
     members = members.with_member(learner) if learner is not None else members
     first = seal(EntryKind.CONFIG, 1, 1, 7, configuration_codec.encode(members), 0)
-    second = seal(EntryKind.FOUNDED, 2, 1, 7, b"", first.checksum)
+    second = seal(EntryKind.BOOTSTRAPPED, 2, 1, 7, b"", first.checksum)
     run: list[Entry[Any]] = [first, second]
-    end = Anchor(1, 2, second.checksum)
+    end = LogId(1, 2, second.checksum)
     run += entries(count - 2, after=end, term=term, size=50, time_ms=8)
     hard = HardState(
         term=term,
         store=me.store,
-        history=HISTORY,
+        cluster_id=HISTORY,
         configs=(1,),
-        founded=2,
+        bootstrapped=2,
         first_command=3,
     )
     hard = msgspec.structs.replace(hard, **changes)
     with closing(open_storage(url, peer=me.peer)) as environment:
         log = environment.log(identity(peer=me.peer))
-        log.write(WriteBatch(hard_state=hard, reset_to=Anchor(), entries=run))
+        log.write(WriteBatch(hard_state=hard, reset_to=LogId(), entries=run))
     return url
 
 
@@ -92,7 +92,7 @@ def damaged_since(
         for members in later:
             payload = configuration_codec.encode(members)
             run.append(seal(EntryKind.CONFIG, end.index + 1, 2, 9, payload, end.checksum))
-            end = Anchor(2, end.index + 1, run[-1].checksum)
+            end = LogId(2, end.index + 1, run[-1].checksum)
         configs = (*log.hard_state.configs, *[entry.index for entry in run])[-2:]
         run += entries(5, after=end, term=2, time_ms=9)
         hard = msgspec.structs.replace(log.hard_state, configs=configs)

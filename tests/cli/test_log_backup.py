@@ -51,7 +51,7 @@ def test_what_is_restored_is_another_replica(backend: str, tmp_path: Path, capsy
     found = said(capsys, "log", "restore", str(file), target)
     (shown,) = found["logs"]
     assert found["peer"] == PEER.hex()
-    assert (shown["entries"], shown["history"]) == (1000, HISTORY.hex())
+    assert (shown["entries"], shown["cluster_id"]) == (1000, HISTORY.hex())
     with (
         closing(open_existing(source)) as old,
         closing(open_existing(target)) as new,
@@ -92,8 +92,8 @@ def test_what_was_never_founded_says_why_it_is_empty(tmp_path: Path, capsys: Cap
     assert main(["log", "restore", str(file), url_of("lmdb", tmp_path)]) == 0
     assert "0 entries" in (output := capsys.readouterr().out)
     assert "was never founded" in output
-    _, file = backed_up(tmp_path / "founded", capsys)
-    assert main(["log", "restore", str(file), url_of("lmdb", tmp_path / "founded")]) == 0
+    _, file = backed_up(tmp_path / "bootstrapped", capsys)
+    assert main(["log", "restore", str(file), url_of("lmdb", tmp_path / "bootstrapped")]) == 0
     assert "was never founded" not in capsys.readouterr().out
 
 
@@ -102,7 +102,7 @@ def test_a_new_history_is_asked_about(
 ) -> None:
     _, file = backed_up(tmp_path, capsys)
     target = url_of("lmdb", tmp_path)
-    arguments = ["log", "restore", str(file), target, "--new-history"]
+    arguments = ["log", "restore", str(file), target, "--new-cluster"]
     types(monkeypatch, "yes")
     assert main(arguments) == 1
     output = capsys.readouterr().err
@@ -117,7 +117,7 @@ def test_a_new_history_is_asked_about(
         assert entry is not None
         alone = configuration_codec.decode(entry.payload).voters
         assert alone == (Replica(PEER, log.hard_state.store, 0),)
-        assert log.hard_state.history != HISTORY
+        assert log.hard_state.cluster_id != HISTORY
 
 
 def test_a_new_history_is_that_of_the_group_that_is_named(
@@ -129,22 +129,24 @@ def test_a_new_history_is_that_of_the_group_that_is_named(
         whole = read_head(IDENTITY, environment.log(IDENTITY))
         second = environment.log(other)
         run = environment.log(IDENTITY).get_range(1, 9999)
-        second.write(WriteBatch(hard_state=whole.hard_state, reset_to=whole.anchor, entries=run))
+        second.write(
+            WriteBatch(hard_state=whole.hard_state, reset_to=whole.last_pruned, entries=run)
+        )
     said(capsys, "log", "backup", url, str(file))
     arguments = ["log", "restore", str(file), target]
-    assert main([*arguments, "--new-history", "--yes"]) == 1
+    assert main([*arguments, "--new-cluster", "--yes"]) == 1
     assert "the logs of 2 groups" in capsys.readouterr().err
     assert main([*arguments, "--group", other.group.hex()]) == 1
-    assert "--new-history, which is missing" in capsys.readouterr().err
+    assert "--new-cluster, which is missing" in capsys.readouterr().err
     assert not (tmp_path / "lmdb").exists()
     types(monkeypatch, "new")
-    assert main([*arguments, "--new-history", "--group", other.group.hex()[:10]]) == 0
+    assert main([*arguments, "--new-cluster", "--group", other.group.hex()[:10]]) == 0
     asked = capsys.readouterr().err
     assert f"group {other.group.hex()[:10]} is founded anew" in asked
     assert IDENTITY.group.hex()[:10] not in asked
     logs = {log["group"]: log for log in said(capsys, "log", "inspect", target)["logs"]}
-    assert logs[IDENTITY.group.hex()]["history"] == HISTORY.hex()
-    assert logs[other.group.hex()]["history"] != HISTORY.hex()
+    assert logs[IDENTITY.group.hex()]["cluster_id"] == HISTORY.hex()
+    assert logs[other.group.hex()]["cluster_id"] != HISTORY.hex()
 
 
 def test_a_directory_without_a_key_is_told_of(tmp_path: Path, capsys: Capsys) -> None:

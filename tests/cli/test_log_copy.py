@@ -16,12 +16,12 @@ import pytest
 
 from mosaik.admin.copy import LogHead, copy_log, read_head
 from mosaik.cli import main
-from mosaik.storage import GroupLog, StorageEnvironment, open_existing, open_storage
+from mosaik.storage import GroupLog, Store, open_existing, open_storage
 from tests.cli.stores import damage, lose_last_row, lose_log, made, said
 from tests.storage import foreign
 from tests.storage.stores import url_of
 from tests.storage.support import OTHER, PEER, entries, identity
-from tests.storage.test_transfer import IDENTITY, founded
+from tests.storage.test_transfer import IDENTITY, bootstrapped
 
 if TYPE_CHECKING:
     from tests.storage.servers import ServerSubject
@@ -83,7 +83,7 @@ def test_there_and_back_nothing_has_changed(
         for backend, name in ((one, "first"), (other, "second"), (one, "third"))
     )
     with closing(open_storage(first, peer=PEER)) as environment:
-        founded(environment).prune_prefix(2)
+        bootstrapped(environment).prune_prefix(2)
     before = content(first)
     # What was acknowledged of a server's store is noted there.
     copy = ("log", "copy", "--data-dir", str(tmp_path / "node"))
@@ -233,7 +233,7 @@ def test_a_copy_that_differs_is_found(
 ) -> None:
     source, target = made("sqlite", tmp_path), url_of("lmdb", tmp_path)
 
-    def shortened(old: StorageEnvironment, new: StorageEnvironment, *rest: Any) -> LogHead:
+    def shortened(old: Store, new: Store, *rest: Any) -> LogHead:
         head = copy_log(old, new, *rest)
         new.log(IDENTITY).truncate(1000)
         return head

@@ -90,7 +90,7 @@ def test_tickets_that_are_asked_for_from_now_on_make_another_group(
         with closing(
             open_storage("sqlite", peer=identity.peer, data_dir=tmp_path / "node")
         ) as environment:
-            environment.log(before).append([seal(EntryKind.FOUNDED, 1, 1, 0, b"", 0)])
+            environment.log(before).append([seal(EntryKind.BOOTSTRAPPED, 1, 1, 0, b"", 0)])
     settings = tmp_path / "mosaik.toml"
     text = SETTINGS.format(storage="sqlite", key="group.key", heartbeat=0.5)
     settings.write_text(text.replace("[consensus]", 'issuer_keys = ["issuer.pub"]\n[consensus]'))

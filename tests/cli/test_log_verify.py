@@ -161,7 +161,7 @@ def test_members_are_named(tmp_path: Path, capsys: Capsys) -> None:
     assert main(["log", "dump", made("sqlite", tmp_path), "--to", "2"]) == 0
     config, founding = capsys.readouterr().out.splitlines()
     assert "config   voter 6f6f6f6f6f/6f7468.0, voter 7070707070/666972.3" in config
-    assert founding.endswith("founded")
+    assert founding.endswith("bootstrapped")
 
 
 def test_what_cannot_be_read_says_so_in_its_place(tmp_path: Path, capsys: Capsys) -> None:

@@ -31,8 +31,8 @@ Capsys = pytest.CaptureFixture[str]
 REPORT = GroupReport(
     group="ab" * 32,
     parts={},
-    history="",
-    founded=False,
+    cluster_id="",
+    bootstrapped=False,
     online=True,
     lost=False,
     quarantined=False,
@@ -360,7 +360,7 @@ def test_a_listener_that_says_nonsense_is_named(tmp_path: Path) -> None:
 
 def test_the_report_fits_80_columns() -> None:
     member = MemberReport(
-        peer=PEER.hex(), store="cd" * 16, life=1, role="voter", bonded=True, leads=True
+        peer=PEER.hex(), store="cd" * 16, incarnation=1, role="voter", bonded=True, leads=True
     )
     log = LogReport(
         url="sqlite:///var/lib/app/raft.db",

@@ -22,7 +22,7 @@ from mosaik.admin.offline import opened_closed
 from mosaik.cli import main
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
 from mosaik.primitives.entry import EntryKind
-from mosaik.primitives.hard_state import Anchor, WriteBatch
+from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.membership import (
     Member,
     Replica,
@@ -30,7 +30,7 @@ from mosaik.primitives.membership import (
     configuration_codec,
 )
 from mosaik.primitives.position import Cursor
-from mosaik.storage import StorageEnvironment, open_storage
+from mosaik.storage import Store, open_storage
 from mosaik.storage.backends.sql.sqlite import SqliteEngine
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.store import EngineEnvironment
@@ -100,7 +100,7 @@ def unheard(tmp_path: Path) -> tuple[str, str, list[bytes]]:
     urls = [url_of(tmp_path, number) for number in (2, 3)]
     for url, node in zip(urls, (left, learner), strict=True):
         batch: WriteBatch[Any] = WriteBatch(
-            hard_state=node.store.hard_state, reset_to=Anchor(), entries=node.store.entries
+            hard_state=node.store.hard_state, reset_to=LogId(), entries=node.store.entries
         )
         with closing(open_storage(url, peer=node.peer)) as environment:
             environment.log(identity(peer=node.peer)).write(batch)
@@ -133,8 +133,8 @@ def test_a_majority_needs_no_recovery(tmp_path: Path) -> None:
     ("changes", "trouble"),
     [
         ({"quarantine": True}, "it is quarantined"),
-        ({"founded": 0}, "was never founded"),
-        ({"dissolve": 2}, "was being dissolved"),
+        ({"bootstrapped": 0}, "was never founded"),
+        ({"abandon": 2}, "was being dissolved"),
     ],
 )
 def test_one_that_cannot_answer_for_itself_is_not_chosen_and_does_not_count(
@@ -189,7 +189,7 @@ def test_a_store_that_another_one_saw_further_proves_nothing(
     """Its files are a copy of last night's, with their watermark."""
     seen = ((replica(1), Cursor(2, 200)),)
     urls = [
-        survivor(tmp_path, number, voters=range(1, 5), floors=seen if number == 2 else ())
+        survivor(tmp_path, number, voters=range(1, 5), acked_positions=seen if number == 2 else ())
         for number in (1, 2)
     ]
     assert main(["recover", "plan", *urls, "-o", str(tmp_path / "plan.json")]) == 0
@@ -251,7 +251,7 @@ def test_a_learner_s_log_may_go_on(tmp_path: Path) -> None:
 
 def test_stores_that_do_not_belong_together_are_refused(tmp_path: Path) -> None:
     one = survivor(tmp_path, 1)
-    other = survivor(tmp_path, 2, history=b"o" * 32)
+    other = survivor(tmp_path, 2, cluster_id=b"o" * 32)
     with pytest.raises(ConfigError, match="logs of 2 histories"):
         make_plan([one, other])
     with pytest.raises(ConfigError, match="two of these are one replica"):
@@ -281,7 +281,7 @@ def test_the_chosen_log_begins_a_new_history_and_the_other_is_emptied(
     (member,) = configuration_codec.decode(after[-1].payload).members
     assert member.role is Role.VOTER
     assert member.replica == Replica(replica(1).peer, bytes.fromhex(planned["new_store"]), 0)
-    assert hard.history not in {HISTORY, b""}
+    assert hard.cluster_id not in {HISTORY, b""}
     assert hard.configs[-1] == after[-1].index
     assert hard.voted_for is None
     found = said(capsys, "recover", "apply", file, other, "--yes")
@@ -401,7 +401,7 @@ def test_it_can_be_interrupted_at_its_only_write(tmp_path: Path, lands: bool) ->
 def lie_elsewhere(monkeypatch: pytest.MonkeyPatch, held: Mapping[str, str]) -> None:
     """Makes URLs lead to stores that have others."""
 
-    def elsewhere(url: str) -> AbstractContextManager[StorageEnvironment]:
+    def elsewhere(url: str) -> AbstractContextManager[Store]:
         return opened_closed(held[url])
 
     for module in (recovery, survey):

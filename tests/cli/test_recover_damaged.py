@@ -20,7 +20,7 @@ from mosaik.primitives.membership import (
     Role,
     configuration_codec,
 )
-from mosaik.storage import Mendable, open_storage
+from mosaik.storage import Repairable, open_storage
 from tests.cli.stores import damage
 from tests.cli.survivors import contents, damaged_since, replica, survivor
 from tests.storage.support import end_of, entries, identity
@@ -101,7 +101,7 @@ def test_a_log_that_others_can_mend_is_not_given_up_for_a_shorter_one(tmp_path: 
         survivor(tmp_path, 2, voters=voters, count=500),
     )
     damage(tmp_path / "2.db", 8)
-    with pytest.raises(ConfigError, match="`mosaik recover mend` with these stores"):
+    with pytest.raises(ConfigError, match="`mosaik recover repair` with these stores"):
         make_plan([short, long])
     assert make_plan([short]).chosen == short, "without the other one it is not waited for"
 
@@ -122,14 +122,14 @@ def test_a_log_that_waits_for_a_leader_is_not_given_up_for_a_shorter_one(
     before = contents(long, 2)[1]
     damage(tmp_path / "2.db", 8)
     with closing(open_storage(long, peer=me.peer)) as environment:
-        assert isinstance(environment, Mendable)
-        assert environment.distrust(me, 8)
+        assert isinstance(environment, Repairable)
+        assert environment.mark_faulty(me, 8)
         log = environment.log(me)
         log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=5)))
     for _ in range(2):  # looking changes nothing
-        with pytest.raises(ConfigError, match="`mosaik recover mend`"):
+        with pytest.raises(ConfigError, match="`mosaik recover repair`"):
             make_plan([short, long])
-    assert main(["recover", "mend", short, long]) == 0
+    assert main(["recover", "repair", short, long]) == 0
     if len(voters) == 3:
         with pytest.raises(ConfigError, match="2 of 3 voters are left"):
             make_plan([short, long])
@@ -146,11 +146,11 @@ def test_a_log_that_waits_and_ends_in_one_row_is_mended(tmp_path: Path) -> None:
     damage(tmp_path / "2.db", 8, 15)
     me = identity(peer=replica(2).peer)
     with closing(open_storage(urls[1], peer=me.peer)) as environment:
-        assert isinstance(environment, Mendable)
-        assert environment.distrust(me, 8)
+        assert isinstance(environment, Repairable)
+        assert environment.mark_faulty(me, 8)
         log = environment.log(me)
         log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=5)))
-    assert main(["recover", "mend", *urls]) == 0
+    assert main(["recover", "repair", *urls]) == 0
     assert contents(urls[1], 2)[1] == before
 
 
@@ -163,11 +163,11 @@ def test_of_the_only_log_that_is_left_all_before_the_damage_goes_on(
     assert main(["log", "backup", only, file]) == 1
     assert main(["log", "backup", "--cut", only, file]) == 0
     assert "is cut behind entry 479" in capsys.readouterr().err
-    assert main(["log", "restore", "--new-history", "--yes", file, target]) == 0
+    assert main(["log", "restore", "--new-cluster", "--yes", file, target]) == 0
     assert "480 entries" in capsys.readouterr().out, "the last one begins the new history"
 
 
-@pytest.mark.parametrize("anew", [["--new-history", "--yes"], []])
+@pytest.mark.parametrize("anew", [["--new-cluster", "--yes"], []])
 def test_a_log_whose_acknowledged_end_is_damaged_forgets_the_configuration_there(
     tmp_path: Path, anew: list[str]
 ) -> None:
@@ -217,8 +217,8 @@ def test_a_log_that_waits_for_a_leader_is_cut_where_it_waits(
     url = survivor(tmp_path, 1, count=500)
     damage(tmp_path / "1.db", 480)
     with closing(open_storage(url, peer=replica(1).peer)) as environment:
-        assert isinstance(environment, Mendable)
-        assert environment.distrust(identity(peer=replica(1).peer), 480)
+        assert isinstance(environment, Repairable)
+        assert environment.mark_faulty(identity(peer=replica(1).peer), 480)
     assert main(["log", "backup", "--cut", url, str(tmp_path / "kept.backup")]) == 0
     said = capsys.readouterr().err
     assert "waits for a leader to supply it" in said

@@ -1,4 +1,4 @@
-"""``mosaik recover mend``: what one store has lost and another one of the group can read."""
+"""``mosaik recover repair``: what one store has lost and another one of the group can read."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ def test_two_that_are_left_give_each_other_back_what_each_has_lost(
     before = [contents(url, number) for number, url in enumerate([short, long], 1)]
     damage(tmp_path / "1.db", 50)
     damage(tmp_path / "2.db", 8, 9, 90)
-    assert main(["recover", "mend", short, long]) == 0
+    assert main(["recover", "repair", short, long]) == 0
     assert capsys.readouterr().out.splitlines() == [
         f"{short}: group 67726f7570: damaged entries that were put back: 1",
         f"{long}: group 67726f7570: damaged entries that were put back: 3",
     ]
     assert [contents(url, number) for number, url in enumerate([short, long], 1)] == before
     assert make_plan([short, long]).chosen == long
-    assert main(["recover", "mend", short, long]) == 0
+    assert main(["recover", "repair", short, long]) == 0
     assert capsys.readouterr().out.count("nothing was damaged") == 2
 
 
@@ -44,7 +44,7 @@ def test_what_none_of_them_has_is_named(tmp_path: Path, capsys: pytest.CaptureFi
     short = survivor(tmp_path, 1, voters=FOUR, count=100)
     long = survivor(tmp_path, 2, voters=FOUR, count=2000)
     damage(tmp_path / "2.db", 8, 1500)
-    assert main(["recover", "mend", short, long, "--json"]) == 1
+    assert main(["recover", "repair", short, long, "--json"]) == 1
     made = json.loads(capsys.readouterr().out)
     assert [each["entries"] for each in made] == [0, 1]
     assert [finding["first"] for finding in made[1]["left"]] == [1500]
@@ -57,7 +57,7 @@ def test_a_gap_of_many_rows_is_filled(tmp_path: Path) -> None:
     one, other = (survivor(tmp_path, each, voters=FOUR, count=4000) for each in (1, 2))
     before = contents(one, 1)
     damage(tmp_path / "1.db", *range(5, 3500))
-    assert main(["recover", "mend", one, other]) == 0
+    assert main(["recover", "repair", one, other]) == 0
     assert contents(one, 1) == before
 
 
@@ -71,12 +71,12 @@ def test_an_entry_that_another_leader_put_there_is_not_taken(tmp_path: Path) -> 
         run = entries(30, after=end_of([before]), term=2, size=7, time_ms=9)
         log.write(WriteBatch(truncate_from=80, entries=run))
     damage(tmp_path / "1.db", 85)
-    assert main(["recover", "mend", one, other]) == 1
+    assert main(["recover", "repair", one, other]) == 1
     assert main(["log", "verify", one]) == 1
 
 
 def test_a_path_names_no_store_of_several(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["recover", "mend", "one.db", "two.db"]) != 0
+    assert main(["recover", "repair", "one.db", "two.db"]) != 0
     assert "named by their URLS" in capsys.readouterr().err
 
 
@@ -89,7 +89,7 @@ def test_neighbours_that_are_larger_than_a_row_are_put_back(tmp_path: Path) -> N
             log.append(entries(4, after=log.tail, term=2, size=200_000, time_ms=9))
     before = contents(one, 1)
     damage(tmp_path / "1.db", 12, 13)
-    assert main(["recover", "mend", one, other]) == 0
+    assert main(["recover", "repair", one, other]) == 0
     assert contents(one, 1) == before
 
 
@@ -112,7 +112,7 @@ def test_a_store_that_lost_a_truncation_is_named_and_not_mended_for_ever(
         hard = msgspec.structs.replace(log.hard_state, term=3)
         log.write(WriteBatch(hard_state=hard, truncate_from=14, entries=run))
     (tmp_path / "1.db").write_bytes(old)
-    assert main(["recover", "mend", one, other]) == 1
+    assert main(["recover", "repair", one, other]) == 1
     assert "it is not the entry that was acknowledged" in capsys.readouterr().out
 
 
@@ -120,5 +120,5 @@ def test_a_store_named_twice_is_a_mistake(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     one = survivor(tmp_path, 1)
-    assert main(["recover", "mend", one, one]) != 0
+    assert main(["recover", "repair", one, one]) != 0
     assert "named twice" in capsys.readouterr().err

@@ -102,7 +102,7 @@ def test_a_read_is_not_confirmed_by_an_answer_to_an_earlier_process() -> None:
 def an_earlier_term() -> bool:
     """An acknowledgement from an earlier term says nothing of the log of this one."""
     transcript = group(1, 2, 3)
-    do(transcript, "cut 1/2,3", "submit 1 a b", "run 3", "mend", "bond all", "run 3")
+    do(transcript, "cut 1/2,3", "submit 1 a b", "run 3", "repair", "bond all", "run 3")
     leader = next(
         n for n in transcript.nodes.values() if n.core is not None and n.core.view.leading
     )
@@ -112,7 +112,7 @@ def an_earlier_term() -> bool:
     core = leader.core._core
     late = AppendReply(core.term - 1, True, core.log.last_index, 0)
     me = core.me
-    envelope = Envelope(core.history, others[0].replica, Target(me.store, me.life), late)
+    envelope = Envelope(core.cluster_id, others[0].replica, Target(me.store, me.incarnation), late)
     transcript.step(leader, (Received(envelope),))
     return leader.core.view.commit < core.log.last_index
 
@@ -141,7 +141,7 @@ def before_the_founding() -> bool:
     for _ in range(20):
         core = transcript._one("1").core
         assert core is not None
-        if core.view.leading and not core.view.founded:
+        if core.view.leading and not core.view.bootstrapped:
             lines += do(transcript, "submit 1 a")
             break
         do(transcript, "deliver persist=1 1>2 persist=2 2>1")

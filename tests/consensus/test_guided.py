@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.state.core import Core
 from tests.consensus.mutants import counts_old_terms, ignores_the_term_of_the_commit
 from tests.consensus.simulation import Property, Violation
@@ -35,7 +35,7 @@ def forgets_what_was_seen(patch: pytest.MonkeyPatch) -> None:
     def below_floor(*_: object) -> bool:
         return False
 
-    patch.setattr(floors, "below_floor", below_floor)
+    patch.setattr(acked_positions, "below_floor", below_floor)
 
 
 def trusts_a_damaged_tail(patch: pytest.MonkeyPatch) -> None:

@@ -11,12 +11,12 @@ from msgspec.structs import replace
 
 from mosaik.consensus import Envelope, Notice, Received
 from mosaik.consensus.messages import (
+    AbandonedNotice,
     AnyBody,
     AppendEntries,
     AppendReply,
     ClientClass,
-    DissolvedNotice,
-    HistoryInfo,
+    ClusterInfo,
     JoinRequest,
     Target,
     VoteRequest,
@@ -25,7 +25,7 @@ from mosaik.consensus.messages import (
 from mosaik.consensus.raft import follower as following
 from mosaik.errors import CodecError, MosaikError
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import (
     Configuration,
     Member,
@@ -57,12 +57,12 @@ def says(transcript: Transcript, sender: SimNode, to: SimNode, body: AnyBody) ->
     assert to.core is not None
     me = to.core.replica
     envelope = Envelope(
-        sender.core.view.history, sender.core.replica, Target(me.store, me.life), body
+        sender.core.view.cluster_id, sender.core.replica, Target(me.store, me.incarnation), body
     )
     transcript.step(to, (Received(envelope_codec.decode(envelope_codec.encode(envelope))),))
 
 
-def following_entry(node: SimNode, **changed: Any) -> tuple[Anchor, Entry[Any]]:
+def following_entry(node: SimNode, **changed: Any) -> tuple[LogId, Entry[Any]]:
     """Where a log ends, and the no-op that its leader would append; some of that otherwise."""
     assert node.core is not None
     end, view = node.log.last, node.core.view
@@ -141,15 +141,15 @@ CURSOR: Final = Cursor(TOO_MUCH, 0)
         VoteRequest(TOO_MUCH, Cursor()),
         VoteRequest(1, CURSOR),
         VoteRequest(-1, Cursor()),
-        AppendEntries(TOO_MUCH, Anchor(), b"", 0, 0),
-        AppendEntries(1, Anchor(1, TOO_MUCH, 0), b"", 0, 0),
-        AppendEntries(1, Anchor(), b"", TOO_MUCH, 0),
-        AppendEntries(1, Anchor(), b"", 0, TOO_MUCH),
-        AppendEntries(1, Anchor(), b"", 0, 0, ((Replica(b"p", b"s", 0), CURSOR),)),
+        AppendEntries(TOO_MUCH, LogId(), b"", 0, 0),
+        AppendEntries(1, LogId(1, TOO_MUCH, 0), b"", 0, 0),
+        AppendEntries(1, LogId(), b"", TOO_MUCH, 0),
+        AppendEntries(1, LogId(), b"", 0, TOO_MUCH),
+        AppendEntries(1, LogId(), b"", 0, 0, ((Replica(b"p", b"s", 0), CURSOR),)),
         AppendReply(TOO_MUCH, False, 0, 0),
         AppendReply(1, True, TOO_MUCH, 0),
         AppendReply(1, False, 0, 0, CURSOR),
-        HistoryInfo(b"", 1, True, True, ClientClass.SOME),
+        ClusterInfo(b"", 1, True, True, ClientClass.SOME),
     ],
     ids=repr,
 )
@@ -174,9 +174,14 @@ def test_the_highest_term_that_may_be_named_is_survived() -> None:
 def test_a_history_with_committed_commands_is_not_ended_by_a_word(as_a: str) -> None:
     transcript, leader, follower = led_by_the_first()
     assert leader.core is not None
-    log, history = leader.log.last, leader.core.view.history
-    ended = replace(status(), dissolved=((history, b""),))
-    says(transcript, follower, leader, ended if as_a == "status" else DissolvedNotice(history, b""))
+    log, cluster_id = leader.log.last, leader.core.view.cluster_id
+    ended = replace(status(), abandoned=((cluster_id, b""),))
+    says(
+        transcript,
+        follower,
+        leader,
+        ended if as_a == "status" else AbandonedNotice(cluster_id, b""),
+    )
     assert leader.log.last == log
     assert f"n1 reports: {Notice.BUG}" in "\n".join(transcript.lines)
 

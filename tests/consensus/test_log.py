@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from mosaik.consensus.state.log import Log
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 
 KEEP_ENTRIES, KEEP_BYTES = 8, 600
 
@@ -30,7 +30,7 @@ class Model:
     """A log beside the list of all that is in it, some of which is durable."""
 
     def __init__(self) -> None:
-        self.log = Log(Anchor(), Anchor(), [], [], keep_entries=KEEP_ENTRIES, keep_bytes=KEEP_BYTES)
+        self.log = Log(LogId(), LogId(), [], [], keep_entries=KEEP_ENTRIES, keep_bytes=KEEP_BYTES)
         self.all: list[Entry[Any]] = []
         self.taken = 0
         self.busy = False
@@ -47,7 +47,7 @@ class Model:
     def truncate(self, count: int) -> None:
         at = max(1, len(self.all) + 1 - count)
         before = self.all[at - 2] if at > 1 else None
-        anchor = Anchor(1, before.index, before.checksum) if before else Anchor()
+        anchor = LogId(1, before.index, before.checksum) if before else LogId()
         self.log.truncate(at, anchor)
         del self.all[at - 1 :]
         self.taken = min(self.taken, at - 1)

@@ -38,12 +38,12 @@ def is_kept() -> bool:
     three voters still know everything."""
     transcript, _ = grown(grown(None)[1])
     do(transcript, "run 0.1", "submit 1 a", "run 0.1")
-    history, _, payload = transcript.workload.acknowledged[-1]
+    cluster_id, _, payload = transcript.workload.acknowledged[-1]
     assert payload == b"a"
-    do(transcript, "crash 1", "start 1", "mend", "bond all", "run 8")
+    do(transcript, "crash 1", "start 1", "repair", "bond all", "run 8")
     core = transcript._one("2").core
     assert core is not None
-    return core.view.history == history and not core.view.lost and core.view.commit >= 7
+    return core.view.cluster_id == cluster_id and not core.view.lost and core.view.commit >= 7
 
 
 def test_one_that_lags_does_not_give_up_what_others_still_hold() -> None:
@@ -95,7 +95,7 @@ def is_kept_for_strangers() -> bool:
     for name in "12":
         do(transcript, f"crash {name}", f"start {name}", "bond 1 2", f"bond {name} 4")
         do(transcript, f"bond {name} 5", "run 8")
-    do(transcript, "unbond 3 5", "mend", "cut 3/5")
+    do(transcript, "unbond 3 5", "repair", "cut 3/5")
     do(transcript, "bond 3 1", "bond 3 2", "bond 3 4", "run 8")
     core = transcript._one("3").core
     assert core is not None
@@ -128,7 +128,7 @@ def begins_anew() -> bool:
     assert attempts[0] == attempts[1]
     do(transcript, "crash 2", "start 2", "bond all", "run 20")
     views = [node.core.view for node in transcript.nodes.values() if node.core is not None]
-    return len({view.history for view in views}) == 1 and all(view.online for view in views)
+    return len({view.cluster_id for view in views}) == 1 and all(view.online for view in views)
 
 
 def test_an_attempt_whose_founders_forgot_is_given_up() -> None:
@@ -137,7 +137,7 @@ def test_an_attempt_whose_founders_forgot_is_given_up() -> None:
 
 def test_it_would_be_held_for_ever() -> None:
     def founded_only(core: Core) -> None:
-        if core.founded:
+        if core.bootstrapped:
             consider(core)
 
     consider = lost.consider
@@ -153,11 +153,11 @@ def test_learners_that_know_no_more_let_a_lost_history_go() -> None:
     core = transcript._one("1").core
     assert core is not None
     assert len(core.view.configuration.voters) == 1
-    before = core.view.history
+    before = core.view.cluster_id
     do(transcript, "crash 1", "start 1", "bond all", "run 20")
     views = [node.core.view for node in transcript.nodes.values() if node.core is not None]
-    assert len({view.history for view in views}) == 1
-    assert views[0].history != before
+    assert len({view.cluster_id for view in views}) == 1
+    assert views[0].cluster_id != before
     assert all(view.online for view in views)
 
 
@@ -167,7 +167,7 @@ def test_a_learner_that_got_half_of_a_lost_history_does_not_hold_the_others_up(
 ) -> None:
     """It has not heard of the entry that admits it, and never will."""
     transcript = Transcript()
-    transcript.scenario = replace(transcript.scenario, forget_lost_history=forget, window=1)
+    transcript.scenario = replace(transcript.scenario, reset_on_state_loss=forget, window=1)
     do(transcript, "node 1 expect=1 volatile message=1", "run 1")
     do(
         transcript,
@@ -185,4 +185,4 @@ def test_a_learner_that_got_half_of_a_lost_history_does_not_hold_the_others_up(
     assert learner.configuration.find(learner.me) is None
     said = do(transcript, "crash 1", "start 1", "bond all", "run 30")
     assert forget or any("n2 reports: history lost" in line for line in said)
-    assert core_of(transcript, 1).founded is forget
+    assert core_of(transcript, 1).bootstrapped is forget

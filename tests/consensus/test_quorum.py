@@ -81,6 +81,6 @@ def test_nobody_decides_nothing() -> None:
 
 def test_a_past_life_does_not_vote_for_the_present_one() -> None:
     one, two, three = replicas(3)
-    reborn = two._replace(life=1)
+    reborn = two._replace(incarnation=1)
     assert committed_index([one, two, three], {one: 5, reborn: 5}) == 0
     assert vote_outcome([one, two, three], {one: True, reborn: True}) is Outcome.PENDING

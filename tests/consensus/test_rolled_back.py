@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from mosaik.consensus import Envelope, Received
-from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.membership import leave as leaving
 from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import Phase, Status, Target
@@ -51,7 +51,7 @@ def test_the_planted_bug_that_grants_it_loses_what_was_committed() -> None:
     transcript = rolled_back_candidate()
     rounds = ["deliver 2>3 persist=3 3>2 persist=2"] * 8
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(floors, "doubtful", trusts)
+        patch.setattr(acked_positions, "doubtful", trusts)
         with pytest.raises(Violation) as found:
             play(transcript, *rounds)
     assert found.value.property is Property.LEADER_COMPLETENESS
@@ -93,7 +93,7 @@ def nothing_yet() -> Status:
         phase=Phase.PRISTINE,
         term=0,
         last=Cursor(),
-        founded=False,
+        bootstrapped=False,
         has_client=False,
         leader=None,
         observer=False,
@@ -109,18 +109,18 @@ def test_a_status_that_names_no_history_ends_no_life() -> None:
     play(transcript, "node 1 2 expect=2", "bond all", "drop all")
     node, other = transcript._one("1"), transcript._one("2")
     assert other.core is not None
-    made_up = msgspec.structs.replace(nothing_yet(), dissolved=((b"", b""),))
-    before = node.store.hard_state.life
+    made_up = msgspec.structs.replace(nothing_yet(), abandoned=((b"", b""),))
+    before = node.store.hard_state.incarnation
     envelope = Envelope(b"", other.core.replica, Target(b"", 0), made_up)
     transcript.step(node, (Received(envelope),))
     transcript._persist(node)
-    assert node.store.hard_state.life == before
+    assert node.store.hard_state.incarnation == before
 
 
 def back_in_an_earlier_life() -> Transcript:
     """Both propose where the other does not hear it, give that up, and found in their second lives. Then the
     second's disk is put back as it was in its first: before it hears of that, it asks to join."""
-    transcript = Transcript(frozenset({Property.LIFE_FORWARD, Property.ONE_HISTORY}))
+    transcript = Transcript(frozenset({Property.INCARNATION_INCREASES, Property.ONE_HISTORY}))
     play(
         transcript,
         *(
@@ -131,7 +131,7 @@ def back_in_an_earlier_life() -> Transcript:
             "cut 1/2",
             "tick 1.5",
             "drop all",
-            "mend",
+            "repair",
         ),
         *("run 8", "submit 1 a", "run 1", "crash 2", "roll back 2", "start 2", "bond all"),
     )
@@ -143,7 +143,7 @@ def test_a_store_back_in_an_earlier_life_takes_no_part() -> None:
     play(transcript, "run 2")
     core = transcript._one("2").core
     assert core is not None
-    assert core.replica.life == 0
+    assert core.replica.incarnation == 0
     assert core.view.quarantined
     assert transcript._one("2").store.hard_state.quarantine
 
@@ -155,7 +155,7 @@ def test_nobody_sees_that_by_its_log_alone() -> None:
 
     transcript = back_in_an_earlier_life()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(floors, "seen_life", unseen)
+        patch.setattr(acked_positions, "seen_incarnation", unseen)
         play(transcript, "run 2")
         core = transcript._one("2").core
         assert core is not None

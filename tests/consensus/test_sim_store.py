@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.membership import Replica
 from mosaik.testing.simulation.checks.store import PlainStore
 from tests.consensus.simulation import Property, Violation
@@ -28,13 +28,13 @@ def run_of(*terms: int, first: int = 1, previous: int = 0) -> list[Entry[Any]]:
 
 def filled() -> PlainStore:
     store = PlainStore(STORE)
-    hard = HardState(term=3, voted_for=ONE, store=STORE, history=HISTORY)
+    hard = HardState(term=3, voted_for=ONE, store=STORE, cluster_id=HISTORY)
     store.apply(WriteBatch(hard_state=hard, entries=run_of(1, 1, 2, 3)))
     return store
 
 
 def hard(**changes: Any) -> HardState:
-    values: dict[str, Any] = {"term": 3, "voted_for": ONE, "store": STORE, "history": HISTORY}
+    values: dict[str, Any] = {"term": 3, "voted_for": ONE, "store": STORE, "cluster_id": HISTORY}
     return HardState(**{**values, **changes})
 
 
@@ -51,7 +51,7 @@ REFUSED: dict[str, WriteBatch[Any]] = {
     "a vote withdrawn": WriteBatch(hard_state=hard(voted_for=None)),
     "the hard state's term going back": WriteBatch(hard_state=hard(term=2)),
     "a configuration that is none": WriteBatch(hard_state=hard(configs=(2,))),
-    "a founding that is not there": WriteBatch(hard_state=hard(founded=9)),
+    "a founding that is not there": WriteBatch(hard_state=hard(bootstrapped=9)),
     "a command named and truncated": WriteBatch(hard_state=hard(first_command=4), truncate_from=4),
 }
 
@@ -59,16 +59,16 @@ REFUSED: dict[str, WriteBatch[Any]] = {
 @pytest.mark.parametrize("batch", REFUSED.values(), ids=REFUSED)
 def test_what_does_not_fit_is_refused_and_changes_nothing(batch: WriteBatch[Any]) -> None:
     store = filled()
-    before = store.hard_state, store.anchor, list(store.entries)
+    before = store.hard_state, store.last_pruned, list(store.entries)
     with pytest.raises(Violation) as caught:
         store.apply(batch)
     assert caught.value.property is Property.STORE_CONTRACT
-    assert (store.hard_state, store.anchor, store.entries) == before
+    assert (store.hard_state, store.last_pruned, store.entries) == before
 
 
 def test_a_life_never_goes_back() -> None:
     store = filled()
-    store.apply(WriteBatch(hard_state=HardState(store=STORE, life=1), reset_to=Anchor()))
+    store.apply(WriteBatch(hard_state=HardState(store=STORE, incarnation=1), reset_to=LogId()))
     with pytest.raises(Violation, match="life 0 after 1"):
         store.apply(WriteBatch(hard_state=hard()))
 

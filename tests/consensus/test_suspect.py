@@ -91,7 +91,7 @@ def test_two_voters_of_which_one_is_damaged_are_lost_where_it_never_votes(
 def without_the_first(transcript: Transcript) -> None:
     """A command is committed by n1 and n3; n1 is gone, and n3 cannot read it any more. n2 never saw it."""
     do(transcript, "node 1 2 3 expect=3", "bond all", "run 1", "cut 1/2", "submit 1 a", "run 0.3")
-    do(transcript, "crash 1", "crash 3", "damage 3 3", "mend", "start 3", "bond 2 3", "run 8")
+    do(transcript, "crash 1", "crash 3", "damage 3 3", "repair", "start 3", "bond 2 3", "run 8")
 
 
 def test_it_does_not_vote_for_one_that_may_lack_what_it_acknowledged() -> None:
@@ -213,7 +213,7 @@ def test_a_replica_whose_whole_log_is_damaged_does_not_begin_a_new_life() -> Non
         "run 0.6",
     )
     do(transcript, "crash 1", "crash 2", "damage 2 1", "start 2", "run 4")
-    assert transcript._one("2").store.hard_state.life == 0
+    assert transcript._one("2").store.hard_state.incarnation == 0
 
 
 def test_a_suspect_that_was_removed_meanwhile_asks_to_come_back() -> None:

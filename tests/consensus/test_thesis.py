@@ -89,7 +89,16 @@ def test_3_5_a_leader_counts_itself_when_its_own_disk_is_done() -> None:
 
 def test_3_6_1_a_candidate_that_is_behind_gets_no_vote() -> None:
     transcript = group(1, 2, 3)
-    do(transcript, "cut 1,3/2", "submit 1 a", "deliver", "mend", "crash 1", "tick 1.6", "drop all")
+    do(
+        transcript,
+        "cut 1,3/2",
+        "submit 1 a",
+        "deliver",
+        "repair",
+        "crash 1",
+        "tick 1.6",
+        "drop all",
+    )
     lines = do(transcript, "stand 2", "deliver 2>3 3>2")
     assert "n3 > n2: VoteReply pre t1 denied (log is behind)" in lines
 
@@ -129,7 +138,7 @@ def test_9_6_a_pre_vote_changes_nobodys_term() -> None:
     do(transcript, "cut 3/1,2", "run 6")
     lines = do(transcript, "status")
     assert "n3: pre-candidate of A t1 last=2 commit=2 (n1 n2 n3)" in lines
-    do(transcript, "mend", "run 2")
+    do(transcript, "repair", "run 2")
     assert "n1: leader of A t1 last=2 commit=2 (n1 n2 n3)" in do(transcript, "status")
 
 

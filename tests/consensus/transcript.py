@@ -19,7 +19,7 @@ is delivered, written or timed out unless a command says so:
 ``close 1``                 as ``crash``, but its peers hear a goodbye
 ``keep 1``, ``roll back 1`` remembers a disk, and puts it back behind the replica's back
 ``damage 1 3``              its disk cannot be read from index 3 on
-``cut 1/2,3``, ``mend``     links between two groups carry nothing
+``cut 1/2,3``, ``repair``     links between two groups carry nothing
 ``status``                  what every node shows
 
 The rules of the simulator are checked throughout. ``pytest --rewrite-transcripts`` writes the outcome
@@ -89,7 +89,7 @@ class Transcript(Simulation):
             "roll": self._roll_back,
             "damage": self._damage,
             "cut": self._cut,
-            "mend": lambda words: self.network.cut.clear(),
+            "repair": lambda words: self.network.cut.clear(),
             "status": self._status,
         }
 
@@ -116,7 +116,7 @@ class Transcript(Simulation):
             self.say(f"  {name} is {view.role} in t{view.term}")
         if view.leader != before.leader and view.leader is not None and not view.leading:
             self.say(f"  {name} follows {self.show.names.replica(view.leader)}")
-        if view.commit != before.commit and view.history == before.history:
+        if view.commit != before.commit and view.cluster_id == before.cluster_id:
             self.say(f"  {name} commits {view.commit}")
         if effects.write is not None and not self._brief:
             self.say(f"  {name} writes: {self.show.batch(effects.write.batch)}")
@@ -134,7 +134,7 @@ class Transcript(Simulation):
             return bool(body.entries)
         if isinstance(body, m.AppendReply):
             return not body.success
-        return not isinstance(body, m.Status | m.JoinRequest | m.HistoryInfo | m.RolledBack)
+        return not isinstance(body, m.Status | m.JoinRequest | m.ClusterInfo | m.RolledBack)
 
     # -- the world ----------------------------------------------------------------------------------
 
@@ -322,10 +322,10 @@ class Transcript(Simulation):
                 self.say(f"{node.name} is down")
                 continue
             view = node.core.view
-            history = self.show.names.history(view.history)
+            cluster_id = self.show.names.cluster_id(view.cluster_id)
             quarantined = " quarantined" if view.quarantined else ""
             self.say(
-                f"{self.show.names.replica(node.core.replica)}: {view.role} of {history} t{view.term} "
+                f"{self.show.names.replica(node.core.replica)}: {view.role} of {cluster_id} t{view.term} "
                 f"last={view.last} commit={view.commit} "
                 f"{self.show.configuration(view.configuration)}{quarantined}"
             )

@@ -22,7 +22,7 @@ from mosaik.errors import CodecError, MosaikError
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind, join_sealed, seal, split_sealed
-from mosaik.primitives.hard_state import Anchor, HardState, hard_state_codec
+from mosaik.primitives.hard_state import HardState, LogId, hard_state_codec
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap, wrap
 from mosaik.storage.backends.rocksdb import wal as rocksdb_records
@@ -112,7 +112,7 @@ def runs() -> Iterator[bytes]:
     members = next(encodings(configuration_codec))
     for kind, payload in (
         (EntryKind.CONFIG, members),
-        (EntryKind.FOUNDED, b""),
+        (EntryKind.BOOTSTRAPPED, b""),
         (EntryKind.COMMAND, b"\x81\xa1a\x01"),
         (EntryKind.COMMAND, opened),
     ):
@@ -126,9 +126,9 @@ def runs() -> Iterator[bytes]:
 # -- records, watermark, and SQLite's and RocksDB's files ------------------------------------------
 
 
-def record_of(codec: metadata.RecordCodec[Any], *, mend: bool) -> Any:
+def record_of(codec: metadata.RecordCodec[Any], *, repair: bool) -> Any:
     def check(data: bytes) -> None:
-        if mend:
+        if repair:
             data = (
                 struct.pack(">HI", metadata.FORMAT, metadata._checksum(metadata.FORMAT, data))
                 + data
@@ -143,7 +143,7 @@ def marks(data: bytes) -> None:
     mark = watermark.Watermark.open(FILE.holding(data))
     assert mark is not None
     try:
-        log, newest = bytes(range(32)), watermark.Mark(Anchor(1, 2, 3), 4)
+        log, newest = bytes(range(32)), watermark.Mark(LogId(1, 2, 3), 4)
         mark.write_header(mark.header._replace(clean=True))
         mark.acknowledge(log, newest)
         mark.flush()
@@ -218,14 +218,14 @@ def restore_mended(data: bytes) -> None:
 
 
 def backups() -> Iterator[bytes]:
-    first = seal(EntryKind.FOUNDED, 1, 1, 1000, b"", 0)
+    first = seal(EntryKind.BOOTSTRAPPED, 1, 1, 1000, b"", 0)
     second = seal(EntryKind.COMMAND, 2, 1, 1000, b"\x01", first.checksum)
     head = backup._frame(backup._HEAD, next(encodings(backup._heads)))
     log = LogHead(
         identity=LogIdentity(group=bytes(32), peer=bytes(32), key=bytes(32)),
         hard_state=HardState(term=1),
-        anchor=Anchor(),
-        tail=Anchor(1, 2, second.checksum),
+        last_pruned=LogId(),
+        tail=LogId(1, 2, second.checksum),
     )
     made = backup._FILE_HEAD.pack(backup._MAGIC, backup.BACKUP_FORMAT) + head
     made += backup._frame(backup._LOG, backup._logs.encode(log))
@@ -280,7 +280,7 @@ max_voters = 5
 PLAN: Final = recovery.RecoveryPlan(
     version=2,
     group="00",
-    history="11",
+    cluster_id="11",
     peer="33",
     store="44",
     chosen="lmdb",
@@ -322,9 +322,9 @@ TARGETS: Final = {
             *encodings(configuration_codec),
         ],
         (
-            record_of(metadata.store_record, mend=False),
-            record_of(metadata.store_record, mend=True),
-            record_of(metadata.log_record, mend=True),
+            record_of(metadata.store_record, repair=False),
+            record_of(metadata.store_record, repair=True),
+            record_of(metadata.log_record, repair=True),
             there_and_back(hard_state_codec),
             there_and_back(configuration_codec),
         ),

@@ -14,7 +14,7 @@ from mosaik.discovery import BootstrapStatus
 from mosaik.errors import DialError
 from mosaik.groups import ConsensusConfig, GroupKey, Groups
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import Anchor, HardState, SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.position import Cursor, IndexRange
@@ -160,18 +160,18 @@ class FakeLog:
         self.environment: Any = environment
         self.identity = identity
         self.hard_state = HardState(store=os.urandom(16))
-        self.anchor = Anchor()
+        self.last_pruned = LogId()
         self.rows: list[Entry[Any]] = []
         self.snapshot: SnapshotRef | None = None
         self.suspect: IndexRange | None = None
         self.suspect_term = 0
 
     @property
-    def tail(self) -> Anchor:
+    def tail(self) -> LogId:
         if not self.rows:
-            return self.anchor
+            return self.last_pruned
         last = self.rows[-1]
-        return Anchor(last.term, last.index, last.checksum)
+        return LogId(last.term, last.index, last.checksum)
 
     @property
     def term_starts(self) -> Sequence[tuple[int, int]]:
@@ -182,7 +182,7 @@ class FakeLog:
         return starts
 
     def available(self) -> IndexRange:
-        return IndexRange(self.anchor.index, self.tail.index)
+        return IndexRange(self.last_pruned.index, self.tail.index)
 
     def last(self) -> Cursor:
         return self.tail.cursor
@@ -192,7 +192,7 @@ class FakeLog:
         return entry.term if entry else (0 if index == 0 else None)
 
     def get(self, index: int) -> Entry[Any] | None:
-        at = index - self.anchor.index - 1
+        at = index - self.last_pruned.index - 1
         return self.rows[at] if 0 <= at < len(self.rows) else None
 
     def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[Any]]:
@@ -217,7 +217,7 @@ class FakeLog:
     def prune_prefix(self, up_to: int) -> None:
         raise AssertionError("nothing prunes here")
 
-    def reset_to(self, anchor: Anchor) -> None:
+    def reset_to(self, anchor: LogId) -> None:
         self.write(WriteBatch(reset_to=anchor))
 
     def retire(self) -> None:
@@ -228,7 +228,7 @@ class FakeLog:
     def take(self, batch: WriteBatch[Any]) -> None:
         if batch.reset_to is not None:
             self.rows.clear()
-            self.anchor = batch.reset_to
+            self.last_pruned = batch.reset_to
         if batch.truncate_from is not None:
             del self.rows[batch.truncate_from - 1 :]
         for entry in batch.entries:

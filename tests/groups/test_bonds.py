@@ -321,12 +321,12 @@ async def test_forwarded_commands_are_taken_in_the_named_term_and_history_only(
                 if isinstance(message, ForwardAccepted | ForwardRefused):
                     return message
 
-        link.send(bond_codec.encode(Forward(7, view.history, term, (b"\xc0", b"\xc0"))))
+        link.send(bond_codec.encode(Forward(7, view.cluster_id, term, (b"\xc0", b"\xc0"))))
         accepted = await answer()
         assert isinstance(accepted, ForwardAccepted)
         assert (accepted.token, accepted.term) == (7, term)
-        for history, named in ((view.history, term - 1), (bytes(32), term)):
-            link.send(bond_codec.encode(Forward(8, history, named, (b"\xc0",))))
+        for cluster_id, named in ((view.cluster_id, term - 1), (bytes(32), term)):
+            link.send(bond_codec.encode(Forward(8, cluster_id, named, (b"\xc0",))))
             assert isinstance(await answer(), ForwardRefused)
         await group.when().committed().reaches(accepted.first + 1)
 

@@ -85,7 +85,7 @@ async def nodes() -> AsyncIterator[Nodes]:
 
 def has_log(group: AnyGroup) -> bool:
     view = group._replica.view
-    return view is not None and bool(view.history)
+    return view is not None and bool(view.cluster_id)
 
 
 async def refusal(group: AnyGroup) -> GroupMismatch:
@@ -101,12 +101,12 @@ async def refusal(group: AnyGroup) -> GroupMismatch:
 async def test_node_with_other_local_settings_joins_and_logs_each_difference_once(
     nodes: Nodes, caplog: pytest.LogCaptureFixture
 ) -> None:
-    await nodes.running(fast(max_voters=1, on_lost_history="forget", dead_voter_timeout=9))
+    await nodes.running(fast(max_voters=1, on_state_loss="forget", dead_voter_timeout=9))
     late = nodes.join(await nodes.start(nodes.first), fast(bootstrap_expect=3))
     await late.when().online()
     assert (await late.execute(Counter.Increment(1))).result == 8
     assert caplog.text.count("max_voters is 5 on this node and 1 in the group's log") == 1
-    assert caplog.text.count("on_lost_history is 'block' on this node and 'forget'") == 1
+    assert caplog.text.count("on_state_loss is 'block' on this node and 'forget'") == 1
 
 
 async def test_nodes_without_log_wait_for_largest_bootstrap_expect(

@@ -49,7 +49,7 @@ def test_the_defaults_are_those_of_the_table() -> None:
     assert (config.forward_timeout, config.query_timeout) == (2.0, 2.0)
     assert (config.bootstrap_expect, config.max_voters) == (None, 5)
     assert config.dead_voter_timeout == 60.0
-    assert config.on_lost_history == "block"
+    assert config.on_state_loss == "block"
 
 
 def test_durations_are_seconds_or_timedeltas() -> None:
@@ -87,7 +87,7 @@ def test_each_of_eight_parameters_changes_id_but_not_family(change: dict[str, An
         {"bootstrap_expect": 3},
         {"max_voters": 3},
         {"dead_voter_timeout": 30},
-        {"on_lost_history": "forget"},
+        {"on_state_loss": "forget"},
     ],
 )
 def test_other_settings_do_not_change_id(change: dict[str, Any]) -> None:
@@ -155,7 +155,7 @@ PINNED = "d4747a652fe179ff28038968afd6bf4cd31317de5ccac2d94be4901ef8394eff"
         ({"max_voters": 2.5}, "max_voters"),
         ({"max_voters": True}, "max_voters"),
         ({"dead_voter_timeout": 1}, "dead_voter_timeout"),
-        ({"on_lost_history": "cry"}, "on_lost_history"),
+        ({"on_state_loss": "cry"}, "on_state_loss"),
         ({"leadership": "first"}, "leadership"),
     ],
 )
@@ -178,7 +178,7 @@ def test_a_wrong_value_is_refused_by_name(wrong: dict[str, Any], named: str) -> 
         ("bootstrap_expect", 3),
         ("max_voters", 3),
         ("dead_voter_timeout", 30),
-        ("on_lost_history", "forget"),
+        ("on_state_loss", "forget"),
     ],
 )
 def test_builder_setter_changes_one_setting_and_not_the_builder(name: str, value: Any) -> None:

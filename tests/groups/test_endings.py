@@ -382,5 +382,5 @@ async def test_nothing_is_written_to_a_log_that_is_being_retired(
     monkeypatch.setattr(OpenedLog, "retire", watched)
     group = join(await world.node())
     await group.when().online()
-    await group.leave(end_history=True)
+    await group.leave(end_cluster=True)
     assert running == [False]

@@ -230,7 +230,7 @@ async def test_leave_is_for_good(world: World) -> None:
     with pytest.raises(LastVoter):
         await groups[2].leave()
     assert (await groups[2].execute(Counter.Increment(1))).result == 5
-    await groups[2].leave(end_history=True)
+    await groups[2].leave(end_cluster=True)
 
 
 async def test_leadership_can_be_handed_to_a_peer(world: World) -> None:
@@ -253,7 +253,7 @@ async def test_joining_twice_is_one_group_with_two_handles(world: World) -> None
     await one.close()
     with pytest.raises(GroupTerminated, match="runs on by another one"):
         one.query(Counter.Value())
-    for ask in (one.leave(end_history=True), one.transfer_leadership(), one.remove(node.peer)):
+    for ask in (one.leave(end_cluster=True), one.transfer_leadership(), one.remove(node.peer)):
         with pytest.raises(GroupTerminated, match="this handle of the group"):
             await ask
     assert (await two.execute(Counter.Increment(1))).result == 2

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from mosaik.errors import HistoryLost, StoragePoisoned
+from mosaik.errors import ClusterLost, StoragePoisoned
 from mosaik.groups import Consistency
 from mosaik.machines import Counter
 from tests.groups.fakes import FakeStore, World, fast
@@ -74,7 +74,7 @@ async def test_when_a_majority_forgot_the_rest_refuses_writes(world: World) -> N
     world.hub.heal()
     again = [join(node, FakeStore(durable=False), config) for node in nodes[1:]]
     await until(lambda: survivor._replica.view is not None and survivor._replica.view.lost, 10)
-    with pytest.raises(HistoryLost):
+    with pytest.raises(ClusterLost):
         survivor.execute(Counter.Increment(1))
     assert await survivor.query(Counter.Value(), Consistency.WEAK) == 1
     await close_all([survivor, *again])

@@ -73,7 +73,7 @@ def test_a_member_that_gives_too_much_is_refused(
 
 @pytest.mark.parametrize(
     "leads",
-    [LEADS._replace(term=2), LEADS._replace(history=b"i" * 32), None],
+    [LEADS._replace(term=2), LEADS._replace(cluster_id=b"i" * 32), None],
     ids=["another term", "the same term of another history", "nothing"],
 )
 def test_who_does_not_lead_that_term_or_cannot_write_takes_nothing(
@@ -103,7 +103,7 @@ class Follower:
         self.appended = 0
 
     def dispatch(self, leadership: Leadership, token: int, payloads: Sequence[bytes]) -> bool:
-        forward = Forward(token, leadership.history, leadership.term, tuple(payloads))
+        forward = Forward(token, leadership.cluster_id, leadership.term, tuple(payloads))
         self.ingress.arrived(cast("Bond", self.bond), forward)
         return True
 

@@ -373,7 +373,7 @@ async def test_a_dissolved_history_hands_everything_back() -> None:
     one = scene.give("one")
     scene.accepted(scene.send(), first=5, term=1, applied=4)
     two = scene.give("two")
-    scene.pipeline.discard("dissolved")
+    scene.pipeline.discard("abandoned")
     assert (outcome(one), outcome(two)) == (Offline, Offline)
 
 

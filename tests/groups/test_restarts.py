@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from mosaik.consensus import Consensus, Effects, Event, Input, Notice, Read, ReadReady, View
-from mosaik.errors import HistoryLost, MosaikError, Offline, QueryOffline
+from mosaik.errors import ClusterLost, MosaikError, Offline, QueryOffline
 from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.driver import Replica
@@ -44,8 +44,8 @@ class Script:
             commit=self.applicable,
             applicable=self.applicable,
             last=len(self.log),
-            history=b"h",
-            founded=True,
+            cluster_id=b"h",
+            bootstrapped=True,
             online=True,
             configuration=Configuration(),
             role="leader",
@@ -113,13 +113,13 @@ async def test_a_read_of_a_history_that_ended_is_not_answered_from_the_next() ->
     def confirm(effects: Effects, inputs: Sequence[Input]) -> None:
         effects.answers = [ReadReady(one.token, 5) for one in inputs if isinstance(one, Read)]
 
-    def dissolve(effects: Effects, _: Sequence[Input]) -> None:
+    def abandon(effects: Effects, _: Sequence[Input]) -> None:
         effects.restart = True
-        effects.events = [Event(Notice.DISSOLVED, "into another")]
+        effects.events = [Event(Notice.ABANDONED, "into another")]
 
     await stage.plays(confirm)
     assert not answer.done()
-    await stage.plays(dissolve)
+    await stage.plays(abandon)
     with pytest.raises(QueryOffline, match="the history ended"):
         await answer
     stage.core.log, stage.core.applicable = increments(9), 5
@@ -131,8 +131,8 @@ async def test_a_read_of_a_history_that_ended_is_not_answered_from_the_next() ->
     ("notices", "outcome", "why"),
     [
         ([], Offline, "this node found no leader to join, or its"),
-        ([Notice.DISSOLVED], Offline, "this node found no leader to join, or its"),
-        ([Notice.HISTORY_LOST], HistoryLost, "ended in flight"),
+        ([Notice.ABANDONED], Offline, "this node found no leader to join, or its"),
+        ([Notice.CLUSTER_LOST], ClusterLost, "ended in flight"),
     ],
 )
 async def test_only_a_lost_history_leaves_commands_in_doubt(

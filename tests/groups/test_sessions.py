@@ -15,9 +15,9 @@ from mosaik.errors import (
     ConfigError,
     GroupError,
     GroupTerminated,
-    NumberTaken,
     Offline,
     OutcomeUnknown,
+    SequenceConflict,
     SessionExpired,
 )
 from mosaik.groups import Group, Session
@@ -253,7 +253,7 @@ async def test_a_new_command_never_gets_the_answer_of_another(world: World) -> N
         await session.execute(ADD(6))
         again = await group.session(session.id, next=noted)
         assert (await again.execute(ADD(6), number=noted)).result == 11, "the same one: its answer"
-        with pytest.raises(NumberTaken, match=r"command 2 of session \d+ was another one"):
+        with pytest.raises(SequenceConflict, match=r"command 2 of session \d+ was another one"):
             await again.execute(ADD(100), number=noted)
         for expected in (17, 23):
             third = await group.session(session.id, next=noted)

@@ -11,9 +11,9 @@ import pytest
 import pytest_asyncio
 
 from mosaik.errors import (
+    ClusterLost,
     ConfigError,
     GroupTerminated,
-    HistoryLost,
     OutcomeUnknown,
     SessionFull,
 )
@@ -92,7 +92,7 @@ async def test_who_waits_in_a_session_is_told_that_the_history_is_lost(world: Wo
     world.hub.heal()
     again = [join(node, FakeStore(durable=False), config) for node in nodes[1:]]
     for each in waiting:
-        with pytest.raises(HistoryLost):
+        with pytest.raises(ClusterLost):
             await each
     await close_all([first, *again])
 
@@ -114,7 +114,7 @@ async def test_who_waits_in_a_session_is_told_that_the_store_was_rolled_back(wor
     groups[old] = again = join(nodes[old], stores[old], config)
     resumed = await again.session(session.id, next=session.next)
     for told in (resumed.execute(ADD(1)), again.session()):
-        with pytest.raises(HistoryLost, match="rolled back"):
+        with pytest.raises(ClusterLost, match="rolled back"):
             async with asyncio.timeout(10):
                 await told
     await close_all(groups)

@@ -14,7 +14,7 @@ from mosaik import GroupMismatch, GroupTerminated, Network
 from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.errors import StorageMismatch, UnexpectedStore
 from mosaik.machines import Counter, NoOp
-from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.membership import next_store_id
 from mosaik.storage import open_storage
 from mosaik.storage.data_dir.manifest import Manifest
@@ -102,7 +102,7 @@ async def test_empty_log_that_was_used_still_refuses_other_parameters(
         store.commit([(log, WriteBatch(hard_state=HardState(term=1, store=log.hard_state.store)))])
         if past == "erased":  # as consensus does when it becomes a new replica
             fresh = HardState(store=next_store_id(log.hard_state.store, bytes(8)))
-            store.commit([(log, WriteBatch(hard_state=fresh, reset_to=Anchor()))])
+            store.commit([(log, WriteBatch(hard_state=fresh, reset_to=LogId()))])
     if past == "reset":
         with opened_closed("sqlite", data_dir=tmp_path) as store:
             engine_of(store).empty(identity.group)

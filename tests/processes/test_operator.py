@@ -82,7 +82,7 @@ async def test_a_node_is_asked_and_backed_up_while_it_works(tmp_path: Path) -> N
         (node.data_dir / "sqlite.db").unlink()
         (node.data_dir / "sqlite.db.watermark").unlink()
         restore = ["log", "restore", str(file), "sqlite", "--data-dir", place]
-        (restored,) = (await mosaik(*restore, "--new-history", "--yes"))["logs"]
+        (restored,) = (await mosaik(*restore, "--new-cluster", "--yes"))["logs"]
         assert restored["entries"] > last
         await node.start()
         await node.until("online")
@@ -124,7 +124,7 @@ async def test_backup_of_a_volatile_group_restored_as_a_new_cluster_is_durable(
         assert (await mosaik("node", "inspect", *place))["group"]["kind"] == "volatile"
         await mosaik("node", "backup", file, *place)
         await node.stop()
-        await mosaik("log", "restore", file, "sqlite", *place, "--new-history", "--yes")
+        await mosaik("log", "restore", file, "sqlite", *place, "--new-cluster", "--yes")
         node.settings["storage"]["url"] = "sqlite"
         await node.start()
         await node.until("online")

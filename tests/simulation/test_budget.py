@@ -46,7 +46,7 @@ def test_what_a_disk_has_confirmed_is_not_taken_back_unless_others_hold_it(
     first = seal(EntryKind.NOOP, 1, 1, 0, b"", 0)
     second = seal(EntryKind.COMMAND, 2, 1, 0, b"", first.checksum)
     ledger = Ledger()
-    ledger.history(b"history").chain.extend([first, second][:committed])
+    ledger.cluster_id(b"cluster_id").chain.extend([first, second][:committed])
     nodes: list[SimpleNamespace] = []
     for number, held in enumerate((confirmed, 2, 1 if third == "lacks it" else 2)):
         contents = PlainStore(bytes([number]))
@@ -54,7 +54,7 @@ def test_what_a_disk_has_confirmed_is_not_taken_back_unless_others_hold_it(
         volatile = number == 2 and third == "holds it in memory"
         disk = SimpleNamespace(contents=contents, volatile=volatile)
         replica = Replica(b"peer", bytes([number]), 0)
-        nodes.append(SimpleNamespace(disk=disk, history=b"history", replica=replica))
+        nodes.append(SimpleNamespace(disk=disk, cluster_id=b"cluster_id", replica=replica))
     budget = Budget(cast("Simulation", SimpleNamespace(nodes=nodes, ledger=ledger)))
     configuration = Configuration(tuple(Member(node.replica, Role.VOTER) for node in nodes))
     monkeypatch.setattr(budget, "_in_force", lambda: [configuration])
@@ -62,17 +62,17 @@ def test_what_a_disk_has_confirmed_is_not_taken_back_unless_others_hold_it(
 
 
 @pytest.mark.parametrize(
-    ("history", "last", "one"),
-    [(b"history", 7, True), (b"history", 0, False), (b"another", 7, False)],
+    ("cluster_id", "last", "one"),
+    [(b"cluster_id", 7, True), (b"cluster_id", 0, False), (b"another", 7, False)],
 )
 def test_who_only_asked_to_join_does_not_yet_belong_to_a_history(
-    history: bytes, last: int, one: bool
+    cluster_id: bytes, last: int, one: bool
 ) -> None:
     """It may give that up and found one alone; with commands in both, they would never be one again."""
     nodes: list[SimpleNamespace] = []
-    for on_disk, held in ((b"history", 7), (history, last)):
-        store = SimpleNamespace(hard_state=HardState(history=on_disk), last=held)
-        nodes.append(SimpleNamespace(history=b"history", serving=True, store=store))
+    for on_disk, held in ((b"cluster_id", 7), (cluster_id, last)):
+        store = SimpleNamespace(hard_state=HardState(cluster_id=on_disk), last=held)
+        nodes.append(SimpleNamespace(cluster_id=b"cluster_id", serving=True, store=store))
     assert split_bootstrap._are_one(cast("Simulation", SimpleNamespace(nodes=nodes))) is one
 
 
@@ -83,16 +83,16 @@ def test_only_one_whose_disk_was_put_back_may_forget_what_it_confirmed(
 ) -> None:
     """A learner that is back before its first entry gives up its history. A founder accepted it with one."""
     ledger, node = Ledger(), Watched("n1", b"peer", PlainStore(b"store"))
-    node.store.hard_state = HardState(store=b"store", history=b"history")
+    node.store.hard_state = HardState(store=b"store", cluster_id=b"cluster_id")
     membership.written(ledger, node, node.store.hard_state)
     replica = node.replica
-    history = ledger.history(b"history")
-    history.acked[1] = {replica: 41}
+    cluster_id = ledger.cluster_id(b"cluster_id")
+    cluster_id.acked[1] = {replica: 41}
     if founder:
-        history.accepted.add(replica)
+        cluster_id.accepted.add(replica)
     if rolled_back:
         ledger.rolled_back.add(replica)
-    node.store.hard_state = HardState(store=b"store", life=1)
+    node.store.hard_state = HardState(store=b"store", incarnation=1)
     lawful = rolled_back and not founder
     with nullcontext() if lawful else pytest.raises(Violation, match=Property.LAWFUL_END.value):
         membership.written(ledger, node, node.store.hard_state)

@@ -20,7 +20,7 @@ from click.testing import CliRunner
 from mosaik.cli.simulate import simulate
 from mosaik.consensus.raft import election
 from mosaik.consensus.state.core import Core
-from mosaik.errors import GroupTerminated, HistoryLost, MosaikError
+from mosaik.errors import ClusterLost, GroupTerminated, MosaikError
 from mosaik.groups import Bonds, Group
 from mosaik.testing.linearizability import Vacuous
 from mosaik.testing.simulation import (
@@ -251,7 +251,7 @@ def test_a_group_that_holds_together_by_its_leader_alone_is_noticed() -> None:
         assert "is not bonded with" in run_seed(5, replace(scenario_of(5), seconds=10.0)).violation
 
 
-@pytest.mark.parametrize("error", [GroupTerminated, HistoryLost])
+@pytest.mark.parametrize("error", [GroupTerminated, ClusterLost])
 def test_a_node_that_takes_no_command_yet_is_asked_again(error: type[MosaikError]) -> None:
     """It is just leaving, or waits for somebody to look at its disk."""
     scheduler, node, probes = Scheduler(), Mock(), dict[SimNode, int]()

@@ -18,7 +18,7 @@ from typing import Any
 
 from mosaik.errors import MosaikError, StorageError, StorageFull
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.storage import GroupLog, StorageEnvironment, Writer, open_storage
+from mosaik.storage import GroupLog, Store, Writer, open_storage
 from tests.storage.bugs import plant
 from tests.storage.stores import place_of, url_of
 from tests.storage.support import PEER, entries, identity
@@ -28,7 +28,7 @@ def say(line: str) -> None:
     os.write(1, f"{line}\n".encode())
 
 
-def open_(name: str, directory: str, query: str = "") -> StorageEnvironment:
+def open_(name: str, directory: str, query: str = "") -> Store:
     return open_storage(url_of(name, Path(directory), query), peer=PEER)
 
 
@@ -48,7 +48,7 @@ def _append_one(log: GroupLog[Any], size: int) -> bool:
     return True
 
 
-def _is_usable(environment: StorageEnvironment) -> bool:
+def _is_usable(environment: Store) -> bool:
     """Whether the store goes on, after it has done what may be done late."""
     if environment.poisoned is None:
         with suppress(StorageFull):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from mosaik.storage import StorageEnvironment, open_storage
+from mosaik.storage import Store, open_storage
 from tests.storage.stores import require
 from tests.storage.support import PEER
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 BACKENDS = ["memory", "sqlite", "lmdb", "rocksdb"]
 
-OpenBackend = Callable[[], StorageEnvironment]
+OpenBackend = Callable[[], Store]
 
 
 #: What the kit says where it cannot see the calls of a process.
@@ -52,9 +52,9 @@ def durable_backend(request: pytest.FixtureRequest) -> str:
 @pytest.fixture
 def opened(backend: str, tmp_path: Path) -> Iterator[OpenBackend]:
     """Opens the backend's store in a directory of the test; closed at the end."""
-    environments: list[StorageEnvironment] = []
+    environments: list[Store] = []
 
-    def open_() -> StorageEnvironment:
+    def open_() -> Store:
         environment = open_storage(backend, peer=PEER, data_dir=tmp_path)
         environments.append(environment)
         return environment

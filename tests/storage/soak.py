@@ -11,7 +11,7 @@ from itertools import chain, islice
 
 from mosaik.testing.storage import Subject
 from mosaik.testing.storage.context import Ground
-from mosaik.testing.storage.harness.corruption import HEAD, Damage, Image, Outcome, sites, store
+from mosaik.testing.storage.harness.corruption import HEAD, Corruption, Image, Outcome, sites, store
 from mosaik.testing.storage.harness.disk import Tree
 from mosaik.testing.storage.rulebook.corruption import try_one
 from mosaik.testing.storage.rulebook.model import try_sequences
@@ -96,27 +96,27 @@ def damage(backend: str) -> Callable[[int], Mapping[str, int]]:
     return rot
 
 
-def _every_byte(image: Image, tried: Tree, rng: random.Random) -> Iterator[Damage]:
+def _every_byte(image: Image, tried: Tree, rng: random.Random) -> Iterator[Corruption]:
     for path, content in image.contents.items():
         if tried.get(path) == content:
             continue
         head = min(HEAD, len(content))
         for at in chain(range(head), range(max(head, len(content) - _FOOT), len(content))):
-            yield Damage(path, at, "flip", rng.randrange(8))
+            yield Corruption(path, at, "flip", rng.randrange(8))
     if image.name == "killed":
         yield from _last_batch(image, rng)
 
 
-def _anywhere(image: Image, rng: random.Random) -> Iterator[Damage]:
+def _anywhere(image: Image, rng: random.Random) -> Iterator[Corruption]:
     """One bit of all that there are, over and over."""
     paths = list(image.contents)
     sizes = [len(image.contents[path]) for path in paths]
     while True:
         (path,) = rng.choices(paths, sizes)
-        yield Damage(path, rng.randrange(len(image.contents[path])), "flip", rng.randrange(8))
+        yield Corruption(path, rng.randrange(len(image.contents[path])), "flip", rng.randrange(8))
 
 
-def _last_batch(image: Image, rng: random.Random) -> Iterator[Damage]:
+def _last_batch(image: Image, rng: random.Random) -> Iterator[Corruption]:
     for path in image.contents:
         for at in image.fresh(path):
-            yield Damage(path, at, "flip", rng.randrange(8))
+            yield Corruption(path, at, "flip", rng.randrange(8))

@@ -11,7 +11,7 @@ import msgspec
 
 from mosaik.errors import StorageFull
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import Anchor, HardState
+from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.storage import Change, Description, LogIdentity, SyncMode
 from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.plugin import Layout
@@ -21,7 +21,7 @@ from mosaik.storage.store.store import EngineEnvironment
 
 PEER = b"p" * 32
 OTHER = b"o" * 32
-ORIGIN = Anchor()
+ORIGIN = LogId()
 
 
 def identity(name: str = "group", *, peer: bytes = PEER, **parts: str) -> LogIdentity:
@@ -32,7 +32,7 @@ def identity(name: str = "group", *, peer: bytes = PEER, **parts: str) -> LogIde
 
 def entries(
     count: int,
-    after: Anchor = ORIGIN,
+    after: LogId = ORIGIN,
     *,
     term: int = 1,
     size: int = 16,
@@ -51,9 +51,9 @@ def entries(
     return made
 
 
-def end_of(run: Sequence[Entry[Any]]) -> Anchor:
+def end_of(run: Sequence[Entry[Any]]) -> LogId:
     """Where a log ends whose last entries these are."""
-    return Anchor(run[-1].term, run[-1].index, run[-1].checksum)
+    return LogId(run[-1].term, run[-1].index, run[-1].checksum)
 
 
 def hard(log: EngineLog[Any], **changes: Any) -> HardState:

@@ -21,7 +21,7 @@ from mosaik.errors import (
     StoragePoisoned,
 )
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import Anchor, WriteBatch
+from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import Change
 from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.store.format import segments
@@ -249,22 +249,22 @@ class Model:
     """What a log must look like, as a plain list."""
 
     def __init__(self) -> None:
-        self.anchor = Anchor()
+        self.last_pruned = LogId()
         self.entries: list[Entry[Any]] = []
         self.term = 1
 
     @property
-    def tail(self) -> Anchor:
-        return end_of(self.entries) if self.entries else self.anchor
+    def tail(self) -> LogId:
+        return end_of(self.entries) if self.entries else self.last_pruned
 
     def batch(self, rng: random.Random) -> WriteBatch[Any]:
         """A random batch that fits, applied to the model."""
         reset = truncate = prune = None
         if rng.random() < 0.05:
-            reset = Anchor(self.term, rng.randrange(100), rng.randrange(1 << 32))
-            self.anchor, self.entries = reset, []
+            reset = LogId(self.term, rng.randrange(100), rng.randrange(1 << 32))
+            self.last_pruned, self.entries = reset, []
         if rng.random() < 0.25:
-            truncate = rng.randrange(max(0, self.anchor.index - 2), self.tail.index + 3)
+            truncate = rng.randrange(max(0, self.last_pruned.index - 2), self.tail.index + 3)
             self.entries = [entry for entry in self.entries if entry.index < truncate]
         self.term += rng.random() < 0.2
         size = rng.choice([1, 30, 200])
@@ -274,12 +274,12 @@ class Model:
             prune = rng.randrange(self.tail.index + 3)
             gone = [entry for entry in self.entries if entry.index <= prune]
             if gone:
-                self.anchor = end_of(gone)
+                self.last_pruned = end_of(gone)
                 self.entries = self.entries[len(gone) :]
         return WriteBatch(reset_to=reset, truncate_from=truncate, entries=new, prune_to=prune)
 
     def check(self, log: Any) -> None:
-        assert (log.anchor, log.tail) == (self.anchor, self.tail)
+        assert (log.last_pruned, log.tail) == (self.last_pruned, self.tail)
         assert log.get_range(0, 1 << 40) == self.entries
         for entry in self.entries:
             assert log.term_at(entry.index) == entry.term
@@ -296,7 +296,7 @@ class Model:
 def test_random_batches_with_crashes_equal_a_plain_list(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(segments, "ROW_SIZE", 600)
+    monkeypatch.setattr(segments, "SEGMENT_SIZE", 600)
     rng = random.Random(seed)
     disk, model = Disk(), Model()
     environment = open_disk(disk, tmp_path)

@@ -77,8 +77,8 @@ def changed_at_the_end(content: bytes) -> bytes:
     return content[:-60] + bytes([content[-60] ^ 1]) + content[-59:]
 
 
-Damage = Callable[[bytes], bytes]
-DAMAGES: list[Damage] = [
+Corruption = Callable[[bytes], bytes]
+DAMAGES: list[Corruption] = [
     cut_a_little,
     cut_in_half,
     cut_to_nothing,
@@ -87,7 +87,7 @@ DAMAGES: list[Damage] = [
 ]
 
 
-def a_damaged_log_is_refused(killed: Path, directory: Path, damage: Damage) -> None:
+def a_damaged_log_is_refused(killed: Path, directory: Path, damage: Corruption) -> None:
     log = log_of(killed, directory)
     log.write_bytes(damage(log.read_bytes()))
     with (
@@ -99,7 +99,7 @@ def a_damaged_log_is_refused(killed: Path, directory: Path, damage: Damage) -> N
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_a_damaged_log_is_refused(killed: Path, damage: Damage, tmp_path: Path) -> None:
+def test_a_damaged_log_is_refused(killed: Path, damage: Corruption, tmp_path: Path) -> None:
     a_damaged_log_is_refused(killed, tmp_path, damage)
 
 

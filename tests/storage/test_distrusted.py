@@ -9,7 +9,7 @@ import pytest
 
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind, seal
-from mosaik.primitives.hard_state import Anchor, WriteBatch
+from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
 from mosaik.primitives.position import IndexRange
 from mosaik.storage.store.format.segments import HEAD_SIZE
@@ -50,12 +50,12 @@ class Store:
     def open(self) -> EngineEnvironment:
         return open_disk(self.disk, self.path)
 
-    def distrust(self, *damaged: int, byte: int = PAYLOAD) -> EngineEnvironment:
+    def mark_faulty(self, *damaged: int, byte: int = PAYLOAD) -> EngineEnvironment:
         """Damages entries, and opens the log without the first of them; its replica votes then."""
         for index in reversed(damaged):
             self.flip(index, byte)
         environment = self.open()
-        assert environment.distrust(identity(), damaged[0])
+        assert environment.mark_faulty(identity(), damaged[0])
         log = environment.log(identity())
         assert log.suspect == IndexRange(damaged[0], COUNT)
         log.write(WriteBatch(hard_state=hard(log, term=7)))
@@ -63,7 +63,7 @@ class Store:
 
 
 def lies_there(environment: EngineEnvironment, first: int) -> list[Entry[Any]]:
-    return environment.lend(identity(), first, 1 << 20)
+    return environment.read_for_repair(identity(), first, 1 << 20)
 
 
 @pytest.mark.parametrize("byte", [PAYLOAD, INDEX])
@@ -74,7 +74,7 @@ def test_only_what_is_given_anew_is_written_over(
 ) -> None:
     """Perhaps nobody else has the rest any more, and the leader is lost, too, before it gave all."""
     store = Store(tmp_path, row)
-    environment = store.distrust(5, byte=byte)
+    environment = store.mark_faulty(5, byte=byte)
     log = environment.log(identity())
     for at in range(4, COUNT, step):
         log.append(store.run[at : at + step])
@@ -94,7 +94,7 @@ def test_only_what_is_given_anew_is_written_over(
 def test_the_rest_of_another_branch_goes(tmp_path: Path) -> None:
     """As soon as an entry can be read that does not continue what the leader gave."""
     store = Store(tmp_path, 5)
-    environment = store.distrust(5, 6)
+    environment = store.mark_faulty(5, 6)
     log = environment.log(identity())
     other = [*store.run[:4], *entries(COUNT - 4, end_of(store.run[:4]), term=3, size=30)]
     log.append(other[4:5])
@@ -115,7 +115,7 @@ def test_the_rest_of_another_branch_goes(tmp_path: Path) -> None:
 @pytest.mark.parametrize("up_to", [2, 4, 99])
 def test_pruning_leaves_what_lies_behind(tmp_path: Path, row: int, up_to: int) -> None:
     store = Store(tmp_path, row)
-    environment = store.distrust(5)
+    environment = store.mark_faulty(5)
     log = environment.log(identity())
     log.prune_prefix(up_to)
     up_to = min(up_to, 4)
@@ -144,7 +144,7 @@ def test_an_entry_that_was_pruned_since_it_was_read_is_missed_by_nobody(tmp_path
     with pytest.raises(CorruptEntry):
         log.get(3)
     log.prune_prefix(5)
-    assert environment.distrust(identity(), 3), "it opens without that"
+    assert environment.mark_faulty(identity(), 3), "it opens without that"
     assert (log.available(), log.suspect) == (IndexRange(5, COUNT), None)
     environment.close()
 
@@ -152,12 +152,12 @@ def test_an_entry_that_was_pruned_since_it_was_read_is_missed_by_nobody(tmp_path
 @pytest.mark.parametrize("row", [1, 5, COUNT])
 def test_it_is_trusted_again_once_all_of_it_can_be_read(tmp_path: Path, row: int) -> None:
     store = Store(tmp_path, row)
-    store.distrust(5, 11).close()
+    store.mark_faulty(5, 11).close()
     environment = store.open()
     assert not environment.trust(LOG)
-    assert environment.mend(identity(), store.run[4:5])
+    assert environment.repair(identity(), store.run[4:5])
     assert not environment.trust(LOG), "another one is damaged"
-    assert environment.mend(identity(), store.run[10:])
+    assert environment.repair(identity(), store.run[10:])
     assert environment.trust(LOG)
     assert not environment.trust(LOG), "it is already"
     log = environment.log(identity())
@@ -172,9 +172,9 @@ def test_what_an_engine_has_lost_besides_stays_suspect(tmp_path: Path) -> None:
     """The watermark, which knew of it, follows what the replica could still read."""
     store = Store(tmp_path)
     del store.disk.cache[LOG, COUNT]
-    store.distrust(5).close()
+    store.mark_faulty(5).close()
     environment = store.open()
-    assert environment.mend(identity(), store.run[4:5])
+    assert environment.repair(identity(), store.run[4:5])
     assert environment.trust(LOG)
     log = environment.log(identity())
     assert log.get_range(0, 99) == store.run[:-1]
@@ -186,11 +186,11 @@ def test_an_end_that_the_watermark_misses_is_not_trusted(tmp_path: Path) -> None
     store = Store(tmp_path)
     del store.disk.cache[LOG, COUNT]
     environment = store.open()
-    assert environment.distrust(identity(), COUNT)
+    assert environment.mark_faulty(identity(), COUNT)
     abandon(environment)  # nothing was written to the log since
     environment = store.open()
     assert not environment.trust(LOG)
-    assert environment.mend(identity(), store.run[-1:])
+    assert environment.repair(identity(), store.run[-1:])
     assert environment.trust(LOG)
     assert environment.log(identity()).get_range(0, 99) == store.run
     environment.close()
@@ -199,11 +199,11 @@ def test_an_end_that_the_watermark_misses_is_not_trusted(tmp_path: Path) -> None
 def test_nothing_of_another_branch_is_trusted(tmp_path: Path) -> None:
     """The entry that would tell is damaged, and the one that stood there does not fit any more."""
     store = Store(tmp_path)
-    environment = store.distrust(5, 6)
+    environment = store.mark_faulty(5, 6)
     environment.log(identity()).append(entries(1, end_of(store.run[:4]), term=3, size=30))
     environment.close()
     environment = store.open()
-    assert not environment.mend(identity(), store.run[5:6])
+    assert not environment.repair(identity(), store.run[5:6])
     assert not environment.trust(LOG)
     assert environment.log(identity()).suspect == IndexRange(6, COUNT)
     environment.close()
@@ -211,9 +211,9 @@ def test_nothing_of_another_branch_is_trusted(tmp_path: Path) -> None:
 
 def test_the_anchor_is_continued_by_what_is_trusted(tmp_path: Path) -> None:
     store = Store(tmp_path)
-    environment = store.distrust(5)
+    environment = store.mark_faulty(5)
     log = environment.log(identity())
-    log.write(WriteBatch(reset_to=Anchor(1, 4, 99)))
+    log.write(WriteBatch(reset_to=LogId(1, 4, 99)))
     environment.close()
     environment = store.open()
     assert not environment.trust(LOG), "a reset ends it"

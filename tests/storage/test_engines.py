@@ -69,7 +69,7 @@ class Table(Model):
     def meta(self, log: bytes) -> bytes | None:
         return self.metas.get(log)
 
-    def last_row(self, log: bytes) -> tuple[int, bytes] | None:
+    def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
         return max(self.tables.get(log, {}).items(), default=None)
 
     def describe(self) -> Description:
@@ -101,11 +101,11 @@ Plant = Callable[[Change], Change]
 
 
 def equals_the_model(
-    open_: Callable[[], Engine], history: list[Any], asked: list[Any], plant: Plant | None = None
+    open_: Callable[[], Engine], cluster_id: list[Any], asked: list[Any], plant: Plant | None = None
 ) -> None:
     model, engine = Model(), open_()
     try:
-        for step in history:
+        for step in cluster_id:
             if step == "reopen":
                 engine.close()
                 engine = open_()
@@ -124,7 +124,7 @@ def compare(engine: Engine, model: Model, asked: list[Any]) -> None:
     for log in (LOG, OTHER_LOG):
         assert engine.meta(log) == model.metas.get(log)
         table = model.tables.get(log, {})
-        assert engine.last_row(log) == (max(table.items()) if table else None)
+        assert engine.last_segment(log) == (max(table.items()) if table else None)
         for first, last, limit in [*asked, (1, (1 << 63) - 1, 1 << 30)]:
             assert engine.rows(log, first, last, limit) == model.rows(log, first, last, limit)
 
@@ -140,11 +140,11 @@ run_of = settings(
 
 @pytest.mark.slow
 @run_of
-@given(history=histories, asked=questions)
-def test_it_equals_a_table(durable_backend: str, history: list[Any], asked: list[Any]) -> None:
+@given(cluster_id=histories, asked=questions)
+def test_it_equals_a_table(durable_backend: str, cluster_id: list[Any], asked: list[Any]) -> None:
     with tempfile.TemporaryDirectory() as directory:
         equals_the_model(
-            lambda: ENGINES[durable_backend](Path(directory), SyncMode.OS), history, asked
+            lambda: ENGINES[durable_backend](Path(directory), SyncMode.OS), cluster_id, asked
         )
 
 
@@ -172,10 +172,10 @@ def test_a_planted_difference_is_seen(plant: Plant) -> None:
 
     # That there is one is enough; making it small takes a hundred times as long.
     @settings(run_of, max_examples=300, phases=[Phase.generate], report_multiple_bugs=False)
-    @given(history=histories, asked=questions)
-    def check(history: list[Any], asked: list[Any]) -> None:
+    @given(cluster_id=histories, asked=questions)
+    def check(cluster_id: list[Any], asked: list[Any]) -> None:
         table = Table()
-        equals_the_model(lambda: table, history, asked, planted)
+        equals_the_model(lambda: table, cluster_id, asked, planted)
 
     planted: Plant | None = None
     check()

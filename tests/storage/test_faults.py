@@ -30,7 +30,7 @@ from mosaik.machines import Counter
 from mosaik.network import Network
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.storage import GroupLog, StorageEnvironment, Writer, list_backends, open_storage
+from mosaik.storage import GroupLog, Store, Writer, list_backends, open_storage
 from mosaik.storage.plugin import WrapperPlugin
 from mosaik.storage.store.pool import SharedEnvironment
 from mosaik.testing.faults import (
@@ -206,7 +206,7 @@ def test_two_equal_stores_answer_as_one(opened: Opener) -> None:
     environment.close()
     for url in ("lmdb://{}/a", "sqlite://{}/b.db"):
         alone = opened(url).log(identity())
-        assert (alone.hard_state.term, alone.anchor.index, alone.tail.index) == (1, 1, 3)
+        assert (alone.hard_state.term, alone.last_pruned.index, alone.tail.index) == (1, 1, 3)
 
 
 def test_a_store_that_was_changed_on_its_own_is_noticed_at_opening(opened: Opener) -> None:
@@ -228,7 +228,7 @@ def test_a_store_that_was_changed_on_its_own_is_noticed_at_opening(opened: Opene
 class Lying(WrappedEnvironment):
     """Planted: the fifth entry is not what was written, and the sixth is refused."""
 
-    def __init__(self, inner: StorageEnvironment) -> None:
+    def __init__(self, inner: Store) -> None:
         super().__init__("lying", inner)
 
     def log(self, identity: Any, decode: Any = None) -> GroupLog[Any]:

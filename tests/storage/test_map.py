@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from mosaik.errors import StorageFull
-from mosaik.storage import GroupLog, StorageEnvironment, open_storage
+from mosaik.storage import GroupLog, Store, open_storage
 from mosaik.storage.backends.lmdb.engine import LmdbEngine
 from mosaik.storage.store.pool import SharedEnvironment
 from mosaik.storage.store.store import EngineEnvironment
@@ -25,17 +25,17 @@ def _lmdb() -> None:
     require("lmdb")
 
 
-def open_map(directory: Path, query: str) -> StorageEnvironment:
+def open_map(directory: Path, query: str) -> Store:
     return open_storage(url_of("lmdb", directory, query), peer=PEER)
 
 
 @pytest.fixture
-def growing(tmp_path: Path) -> Generator[StorageEnvironment]:
+def growing(tmp_path: Path) -> Generator[Store]:
     with closing(open_map(tmp_path, f"map_size={SMALL}")) as environment:
         yield environment
 
 
-def map_size(environment: StorageEnvironment) -> int:
+def map_size(environment: Store) -> int:
     """As the engine says it now."""
     assert isinstance(environment, SharedEnvironment)
     assert isinstance(environment.shared, EngineEnvironment)
@@ -44,7 +44,7 @@ def map_size(environment: StorageEnvironment) -> int:
     return int(engine.describe().settings["map_size"])
 
 
-def it_grows(environment: StorageEnvironment) -> None:
+def it_grows(environment: Store) -> None:
     """Two logs become much larger than the map was, and all of them is read back after each growth."""
     a, b = environment.log(identity("a")), environment.log(identity("b"))
     sizes = {map_size(environment)}
@@ -57,12 +57,12 @@ def it_grows(environment: StorageEnvironment) -> None:
     assert max(sizes) >= 12 * 2 * 50 * 4_000
 
 
-def test_it_grows_while_it_is_open(growing: StorageEnvironment) -> None:
+def test_it_grows_while_it_is_open(growing: Store) -> None:
     it_grows(growing)
 
 
 def test_a_map_that_does_not_grow_is_caught(
-    growing: StorageEnvironment, monkeypatch: pytest.MonkeyPatch
+    growing: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuses(_: LmdbEngine) -> None:
         raise StorageFull("planted bug: the map stays as it is")
@@ -72,7 +72,7 @@ def test_a_map_that_does_not_grow_is_caught(
         it_grows(growing)
 
 
-def test_one_commit_may_take_several_growths(growing: StorageEnvironment) -> None:
+def test_one_commit_may_take_several_growths(growing: Store) -> None:
     log = growing.log(identity())
     huge = entries(1, size=5 << 20)
     log.append(huge)

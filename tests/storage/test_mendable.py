@@ -10,7 +10,7 @@ import pytest
 
 from mosaik.errors import CorruptEntry, InvalidBatch
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.membership import (
     Configuration,
     Member,
@@ -19,7 +19,7 @@ from mosaik.primitives.membership import (
     configuration_codec,
 )
 from mosaik.primitives.position import IndexRange
-from mosaik.storage import Mendable
+from mosaik.storage import Repairable
 from mosaik.storage.store import catalog as records_module
 from mosaik.storage.store.crash_recovery import is_whole
 from mosaik.storage.store.format.segments import HEAD_SIZE, ReadRows, Row, pack
@@ -43,7 +43,7 @@ class Store:
         named = Configuration(tuple(Member(voter, Role.VOTER) for voter in voters))
         payload = configuration_codec.encode(named)
         first: Entry[Any] = seal(EntryKind.CONFIG, 1, 1, 1, payload, 0)
-        self.run = [first, *entries(8, Anchor(1, 1, first.checksum))]
+        self.run = [first, *entries(8, LogId(1, 1, first.checksum))]
         for entry in self.run:
             log.append([entry])
         log.write(WriteBatch(hard_state=hard(log, configs=(1,))))
@@ -72,10 +72,10 @@ def require_distrusted(log: EngineLog[Any], store: Store) -> None:
 def test_what_follows_a_damaged_entry_is_suspect_and_stays_so(store: Store) -> None:
     store.flip(5)
     environment = store.open()
-    assert isinstance(environment, Mendable)
+    assert isinstance(environment, Repairable)
     with pytest.raises(CorruptEntry) as found:
         environment.log(identity()).get_range(1, 9)
-    assert environment.distrust(identity(), found.value.index)
+    assert environment.mark_faulty(identity(), found.value.index)
     log = environment.log(identity())
     require_distrusted(log, store)
     log.write(WriteBatch(hard_state=hard(log, term=3)))  # a vote leaves it as it is
@@ -105,7 +105,7 @@ def test_an_end_that_would_not_open_opens_without_what_is_missing(store: Store) 
     environment = store.open()
     with pytest.raises(CorruptEntry) as found:
         environment.log(identity())
-    assert environment.distrust(identity(), found.value.index)
+    assert environment.mark_faulty(identity(), found.value.index)
     log = environment.log(identity())
     for _ in range(3):
         assert log.suspect == IndexRange(8, 9)
@@ -121,7 +121,7 @@ def test_every_handle_of_a_log_knows_what_was_given_up_and_voted_since(store: St
     store.flip(5)
     environment = store.open()
     given = environment.log(identity())
-    assert environment.distrust(identity(), 5)
+    assert environment.mark_faulty(identity(), 5)
     assert given.suspect == IndexRange(5, 9)
     one, other = (Replica(peer * 32, b"s" * 16, 0) for peer in (b"x", b"y"))
     log = environment.log(identity())
@@ -153,7 +153,7 @@ def test_a_suspect_end_stays_so_when_what_is_before_it_is_mended(tmp_path: Path)
     environment = open_disk(disk, tmp_path)
     with pytest.raises(CorruptEntry):
         environment.log(identity())
-    assert environment.mend(identity(), run[6:])
+    assert environment.repair(identity(), run[6:])
     log = environment.log(identity())
     assert (log.tail, log.suspect) == (end_of(run[:8]), IndexRange(9, 9))
     environment.close()
@@ -163,7 +163,7 @@ def test_another_damaged_entry_before_it_is_not_trusted_either(store: Store) -> 
     store.flip(5)
     store.flip(4)
     environment = store.open()
-    assert environment.distrust(identity(), 5)
+    assert environment.mark_faulty(identity(), 5)
     log = environment.log(identity())
     assert log.suspect == IndexRange(4, 9)
     environment.close()
@@ -174,7 +174,7 @@ def test_the_only_voter_keeps_its_log_as_it_is(tmp_path: Path) -> None:
     store.flip(5)
     before = dict(store.disk.cache)
     environment = store.open()
-    assert not environment.distrust(identity(), 5)
+    assert not environment.mark_faulty(identity(), 5)
     assert environment.log(identity()).tail == end_of(store.run)
     environment.close()
     assert {key: blob for key, blob in store.disk.cache.items() if key[0] == LOG} == {
@@ -185,7 +185,7 @@ def test_the_only_voter_keeps_its_log_as_it_is(tmp_path: Path) -> None:
 def test_one_whose_voters_cannot_be_read_does_too(store: Store) -> None:
     store.flip(1)
     environment = store.open()
-    assert not environment.distrust(identity(), 1)
+    assert not environment.mark_faulty(identity(), 1)
     environment.close()
 
 
@@ -201,7 +201,7 @@ def test_a_configuration_that_cannot_be_read_may_have_removed_a_voter(
     environment.close()
     store.flip(10)
     environment = store.open()
-    assert environment.distrust(identity(), 10) is (others > 1)
+    assert environment.mark_faulty(identity(), 10) is (others > 1)
     environment.close()
 
 
@@ -211,25 +211,25 @@ def test_a_history_that_was_founded_anew_has_no_other_voter(tmp_path: Path) -> N
     environment = store.open()
     log = environment.log(identity())
     anew = HardState(store=b"n" * 16, configs=(1, 10))
-    log.write(WriteBatch(hard_state=anew, reset_to=Anchor(), entries=store.run))
+    log.write(WriteBatch(hard_state=anew, reset_to=LogId(), entries=store.run))
     log.append(entries(1, log.tail))
     environment.close()
     store.flip(10)
     environment = store.open()
-    assert not environment.distrust(identity(), 10)
+    assert not environment.mark_faulty(identity(), 10)
     environment.close()
 
 
 def test_what_was_truncated_since_it_was_read_is_not_distrusted(store: Store) -> None:
     environment = store.open()
     environment.log(identity()).truncate(6)
-    assert not environment.distrust(identity(), 7)
+    assert not environment.mark_faulty(identity(), 7)
     environment.close()
 
 
 def test_an_entry_that_can_be_read_is_not_distrusted(store: Store) -> None:
     environment = store.open()
-    assert not environment.distrust(identity(), 5)
+    assert not environment.mark_faulty(identity(), 5)
     environment.close()
 
 
@@ -244,7 +244,7 @@ def test_a_lost_vote_is_no_matter_for_peers(store: Store) -> None:
     store.flip(5)
     environment = store.open()
     with pytest.raises(CorruptEntry, match="lacks the last vote"):
-        environment.distrust(identity(), 5)
+        environment.mark_faulty(identity(), 5)
     assert store.disk.cache[LOG, -1] == before
     environment.close()
 
@@ -256,7 +256,7 @@ def test_a_lost_vote_is_no_matter_for_peers(store: Store) -> None:
 def test_an_entry_that_is_given_back_stands_where_it_stood(store: Store, index: int) -> None:
     store.flip(index)
     environment = store.open()
-    assert environment.mend(identity(), store.run[index - 1 :])
+    assert environment.repair(identity(), store.run[index - 1 :])
     log = environment.log(identity())
     assert log.suspect is None
     assert log.get_range(0, 99) == store.run
@@ -269,8 +269,8 @@ def test_an_entry_that_is_given_back_stands_where_it_stood(store: Store, index: 
 def test_lost_rows_are_put_back_together(store: Store) -> None:
     del store.disk.cache[LOG, 5], store.disk.cache[LOG, 6]
     environment = store.open()
-    assert not environment.mend(identity(), store.run[4:5]), "too few"
-    assert environment.mend(identity(), store.run[4:6])
+    assert not environment.repair(identity(), store.run[4:5]), "too few"
+    assert environment.repair(identity(), store.run[4:6])
     assert environment.log(identity()).get_range(0, 99) == store.run
     environment.close()
 
@@ -283,8 +283,8 @@ def test_neighbours_that_were_damaged_together_are_put_back_together(
     for index in range(first, last + 1):
         store.flip(index)
     environment = store.open()
-    assert not environment.mend(identity(), store.run[first - 1 : last - 1]), "too few"
-    assert environment.mend(identity(), store.run[first - 1 :])
+    assert not environment.repair(identity(), store.run[first - 1 : last - 1]), "too few"
+    assert environment.repair(identity(), store.run[first - 1 :])
     assert environment.log(identity()).get_range(0, 99) == store.run
     environment.close()
     environment = store.open()
@@ -297,7 +297,7 @@ def test_damage_may_have_begun_before_where_it_was_met(store: Store, met: int, b
     for index in (4, 5, 6, 7):
         store.flip(index)
     environment = store.open()
-    assert environment.first_damaged(identity(), met) == begins
+    assert environment.first_corrupt(identity(), met) == begins
     environment.close()
 
 
@@ -315,7 +315,7 @@ def test_damage_to_what_was_pruned_is_none(tmp_path: Path) -> None:
     disk.cache[LOG, 3] = bytes(blob)
     environment = open_disk(disk, tmp_path)
     assert environment.log(identity()).get_range(0, 99) == run[5:]
-    assert environment.first_damaged(identity(), 3) == 6
+    assert environment.first_corrupt(identity(), 3) == 6
     environment.close()
 
 
@@ -326,8 +326,8 @@ def test_a_damaged_log_lends_what_can_be_read_of_it(store: Store) -> None:
     with pytest.raises(CorruptEntry):
         environment.log(identity())
     for first, lent in ((3, store.run[2:6]), (7, []), (8, [store.run[7]]), (9, [])):
-        assert environment.lend(identity(), first, 1 << 20) == lent
-    assert environment.lend(identity(), 1, 1) == store.run[:1]
+        assert environment.read_for_repair(identity(), first, 1 << 20) == lent
+    assert environment.read_for_repair(identity(), 1, 1) == store.run[:1]
     environment.close()
 
 
@@ -343,7 +343,7 @@ def test_of_a_row_only_what_is_damaged_need_be_given(tmp_path: Path) -> None:
     blob[-1] ^= 1
     disk.cache[LOG, 3] = bytes(blob)
     environment = open_disk(disk, tmp_path)
-    assert environment.mend(identity(), run[3:])
+    assert environment.repair(identity(), run[3:])
     assert environment.log(identity()).get_range(0, 99) == run
     environment.close()
 
@@ -355,18 +355,18 @@ def test_where_nobody_knows_how_the_log_ended_nothing_is_put_there(
     """The watermark may be late, and a store in memory has none."""
     good = store.run[:8]
     [row] = pack(good, [entry.sealed for entry in good])
-    mark = end_of(good[:acknowledged]) if acknowledged else Anchor()
+    mark = end_of(good[:acknowledged]) if acknowledged else LogId()
 
     def rows(*_: int) -> list[tuple[int, bytes]]:
         return [(1, row.blob)]
 
-    assert splice(rows, Anchor(), mark, store.run[8:]) is None
+    assert splice(rows, LogId(), mark, store.run[8:]) is None
 
 
 def test_what_a_log_is_done_without_is_named_to_whoever_looks(store: Store) -> None:
     store.flip(5)
     environment = store.open()
-    assert environment.distrust(identity(), 5)
+    assert environment.mark_faulty(identity(), 5)
     environment.close()
     environment = store.open()
     assert "entry 5 was damaged" in environment.look(LOG).lost
@@ -385,8 +385,8 @@ def test_what_never_stood_there_is_refused(store: Store, index: int) -> None:
     store.flip(index)
     before = dict(store.disk.cache)
     environment = store.open()
-    assert not environment.mend(identity(), others(store.run, index))
-    assert not environment.mend(identity(), [])
+    assert not environment.repair(identity(), others(store.run, index))
+    assert not environment.repair(identity(), [])
     environment.close()
     assert store.disk.cache[LOG, index] == before[LOG, index]
 
@@ -394,9 +394,7 @@ def test_what_never_stood_there_is_refused(store: Store, index: int) -> None:
 def test_the_planted_bug_that_takes_whatever_fits_before_changes_what_was_acknowledged(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def careless(
-        rows: ReadRows, anchor: Anchor, mark: Anchor, given: list[Entry[Any]]
-    ) -> list[Row]:
+    def careless(rows: ReadRows, anchor: LogId, mark: LogId, given: list[Entry[Any]]) -> list[Row]:
         del rows, anchor, mark
         return pack(given[:1], [given[0].sealed])
 
@@ -419,10 +417,10 @@ def test_who_gives_an_entry_need_not_have_all_that_follows_it_in_its_row(
         blob[HEAD_SIZE + sum(len(entry.sealed) for entry in run[:index]) - 1] ^= 1
     disk.cache[LOG, 1] = bytes(blob)
     environment = open_disk(disk, tmp_path)
-    assert not environment.mend(identity(), others(run, 4)[:2])
-    assert environment.mend(identity(), run[3:5])
-    assert environment.lend(identity(), 1, 1 << 20) == run[: 9 if damaged == [4] else 7]
-    assert environment.mend(identity(), run[3:8])
+    assert not environment.repair(identity(), others(run, 4)[:2])
+    assert environment.repair(identity(), run[3:5])
+    assert environment.read_for_repair(identity(), 1, 1 << 20) == run[: 9 if damaged == [4] else 7]
+    assert environment.repair(identity(), run[3:8])
     assert environment.log(identity()).get_range(0, 99) == run
     environment.close()
 
@@ -441,6 +439,6 @@ def test_neighbours_behind_what_was_certainly_acknowledged_are_put_back(tmp_path
         blob[-1] ^= 1
         disk.cache[LOG, index] = bytes(blob)
     environment = open_disk(disk, tmp_path)
-    assert environment.mend(identity(), run[3:5])
+    assert environment.repair(identity(), run[3:5])
     assert environment.log(identity()).get_range(0, 99) == run
     environment.close()

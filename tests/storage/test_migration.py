@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from mosaik.errors import StorageFormatTooNew, StorageUnavailable
-from mosaik.storage import StorageEnvironment, open_storage
+from mosaik.storage import Store, open_storage
 from tests.storage.stores import ROOT, place_of, require, url_of
 from tests.storage.support import PEER, entries, identity
 
@@ -59,7 +59,7 @@ def upgrade(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Upgrade:
     return to
 
 
-def open_here(directory: Path) -> StorageEnvironment:
+def open_here(directory: Path) -> Store:
     return open_storage(url_of("sqlite", directory), peer=PEER)
 
 

@@ -14,7 +14,7 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.primitives.entry import HEADER_SIZE
-from mosaik.primitives.hard_state import Anchor, WriteBatch
+from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import open_existing, open_storage
 from mosaik.storage.store.format.segments import HEAD_SIZE
 from mosaik.storage.store.format.watermark import Header, Watermark
@@ -246,7 +246,7 @@ def test_a_log_whose_record_is_damaged_can_be_given_up(tmp_path: Path) -> None:
     disk.cache[key] = disk.cache[key][:-1] + bytes([disk.cache[key][-1] ^ 1])
     environment = open_disk(disk, tmp_path)
     assert environment.empty(group) is None
-    assert environment.log(identity("a")).tail == Anchor()
+    assert environment.log(identity("a")).tail == LogId()
     assert environment.log(identity("b")).tail.index == 5
     environment.close()
 
@@ -283,7 +283,7 @@ def test_a_damaged_log_is_refused_until_it_is_given_up(tmp_path: Path, lost: str
     environment.close()
     environment = refused()
     assert environment.empty(group) is not None
-    assert environment.log(identity()).tail == Anchor()
+    assert environment.log(identity()).tail == LogId()
     environment.close()
 
 

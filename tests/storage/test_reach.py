@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from mosaik.primitives.entry import HEADER_SIZE, Damage
+from mosaik.primitives.entry import HEADER_SIZE, Corruption
 from mosaik.storage.store.format import segments
 from mosaik.storage.store.format.segments import HEAD_SIZE, ReadRows, good_prefix, pack, read
 from tests.storage.support import entries
@@ -76,7 +76,7 @@ def test_a_row_that_its_engine_hands_out_cut_hides_no_entry(size: int) -> None:
         good, reach = good_prefix(1, blob[:at])
         assert reach >= COUNT
         assert reach > (good.index if good is not None else 0)
-    with pytest.raises(Damage, match=r"missing|cut short"):
+    with pytest.raises(Corruption, match=r"missing|cut short"):
         list(read(rows_of(blob[: HEAD_SIZE + HEADER_SIZE + size]), 1, COUNT, 1 << 20, None))
 
 

@@ -17,7 +17,7 @@ from mosaik.errors import (
     StoragePoisoned,
 )
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.storage import Change, LogIdentity, StorageEnvironment, open_storage
+from mosaik.storage import Change, LogIdentity, Store, open_storage
 from mosaik.storage.store.format.segments import all_rows
 from tests.storage.conftest import OpenBackend
 from tests.storage.support import (
@@ -38,7 +38,7 @@ NEW = LogIdentity(group=b"n" * 32, peer=PEER, key=OLD.key, parts={"speed": "2"})
 RUN = entries(3_000, size=1_000)
 
 
-def fill(environment: StorageEnvironment) -> bytes:
+def fill(environment: Store) -> bytes:
     log = environment.log(OLD)
     log.append(RUN)
     log.write(WriteBatch(truncate_from=2_990, prune_to=10))
@@ -46,7 +46,7 @@ def fill(environment: StorageEnvironment) -> bytes:
     return log.hard_state.store
 
 
-def check(environment: StorageEnvironment, store: bytes) -> None:
+def check(environment: Store, store: bytes) -> None:
     assert environment.logs() == [NEW]
     log = environment.log(NEW)
     assert log.get_range(0, 9_999) == RUN[10:2_989]

@@ -11,7 +11,7 @@ import pytest
 
 from mosaik.errors import CorruptEntry, InvalidBatch
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import Anchor, WriteBatch
+from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.position import MAX_COUNT, IndexRange
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.store import catalog as records_module
@@ -99,12 +99,12 @@ def test_without_a_watermark_they_would_not_be(
     def trusting(
         record: LogRecord,
         rows: ReadRows,
-        last_row: tuple[int, bytes] | None,
+        last_segment: tuple[int, bytes] | None,
         mark: Mark,
         *,
         url: str,
     ) -> LogState:
-        return recover(record, rows, last_row, Mark(), url=url)
+        return recover(record, rows, last_segment, Mark(), url=url)
 
     monkeypatch.setattr(records_module, "recover", trusting)
     with pytest.raises(pytest.fail.Exception):
@@ -156,8 +156,8 @@ Change = Callable[[EngineLog[Any]], WriteBatch[Any]]
 CHANGES: dict[str, Change] = {
     "vote": lambda log: WriteBatch(hard_state=hard(log, term=7)),
     "truncation": lambda _: WriteBatch(truncate_from=5),
-    "reset": lambda _: WriteBatch(reset_to=Anchor()),
-    "new life": lambda log: WriteBatch(hard_state=hard(log, life=1), reset_to=Anchor()),
+    "reset": lambda _: WriteBatch(reset_to=LogId()),
+    "new life": lambda log: WriteBatch(hard_state=hard(log, incarnation=1), reset_to=LogId()),
     "pruning": lambda _: WriteBatch(prune_to=5),
 }
 
@@ -441,12 +441,12 @@ def test_opening_reads_the_end_and_nothing_else(
 
 def test_what_the_next_opening_could_not_read_is_not_written(tmp_path: Path) -> None:
     log = open_disk(Disk(), tmp_path).log(identity())
-    for anchor in (Anchor(1, MAX_COUNT + 1, 0), Anchor(MAX_COUNT + 1, 5, 0), Anchor(1, 5, 1 << 32)):
+    for anchor in (LogId(1, MAX_COUNT + 1, 0), LogId(MAX_COUNT + 1, 5, 0), LogId(1, 5, 1 << 32)):
         with pytest.raises(InvalidBatch, match="not a position"):
             log.write(WriteBatch(reset_to=anchor))
     with pytest.raises(InvalidBatch, match="terms and indices end at"):
         log.append(entries(1, term=MAX_COUNT + 1))
-    assert log.tail == Anchor()
+    assert log.tail == LogId()
     log.environment.close()
 
 

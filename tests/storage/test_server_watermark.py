@@ -13,7 +13,7 @@ from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import short
-from mosaik.storage import StorageEnvironment, open_storage
+from mosaik.storage import Store, open_storage
 from mosaik.storage.backends.sql import rollback
 from mosaik.storage.backends.sql.mariadb import mariadb
 from mosaik.storage.contract import SyncMode
@@ -43,7 +43,7 @@ class Node:
         self.url = subject.url(place)
         self.place = place
 
-    def open(self, *, remembers: bool = True) -> StorageEnvironment:
+    def open(self, *, remembers: bool = True) -> Store:
         data_dir = self.place if remembers else None
         return open_storage(self.url, peer=PEER, data_dir=data_dir)
 

@@ -17,7 +17,7 @@ from mosaik.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
-from mosaik.storage import EnginePlugin, Place, StorageEnvironment, StorageURL
+from mosaik.storage import EnginePlugin, Location, StorageURL, Store
 from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.store.open import engine_environment
 from mosaik.storage.store.pool import SharedEnvironment, share
@@ -28,7 +28,7 @@ class Options(msgspec.Struct, frozen=True):
     speed: int = 1
 
 
-class Store:
+class Fixture:
     """A plugin on one disk that counts its openings."""
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ class Store:
         self.opened = 0
         self.plugin = EnginePlugin("disk", Options, self.connect)
 
-    def connect(self, place: Place, options: Options) -> DiskEngine:
+    def connect(self, place: Location, options: Options) -> DiskEngine:
         self.opened += 1
         return DiskEngine(self.disk)
 
@@ -49,12 +49,12 @@ class Store:
 
 
 @pytest.fixture
-def store() -> Store:
-    return Store()
+def store() -> Fixture:
+    return Fixture()
 
 
 def test_a_store_that_was_closed_by_way_of_a_log_is_opened_anew(
-    store: Store, tmp_path: Path
+    store: Fixture, tmp_path: Path
 ) -> None:
     a = store.open(tmp_path)
     log = a.log(identity())
@@ -70,7 +70,7 @@ def test_a_store_that_was_closed_by_way_of_a_log_is_opened_anew(
     b.close()
 
 
-def test_the_last_user_closes_it(store: Store, tmp_path: Path) -> None:
+def test_the_last_user_closes_it(store: Fixture, tmp_path: Path) -> None:
     a, b = store.open(tmp_path), store.open(tmp_path)
     assert store.opened == 1
     assert a.key == b.key
@@ -86,25 +86,25 @@ def test_the_last_user_closes_it(store: Store, tmp_path: Path) -> None:
         assert again.log(identity()).last().index == 1
 
 
-def test_it_is_known_by_its_real_path(store: Store, tmp_path: Path) -> None:
+def test_it_is_known_by_its_real_path(store: Fixture, tmp_path: Path) -> None:
     (tmp_path / "real").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "real")
     with store.open(tmp_path / "real") as a, store.open(tmp_path / "link" / ".." / "link") as b:
         assert a.shared is b.shared
 
 
-def test_other_options_are_refused_and_named(store: Store, tmp_path: Path) -> None:
+def test_other_options_are_refused_and_named(store: Fixture, tmp_path: Path) -> None:
     with store.open(tmp_path), pytest.raises(ConfigError, match="speed=1 there and speed=2 here"):
         store.open(tmp_path, speed=2)
     store.open(tmp_path, speed=2).close()
 
 
-def test_another_node_of_this_process_is_refused(store: Store, tmp_path: Path) -> None:
+def test_another_node_of_this_process_is_refused(store: Fixture, tmp_path: Path) -> None:
     with store.open(tmp_path), pytest.raises(StorageLocked, match="a store of its own"):
         store.open(tmp_path, peer=OTHER)
 
 
-def test_a_poisoned_opening_is_not_shared_any_further(store: Store, tmp_path: Path) -> None:
+def test_a_poisoned_opening_is_not_shared_any_further(store: Fixture, tmp_path: Path) -> None:
     a = store.open(tmp_path)
     store.disk.fail_syncs = 1
     with pytest.raises(StoragePoisoned):
@@ -117,7 +117,7 @@ def test_a_poisoned_opening_is_not_shared_any_further(store: Store, tmp_path: Pa
     c.close()
 
 
-def test_an_opening_that_fails_holds_nothing(store: Store, tmp_path: Path) -> None:
+def test_an_opening_that_fails_holds_nothing(store: Fixture, tmp_path: Path) -> None:
     store.disk.fail_syncs = 1
     with pytest.raises(StorageUnavailable, match="Input/output"):
         store.open(tmp_path)
@@ -129,7 +129,7 @@ def test_a_store_that_takes_long_to_open_keeps_no_other_waiting() -> None:
     asked, answer = threading.Event(), threading.Event()
     opened: list[SharedEnvironment] = []
 
-    def slowly() -> StorageEnvironment:
+    def slowly() -> Store:
         asked.set()
         answer.wait(30)
         return engine_environment(MemoryEngine, key="slow", url="slow", peer=PEER)
@@ -137,7 +137,7 @@ def test_a_store_that_takes_long_to_open_keeps_no_other_waiting() -> None:
     def ask() -> None:
         opened.append(share("slow", Options(), slowly, peer=PEER))
 
-    def at_once() -> StorageEnvironment:
+    def at_once() -> Store:
         return engine_environment(MemoryEngine, key="quick", url="quick", peer=PEER)
 
     both = [threading.Thread(target=ask) for _ in range(2)]

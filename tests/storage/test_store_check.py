@@ -366,7 +366,7 @@ def test_any_store_is_accepted_after_leave(node: Path) -> None:
     async def leave() -> None:
         async with Network("test", data_dir=node) as network, join(network, "lmdb") as group:
             await group.when().online()
-            await group.leave(end_history=True)
+            await group.leave(end_cluster=True)
 
     add(node, "lmdb")
     asyncio.run(leave())
@@ -401,7 +401,7 @@ def test_restored_store_is_accepted(resets: int, node: Path, tmp_path: Path) -> 
         assert main(["log", "reset", f"lmdb://{node}/lmdb", "--yes"]) == 0
         add(node, "lmdb")
     data_dir = ["--data-dir", str(node)] if resets else []
-    assert main(["log", "restore", backup, url, "--new-history", "--yes", *data_dir]) == 0
+    assert main(["log", "restore", backup, url, "--new-cluster", "--yes", *data_dir]) == 0
     assert add(node, url) == 2
     assert "another replica's log" in refusal(node, "lmdb").found
 

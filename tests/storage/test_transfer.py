@@ -41,10 +41,10 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import Anchor, HardState, SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
 from mosaik.primitives.position import Cursor
-from mosaik.storage import GroupLog, StorageEnvironment, open_storage
+from mosaik.storage import GroupLog, Store, open_storage
 from tests.storage.support import OTHER, PEER, entries, identity
 
 T = TypeVar("T")
@@ -56,30 +56,30 @@ OTHERS = (Replica(OTHER, b"other store id..", 0), Replica(b"z" * 32, b"third sto
 HEAD = BackupHead(1_790_000_000_000, "0.1.0", "memory", PEER, hot=False)
 
 
-def founded(environment: StorageEnvironment, count: int = 1000) -> GroupLog[Any]:
+def bootstrapped(environment: Store, count: int = 1000) -> GroupLog[Any]:
     """A log of a founded history, pruned at its beginning, with everything set that can be."""
     log = environment.log(IDENTITY)
     members = Configuration(tuple(Member(each, Role.VOTER) for each in sorted((ME, *OTHERS))))
-    parts = [(EntryKind.CONFIG, configuration_codec.encode(members)), (EntryKind.FOUNDED, b"")]
+    parts = [(EntryKind.CONFIG, configuration_codec.encode(members)), (EntryKind.BOOTSTRAPPED, b"")]
     run: list[Entry[Any]] = []
     for kind, payload in parts:
         previous = run[-1].checksum if run else 0
         run.append(seal(kind, len(run) + 1, 1, 7, payload, previous))
-    end = Anchor(1, 2, run[-1].checksum)
+    end = LogId(1, 2, run[-1].checksum)
     run += entries(count - 2, after=end, term=2, size=200, time_ms=8)
     hard_state = HardState(
         term=5,
         voted_for=ME,
         store=ME.store,
-        life=ME.life,
-        history=HISTORY,
+        incarnation=ME.incarnation,
+        cluster_id=HISTORY,
         configs=(1,),
-        founded=2,
+        bootstrapped=2,
         first_command=3,
-        dissolved=((b"d" * 32, b""),),
-        floors=((ME, Cursor(1, 1)), (OTHERS[0], Cursor(5, 9))),
+        abandoned=((b"d" * 32, b""),),
+        acked_positions=((ME, Cursor(1, 1)), (OTHERS[0], Cursor(5, 9))),
     )
-    log.write(WriteBatch(hard_state=hard_state, reset_to=Anchor(), entries=run))
+    log.write(WriteBatch(hard_state=hard_state, reset_to=LogId(), entries=run))
     log.write(WriteBatch(snapshot=SnapshotRef(end, "snapshot", 4, b"d" * 32)))
     return log
 
@@ -95,17 +95,15 @@ def stream(
 
 
 @pytest.fixture
-def source() -> StorageEnvironment:
+def source() -> Store:
     return open_storage("memory", peer=PEER)
 
 
 # -- copies -----------------------------------------------------------------------------------------
 
 
-def test_a_copy_is_the_same_replica(
-    source: StorageEnvironment, durable_backend: str, tmp_path: Path
-) -> None:
-    log = founded(source)
+def test_a_copy_is_the_same_replica(source: Store, durable_backend: str, tmp_path: Path) -> None:
+    log = bootstrapped(source)
     log.prune_prefix(2)
     for attempt in ("there", "reopened"):
         destination = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
@@ -129,20 +127,20 @@ def test_a_copy_is_the_same_replica(
         destination.close()
 
 
-def test_an_interrupted_copy_takes_no_part(source: StorageEnvironment) -> None:
-    head = read_head(IDENTITY, founded(source))
+def test_an_interrupted_copy_takes_no_part(source: Store) -> None:
+    head = read_head(IDENTITY, bootstrapped(source))
     destination = open_storage("memory", peer=PEER)
     log = begin_log(destination, head)
     run = next(read_entries(source.log(IDENTITY), head))
     log.append(run[:10])
-    assert log.hard_state == HardState(store=ME.store, life=ME.life, quarantine=True)
+    assert log.hard_state == HardState(store=ME.store, incarnation=ME.incarnation, quarantine=True)
     with pytest.raises(StorageError, match="differs from its source"):
         require_equal(source, destination, IDENTITY)
 
 
 @pytest.mark.parametrize("difference", ["entry", "hard state", "length", "parts"])
-def test_a_difference_is_found(source: StorageEnvironment, difference: str) -> None:
-    founded(source)
+def test_a_difference_is_found(source: Store, difference: str) -> None:
+    bootstrapped(source)
     destination = open_storage("memory", peer=PEER)
     copy_log(source, destination, IDENTITY)
     log = destination.log(IDENTITY)
@@ -165,7 +163,7 @@ def test_a_difference_is_found(source: StorageEnvironment, difference: str) -> N
 # -- backups ----------------------------------------------------------------------------------------
 
 
-async def make_backup(source: StorageEnvironment, path: Path) -> LogHead:
+async def make_backup(source: Store, path: Path) -> LogHead:
     log = source.log(IDENTITY)
     head = read_head(IDENTITY, log)
     written: list[int] = []
@@ -174,8 +172,8 @@ async def make_backup(source: StorageEnvironment, path: Path) -> LogHead:
     return head
 
 
-async def test_a_backup_holds_everything(source: StorageEnvironment, tmp_path: Path) -> None:
-    log = founded(source)
+async def test_a_backup_holds_everything(source: Store, tmp_path: Path) -> None:
+    log = bootstrapped(source)
     path = tmp_path / "log.backup"
     head = await make_backup(source, path)
     assert is_backup(path)
@@ -187,8 +185,8 @@ async def test_a_backup_holds_everything(source: StorageEnvironment, tmp_path: P
     assert [entry for run in runs for entry in run] == log.get_range(0, 9999)
 
 
-async def test_two_logs_share_a_backup(source: StorageEnvironment, tmp_path: Path) -> None:
-    first, second = founded(source), source.log(identity("other"))
+async def test_two_logs_share_a_backup(source: Store, tmp_path: Path) -> None:
+    first, second = bootstrapped(source), source.log(identity("other"))
     second.append(entries(5))
     heads = [(read_head(IDENTITY, first), first), (read_head(identity("other"), second), second)]
     path = tmp_path / "log.backup"
@@ -200,22 +198,22 @@ async def test_two_logs_share_a_backup(source: StorageEnvironment, tmp_path: Pat
     assert destination.log(IDENTITY).get_range(0, 9999) == first.get_range(0, 9999)
 
 
-async def test_it_ends_where_it_was_cut(source: StorageEnvironment, tmp_path: Path) -> None:
-    log = founded(source)
+async def test_it_ends_where_it_was_cut(source: Store, tmp_path: Path) -> None:
+    log = bootstrapped(source)
     whole = read_head(IDENTITY, log)
     entry = log.get(500)
     assert entry is not None
-    head = cut_head(whole, Anchor(entry.term, 500, entry.checksum))
+    head = cut_head(whole, LogId(entry.term, 500, entry.checksum))
     assert head.term_starts == whole.term_starts
-    assert cut_head(whole, Anchor()).hard_state.configs == ()
+    assert cut_head(whole, LogId()).hard_state.configs == ()
     path = tmp_path / "log.backup"
     await write_backup(path, stream((head, log)))
     assert check_backup(path).logs == (head,)
 
 
 @pytest.mark.slow
-async def test_no_flipped_bit_goes_unnoticed(source: StorageEnvironment, tmp_path: Path) -> None:
-    founded(source, 4)
+async def test_no_flipped_bit_goes_unnoticed(source: Store, tmp_path: Path) -> None:
+    bootstrapped(source, 4)
     path, changed = tmp_path / "log.backup", tmp_path / "changed"
     await make_backup(source, path)
     good = path.read_bytes()
@@ -232,8 +230,8 @@ async def test_no_flipped_bit_goes_unnoticed(source: StorageEnvironment, tmp_pat
         check_backup(changed)
 
 
-async def test_a_newer_format_is_named(source: StorageEnvironment, tmp_path: Path) -> None:
-    founded(source, 12)
+async def test_a_newer_format_is_named(source: Store, tmp_path: Path) -> None:
+    bootstrapped(source, 12)
     path = tmp_path / "log.backup"
     await make_backup(source, path)
     good = path.read_bytes()
@@ -248,9 +246,9 @@ async def test_a_newer_format_is_named(source: StorageEnvironment, tmp_path: Pat
 
 
 async def test_nothing_is_written_over_and_nothing_left_behind(
-    source: StorageEnvironment, tmp_path: Path
+    source: Store, tmp_path: Path
 ) -> None:
-    log = founded(source)
+    log = bootstrapped(source)
     path = tmp_path / "log.backup"
     path.write_text("precious")
     with pytest.raises(StorageUnavailable, match="is there already"):
@@ -312,9 +310,9 @@ def test_a_directory_gets_a_file_with_a_name_of_its_own(tmp_path: Path) -> None:
 
 
 async def test_a_restored_log_is_another_replica(
-    source: StorageEnvironment, durable_backend: str, tmp_path: Path
+    source: Store, durable_backend: str, tmp_path: Path
 ) -> None:
-    log = founded(source)
+    log = bootstrapped(source)
     head = await make_backup(source, tmp_path / "backup")
     for attempt in ("there", "reopened"):
         store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
@@ -327,12 +325,12 @@ async def test_a_restored_log_is_another_replica(
         assert hard_state == HardState(
             term=5,
             store=hard_state.store,
-            history=HISTORY,
+            cluster_id=HISTORY,
             configs=(1,),
-            founded=2,
+            bootstrapped=2,
             first_command=3,
-            dissolved=((b"d" * 32, b""),),
-            floors=((OTHERS[0], Cursor(5, 9)),),
+            abandoned=((b"d" * 32, b""),),
+            acked_positions=((OTHERS[0], Cursor(5, 9)),),
         )
         assert restored.get_range(0, 9999) == log.get_range(0, 9999)
         assert restored.snapshot == log.snapshot
@@ -340,8 +338,8 @@ async def test_a_restored_log_is_another_replica(
         store.close()
 
 
-async def test_it_may_become_another_node_s(source: StorageEnvironment, tmp_path: Path) -> None:
-    founded(source)
+async def test_it_may_become_another_node_s(source: Store, tmp_path: Path) -> None:
+    bootstrapped(source)
     head = await make_backup(source, tmp_path / "backup")
     store = open_storage("memory", peer=OTHER)
     made = restore_log(store, tmp_path / "backup", head, OTHER)
@@ -349,36 +347,34 @@ async def test_it_may_become_another_node_s(source: StorageEnvironment, tmp_path
     assert made.identity.peer == OTHER
 
 
-async def test_what_was_never_founded_comes_back_empty(
-    source: StorageEnvironment, tmp_path: Path
-) -> None:
-    log = founded(source)
+async def test_what_was_never_founded_comes_back_empty(source: Store, tmp_path: Path) -> None:
+    log = bootstrapped(source)
     log.truncate(2)
-    log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, founded=0)))
+    log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, bootstrapped=0)))
     head = await make_backup(source, tmp_path / "backup")
     store = open_storage("memory", peer=PEER)
     finish_logs(store, [restore_log(store, tmp_path / "backup", head, PEER)])
     restored = store.log(IDENTITY)
     assert restored.last() == (0, 0)
     assert restored.hard_state == HardState(
-        store=restored.hard_state.store, dissolved=((b"d" * 32, b""),)
+        store=restored.hard_state.store, abandoned=((b"d" * 32, b""),)
     )
     empty = open_storage("memory", peer=PEER)
     with pytest.raises(ConfigError, match="never founded"):
-        restore_log(empty, tmp_path / "backup", head, PEER, new_history=True)
+        restore_log(empty, tmp_path / "backup", head, PEER, new_cluster=True)
     assert not empty.logs()
 
 
-async def test_a_new_history_has_one_voter(source: StorageEnvironment, tmp_path: Path) -> None:
-    log = founded(source)
+async def test_a_new_history_has_one_voter(source: Store, tmp_path: Path) -> None:
+    log = bootstrapped(source)
     head = await make_backup(source, tmp_path / "backup")
     store = open_storage("memory", peer=PEER)
-    restore_log(store, tmp_path / "backup", head, PEER, new_history=True)
+    restore_log(store, tmp_path / "backup", head, PEER, new_cluster=True)
     restored = store.log(IDENTITY)
     hard_state = restored.hard_state
-    assert hard_state.history not in (b"", HISTORY)
+    assert hard_state.cluster_id not in (b"", HISTORY)
     assert hard_state.configs == (1, 1001)
-    assert (hard_state.founded, hard_state.floors) == (2, ())
+    assert (hard_state.bootstrapped, hard_state.acked_positions) == (2, ())
     assert restored.get_range(0, 1000) == log.get_range(0, 1000)
     entry = restored.get(1001)
     assert entry is not None
@@ -387,12 +383,10 @@ async def test_a_new_history_has_one_voter(source: StorageEnvironment, tmp_path:
     store.verify(restored)
 
 
-async def test_a_log_that_was_being_dissolved_begins_nothing(
-    source: StorageEnvironment, tmp_path: Path
-) -> None:
-    log = founded(source)
-    log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, dissolve=1000)))
+async def test_a_log_that_was_being_dissolved_begins_nothing(source: Store, tmp_path: Path) -> None:
+    log = bootstrapped(source)
+    log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, abandon=1000)))
     head = await make_backup(source, tmp_path / "backup")
     store = open_storage("memory", peer=PEER)
     with pytest.raises(ConfigError, match="being dissolved"):
-        restore_log(store, tmp_path / "backup", head, PEER, new_history=True)
+        restore_log(store, tmp_path / "backup", head, PEER, new_cluster=True)

@@ -26,13 +26,13 @@ from mosaik.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
-from mosaik.primitives.hard_state import Anchor, WriteBatch
+from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import (
     Batch,
     Capability,
-    Mendable,
+    Repairable,
     Storage,
-    StorageEnvironment,
+    Store,
     list_backends,
     open_existing,
     open_storage,
@@ -44,7 +44,7 @@ from tests.storage.support import OTHER, PEER, entries, identity
 from tests.storage.user_stores import DictStore, NeverSyncs
 
 
-def opened(store: Any, data_dir: Path | None = None) -> closing[StorageEnvironment]:
+def opened(store: Any, data_dir: Path | None = None) -> closing[Store]:
     return closing(open_storage(store, peer=PEER, data_dir=data_dir))
 
 
@@ -210,8 +210,8 @@ def test_corrupt_entry_is_reported_and_can_be_repaired(lost: bool, tmp_path: Pat
         with pytest.raises(CorruptEntry) as caught:
             log.get_range(1, 9)
         assert caught.value.index == 4
-        assert isinstance(environment, Mendable)
-        assert environment.mend(identity(), entries(9)[3:6])
+        assert isinstance(environment, Repairable)
+        assert environment.repair(identity(), entries(9)[3:6])
         assert log.get_range(1, 9) == entries(9)
 
 
@@ -345,7 +345,7 @@ def test_store_holds_exactly_the_live_entries_under_their_log_indexes() -> None:
         log.append(entries(20))
         log.write(WriteBatch(truncate_from=16, prune_to=5))
         assert store.entries == {each.index: each.sealed for each in entries(20)[5:15]}
-        log.reset_to(Anchor(1, 1 << 60, 0))
+        log.reset_to(LogId(1, 1 << 60, 0))
         log.append(entries(1, log.tail, time_ms=0))
         assert [0 <= index < adapter.WINDOW for index in store.entries] == [True]
         log.retire()

@@ -16,7 +16,7 @@ from mosaik.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
-from mosaik.primitives.hard_state import Anchor, WriteBatch
+from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import SyncMode
 from mosaik.storage.store.format import watermark
 from mosaik.storage.store.format.watermark import SLOT_SIZE, Header, Mark, Watermark
@@ -40,16 +40,16 @@ def path(tmp_path: Path) -> Path:
 def test_marks_come_back(path: Path) -> None:
     mark = Watermark.create(path, HEADER)
     assert not mark.has_marks
-    mark.acknowledge(A, Mark(Anchor(1, 10, 3)))
-    mark.acknowledge(B, Mark(Anchor(2, 20, 4)))
+    mark.acknowledge(A, Mark(LogId(1, 10, 3)))
+    mark.acknowledge(B, Mark(LogId(2, 20, 4)))
     mark.flush()
-    mark.acknowledge(A, Mark(Anchor(1, 11, 5)))
+    mark.acknowledge(A, Mark(LogId(1, 11, 5)))
     mark.close()
     again = reopen(path)
     assert again.header == HEADER
     assert again.has_marks
-    assert again.mark(A) == Mark(Anchor(1, 10, 3))  # what was only noted is lost
-    assert again.mark(B) == Mark(Anchor(2, 20, 4))
+    assert again.mark(A) == Mark(LogId(1, 10, 3))  # what was only noted is lost
+    assert again.mark(B) == Mark(LogId(2, 20, 4))
     assert again.mark(b"c" * 32) == Mark()
 
 
@@ -75,13 +75,13 @@ def test_a_new_file_is_durable_before_it_has_its_name(
 
 def test_only_what_changed_is_written(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     mark = Watermark.create(path, HEADER)
-    mark.acknowledge(A, Mark(Anchor(1, 10, 3)))
+    mark.acknowledge(A, Mark(LogId(1, 10, 3)))
     mark.flush()
     monkeypatch.setattr("os.pwrite", None)
-    mark.acknowledge(A, Mark(Anchor(1, 10, 3)))
+    mark.acknowledge(A, Mark(LogId(1, 10, 3)))
     mark.flush()
-    mark.lower(A, Mark(Anchor(1, 10, 3)))
-    mark.lower(B, Mark(Anchor()))
+    mark.lower(A, Mark(LogId(1, 10, 3)))
+    mark.lower(B, Mark(LogId()))
     mark.close()
 
 
@@ -92,7 +92,7 @@ def test_no_file_is_no_watermark(path: Path) -> None:
 def test_a_torn_write_leaves_the_mark_before(path: Path) -> None:
     mark = Watermark.create(path, HEADER)
     for index in (1, 2, 3):
-        mark.acknowledge(A, Mark(Anchor(1, index, index)))
+        mark.acknowledge(A, Mark(LogId(1, index, index)))
         mark.flush()
     mark.close()
     content = bytearray(path.read_bytes())
@@ -111,7 +111,7 @@ def test_a_torn_write_leaves_the_mark_before(path: Path) -> None:
 
 def test_a_first_write_that_tore_promised_nothing(path: Path) -> None:
     mark = Watermark.create(path, HEADER)
-    mark.acknowledge(A, Mark(Anchor(1, 1, 1)))
+    mark.acknowledge(A, Mark(LogId(1, 1, 1)))
     mark.flush()
     mark.close()
     content = bytearray(path.read_bytes())
@@ -124,32 +124,32 @@ def test_a_first_write_that_tore_promised_nothing(path: Path) -> None:
 
 def test_a_slot_that_no_other_could_follow_is_damaged(path: Path) -> None:
     mark = Watermark.create(path, HEADER)
-    mark.acknowledge(A, Mark(Anchor(1, 10, 3)))
+    mark.acknowledge(A, Mark(LogId(1, 10, 3)))
     mark._pair(A).sequence = (1 << 64) - 2
     mark.flush()
     mark.close()
     again = reopen(path)
-    again.acknowledge(A, Mark(Anchor(1, 11, 3)))
+    again.acknowledge(A, Mark(LogId(1, 11, 3)))
     again.flush()
     again.close()
-    assert reopen(path).mark(A) == Mark(Anchor(1, 11, 3))
+    assert reopen(path).mark(A) == Mark(LogId(1, 11, 3))
 
 
 def test_forgotten_logs_make_room(path: Path) -> None:
     mark = Watermark.create(path, HEADER)
     for log in (A, B):
-        mark.acknowledge(log, Mark(Anchor(1, 1, 1)))
+        mark.acknowledge(log, Mark(LogId(1, 1, 1)))
         mark.flush()
     size = path.stat().st_size
     mark.forget(A)
     mark.forget(A)
-    mark.acknowledge(b"c" * 32, Mark(Anchor(3, 3, 3)))
+    mark.acknowledge(b"c" * 32, Mark(LogId(3, 3, 3)))
     mark.flush()
     mark.close()
     assert path.stat().st_size == size
     again = reopen(path)
     assert again.mark(A) == Mark()
-    assert again.mark(b"c" * 32) == Mark(Anchor(3, 3, 3))
+    assert again.mark(b"c" * 32) == Mark(LogId(3, 3, 3))
 
 
 def test_a_file_that_is_none_is_refused(path: Path) -> None:
@@ -171,9 +171,9 @@ def test_the_mark_is_late_by_a_bound(path: Path, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr("mosaik.storage.store.format.watermark.time.monotonic", lambda: clock[0])
     mark = Watermark.create(path, HEADER)
     assert not mark.overdue
-    mark.acknowledge(A, Mark(Anchor(1, 1, 1)))
+    mark.acknowledge(A, Mark(LogId(1, 1, 1)))
     clock[0] += watermark.LATENESS / 2
-    mark.acknowledge(A, Mark(Anchor(1, 2, 1)))
+    mark.acknowledge(A, Mark(LogId(1, 2, 1)))
     assert not mark.overdue
     clock[0] += watermark.LATENESS / 2
     assert mark.overdue
@@ -324,8 +324,8 @@ def test_a_truncation_after_a_flush_that_was_interrupted_is_no_alarm(
     environment.close()
 
 
-@pytest.mark.parametrize("anchor", [Anchor(), Anchor(5, 10, 99), Anchor(5, 50, 99)])
-def test_a_lawful_reset_is_no_alarm(tmp_path: Path, anchor: Anchor) -> None:
+@pytest.mark.parametrize("last_pruned", [LogId(), LogId(5, 10, 99), LogId(5, 50, 99)])
+def test_a_lawful_reset_is_no_alarm(tmp_path: Path, anchor: LogId) -> None:
     disk = Disk()
     environment = open_disk(disk, tmp_path)
     log = environment.log(identity())
@@ -428,12 +428,12 @@ def test_a_truncation_that_is_tried_again_lowers_the_mark_again(
     path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     mark = Watermark.create(path, HEADER)
-    mark.acknowledge(A, Mark(Anchor(1, 10, 3)))
+    mark.acknowledge(A, Mark(LogId(1, 10, 3)))
     mark.flush()
     with monkeypatch.context() as patch:
         patch.setattr(os, call, _no_room)
         with pytest.raises(OSError, match="No space"):
-            mark.lower(A, Mark(Anchor(1, 2, 3)))
+            mark.lower(A, Mark(LogId(1, 2, 3)))
     synced: list[int] = []
     sync = os.fdatasync
 
@@ -442,7 +442,7 @@ def test_a_truncation_that_is_tried_again_lowers_the_mark_again(
         sync(descriptor)
 
     monkeypatch.setattr(os, "fdatasync", syncs)
-    mark.lower(A, Mark(Anchor(1, 2, 3)))
+    mark.lower(A, Mark(LogId(1, 2, 3)))
     assert synced, "what the file shows is not on the disk"
     mark.close()
     assert reopen(path).mark(A).tail.index == 2
@@ -453,7 +453,7 @@ def test_marks_are_on_the_disk_before_the_store_is_called_clean(
 ) -> None:
     """They lie in other pages of the file, and the power may fail between two of them."""
     mark = Watermark.create(path, HEADER._replace(sync=SyncMode.OS, clean=False))
-    mark.acknowledge(A, Mark(Anchor(1, 10, 3)))
+    mark.acknowledge(A, Mark(LogId(1, 10, 3)))
     mark.flush()
     steps: list[str] = []
     write, sync = os.pwrite, os.fdatasync

@@ -21,7 +21,7 @@ from mosaik.errors import (
 )
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.storage import Change, GroupLog, StorageEnvironment, Writer, open_storage, writer
+from mosaik.storage import Change, GroupLog, Store, Writer, open_storage, writer
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.open import engine_environment
 from mosaik.storage.store.store import EngineEnvironment
@@ -399,7 +399,7 @@ async def test_a_store_whose_thread_cannot_start_is_closed(
 async def test_a_store_is_opened_off_the_loop() -> None:
     threads: list[str] = []
 
-    def opener() -> StorageEnvironment:
+    def opener() -> Store:
         threads.append(threading.current_thread().name)
         return open_storage("memory", peer=PEER)
 

@@ -121,18 +121,18 @@ async def test_that_one_is_gone_is_not_heard_through_a_cut_wire(
     wires: Wires, dialler: bool, speaks: bool
 ) -> None:
     a, b = await wires.connected()
-    dies, lives = (a, b) if dialler else (b, a)
+    dies, incarnations = (a, b) if dialler else (b, a)
     wires.proxy.cut(BOTH)
     connection: socket.socket = dies[1].get_extra_info("socket")
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
     dies[1].transport.abort()
     if speaks:
-        lives[1].write(b"are you there?")
-    await hears_nothing(lives)
+        incarnations[1].write(b"are you there?")
+    await hears_nothing(incarnations)
     wires.proxy.heal()
     async with asyncio.timeout(5):
         with contextlib.suppress(ConnectionResetError):
-            assert await lives[0].read() == b""
+            assert await incarnations[0].read() == b""
 
 
 async def test_who_dials_a_node_that_does_not_run_is_told(wires: Wires) -> None:

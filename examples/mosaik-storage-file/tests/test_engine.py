@@ -57,10 +57,10 @@ def test_what_was_committed_is_found_again(open_: Open) -> None:
     engine.close()
     engine = open_()
     assert held(engine) == [(1, b"one"), (9, b"nine")]
-    assert engine.last_row(LOG) == (9, b"nine")
+    assert engine.last_segment(LOG) == (9, b"nine")
     assert (engine.meta(LOG), sorted(engine.logs())) == (b"meta", [LOG, OTHER])
     engine.commit([Change(log=LOG, drop=True, meta=b"")])
-    assert (held(engine), engine.last_row(LOG), engine.meta(LOG)) == ([], None, None)
+    assert (held(engine), engine.last_segment(LOG), engine.meta(LOG)) == ([], None, None)
     assert engine.logs() == [OTHER]
 
 

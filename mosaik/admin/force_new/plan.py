@@ -46,7 +46,7 @@ from mosaik.admin.force_new.survey import (
 from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.admin.restore import found_anew
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Role, next_store_id
 from mosaik.primitives.position import Cursor
 from mosaik.storage.store.batch import STORE_ID_SIZE
@@ -91,7 +91,7 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
     version: int
     group: Hex
-    history: Hex
+    cluster_id: Hex
     peer: Hex
     store: Hex
     chosen: Text
@@ -159,7 +159,7 @@ def make_plan(
         raise ConfigError(
             "none of these logs can go on: "
             + "; ".join(f"{each.survivor.url}: {each.survivor.trouble}" for each in found)
-            + ". `mosaik log verify` says more. With a backup, `mosaik log restore --new-history` begins "
+            + ". `mosaik log verify` says more. With a backup, `mosaik log restore --new-cluster_id` begins "
             "anew; `mosaik log backup --cut` makes one of what stands before the damage"
         )
     best = max(good, key=lambda each: (each.survivor.last_term, each.survivor.last))
@@ -191,7 +191,7 @@ def make_plan(
     return RecoveryPlan(
         version=_VERSION,
         group=best.group.hex(),
-        history=best.history.hex(),
+        cluster_id=best.cluster_id.hex(),
         peer=best.survivor.peer,
         store=best.survivor.store,
         chosen=best.survivor.url,
@@ -233,7 +233,7 @@ def _require_no_way_back(found: Sequence[Found], *, restored: bool) -> None:
     further = ""
     if any(each.mendable for each in able):
         further = (
-            ". They give each other back what is damaged, and so does `mosaik recover mend` while they are "
+            ". They give each other back what is damaged, and so does `mosaik recover repair` while they are "
             "stopped; only if both fail, make the plan without these stores"
         )
     if any(each.unmarked for each in left):
@@ -260,7 +260,7 @@ def _require_nothing_to_mend(found: Sequence[Found], good: Sequence[Found]) -> N
     if mendable and len(found) > 1:
         named = ", ".join(each.survivor.url for each in mendable)
         raise ConfigError(
-            f"{named} holds more than the others, and some of its entries are damaged: `mosaik recover mend` "
+            f"{named} holds more than the others, and some of its entries are damaged: `mosaik recover repair` "
             "with these stores puts back what another one has. What none of them has is lost: make the plan "
             "without that store then"
         )
@@ -272,7 +272,7 @@ def _named(replicas: set[ReplicaId]) -> list[str]:
 
 def _require_one_history(found: Sequence[Found]) -> None:
     groups = {each.group for each in found if each.group}
-    histories = {each.history for each in found if each.history}
+    histories = {each.cluster_id for each in found if each.cluster_id}
     replicas = [(each.survivor.peer, each.survivor.store) for each in found if each.survivor.store]
     if not found or len(groups) > 1:
         raise ConfigError(f"these are logs of {len(groups)} groups; name the stores of one")
@@ -372,7 +372,7 @@ def _replica(engine: EngineEnvironment, group: bytes) -> tuple[str | None, bool]
         hard = engine.look(group).log.hard_state
     except CorruptEntry:
         return "", False
-    return hard.store.hex(), not hard.history
+    return hard.store.hex(), not hard.cluster_id
 
 
 def _is_missed(engine: EngineEnvironment, group: bytes) -> bool:
@@ -386,10 +386,17 @@ def _is_missed(engine: EngineEnvironment, group: bytes) -> bool:
 def _require_unchanged(engine: EngineEnvironment, group: bytes, survivor: Survivor) -> None:
     log = engine.look(group).log
     hard, tail = log.hard_state, log.tail
-    seen = (hard.store.hex(), hard.life, hard.term, tail.term, tail.index, f"{tail.checksum:08x}")
+    seen = (
+        hard.store.hex(),
+        hard.incarnation,
+        hard.term,
+        tail.term,
+        tail.index,
+        f"{tail.checksum:08x}",
+    )
     planned = (
         survivor.store,
-        survivor.life,
+        survivor.incarnation,
         survivor.term,
         survivor.last_term,
         survivor.last,
@@ -413,11 +420,11 @@ def _go_on(engine: EngineEnvironment, group: bytes, store: bytes) -> None:
     alone = msgspec.structs.replace(
         head.hard_state,
         store=store,
-        life=0,
+        incarnation=0,
         voted_for=None,
         attempt=None,
     )
     reborn = msgspec.structs.replace(head, hard_state=alone)
     made, entry = found_anew(reborn, last.time_ms if last is not None else 0)
-    assert made.tail == Anchor(entry.term, entry.index, entry.checksum)
+    assert made.tail == LogId(entry.term, entry.index, entry.checksum)
     engine.refound(group, made.hard_state, entry)

@@ -10,7 +10,7 @@ import msgspec
 
 from mosaik.admin.copy import Report, counting_from, good_head
 from mosaik.admin.offline import engine_of, opened_closed
-from mosaik.admin.restore import is_founded
+from mosaik.admin.restore import is_bootstrapped
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.membership import Configuration, Replica, configuration_codec
 from mosaik.primitives.position import Cursor
@@ -56,7 +56,7 @@ class Survivor(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     url: Text
     peer: Hex = ""
     store: Hex = ""
-    life: int = 0
+    incarnation: int = 0
     term: int = 0
     last_term: int = 0
     last: int = 0
@@ -69,7 +69,7 @@ class Survivor(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
     @property
     def id(self) -> ReplicaId:
-        return self.peer, self.store, self.life
+        return self.peer, self.store, self.incarnation
 
 
 class Found(NamedTuple):
@@ -88,12 +88,12 @@ class Found(NamedTuple):
 
     survivor: Survivor
     group: bytes = b""
-    history: bytes = b""
+    cluster_id: bytes = b""
     configurations: Sequence[Configuration] = ()
     hidden: bool = False
     mendable: bool = False
     reach: Cursor = Cursor()
-    floors: Sequence[tuple[Replica, Cursor]] = ()
+    acked_positions: Sequence[tuple[Replica, Cursor]] = ()
 
 
 def look_at(url: str, choose: Callable[[list[bytes]], list[bytes]], report: Report) -> Found:
@@ -133,7 +133,7 @@ def _read(shown: str, engine: EngineEnvironment, group: bytes, report: Report) -
         url=shown,
         peer=bytes(look.log.identity.peer).hex(),
         store=hard.store.hex(),
-        life=hard.life,
+        incarnation=hard.incarnation,
         term=hard.term,
         last_term=tail.term,
         last=tail.index,
@@ -147,7 +147,14 @@ def _read(shown: str, engine: EngineEnvironment, group: bytes, report: Report) -
     if look.awaited:
         reach = max(reach, Cursor(look.log.suspect_term, look.awaited))
     return Found(
-        survivor, group, hard.history, configurations, hidden, mendable, reach, hard.floors
+        survivor,
+        group,
+        hard.cluster_id,
+        configurations,
+        hidden,
+        mendable,
+        reach,
+        hard.acked_positions,
     )
 
 
@@ -159,7 +166,7 @@ def good_configs(look: Look) -> tuple[int, ...]:
 
 def damage_of(look: Look, report: Report) -> str:
     """What is damaged in a log, before its suspect end; empty when nothing is. Reads all of it."""
-    for damage in find_damage_in_look(look, counting_from(look.log.anchor.index, report)):
+    for damage in find_damage_in_look(look, counting_from(look.log.last_pruned.index, report)):
         if not damage.suspect:
             return f"damaged: {damage}"
     return ""
@@ -170,14 +177,14 @@ def trouble_of(look: Look) -> str:
     log, hard = look.log, look.log.hard_state
     if hard.quarantine:
         return "it is quarantined: an unfinished copy, or its disk was rolled back"
-    if hard.dissolve:
+    if hard.abandon:
         return "its history was being dissolved into another"
-    return "" if is_founded(good_head(log.identity, log)) else "its history was never founded"
+    return "" if is_bootstrapped(good_head(log.identity, log)) else "its history was never founded"
 
 
 def compared(found: Sequence[Found]) -> list[Found]:
     """The stores, each with what another one knows better of it."""
-    seen = [(each.survivor, floor) for each in found for floor in each.floors]
+    seen = [(each.survivor, floor) for each in found for floor in each.acked_positions]
 
     def older(one: Survivor) -> str:
         here = Cursor(one.term, max(one.last, one.suspect))
@@ -194,4 +201,4 @@ def compared(found: Sequence[Found]) -> list[Found]:
 
 def ids_of(replicas: Iterable[Replica]) -> set[ReplicaId]:
     """Replicas as a plan names them."""
-    return {(each.peer.hex(), each.store.hex(), each.life) for each in replicas}
+    return {(each.peer.hex(), each.store.hex(), each.incarnation) for each in replicas}

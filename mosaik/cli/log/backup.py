@@ -18,9 +18,9 @@ from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.cli.options import counted, data_dir_option, human_size, json_option
 from mosaik.cli.output import Count, counting
 from mosaik.errors import ConfigError, CorruptEntry
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import short
-from mosaik.storage.contract import GroupLog, StorageEnvironment
+from mosaik.storage.contract import GroupLog, Store
 from mosaik.storage.store.store import EngineEnvironment
 from mosaik.storage.store.verify import find_damage_in_look
 
@@ -42,7 +42,7 @@ def backup(url: str, file: Path, data_dir: Path | None, cut: bool, as_json: bool
     reads every command. A running node makes one with `mosaik node backup`.
 
     With --cut a log that nobody else has, and that is damaged, is kept up to there: what was acknowledged
-    behind that is lost. `mosaik log restore --new-history` goes on with it.
+    behind that is lost. `mosaik log restore --new-cluster_id` goes on with it.
     """
     with opened_closed(url, data_dir=data_dir) as environment:
         logs = (
@@ -83,7 +83,11 @@ def _before_damage(engine: EngineEnvironment) -> list[tuple[LogHead, GroupLog[An
         damaged, end = next((each.first for each in findings if each.first), 0), head.tail
         if 0 < damaged <= end.index:
             last = look.log.get(damaged - 1)
-            end = Anchor(last.term, last.index, last.checksum) if last is not None else head.anchor
+            end = (
+                LogId(last.term, last.index, last.checksum)
+                if last is not None
+                else head.last_pruned
+            )
         # The log may end before what its record names, too.
         head = cut_head(head, end)
         for each in findings:
@@ -97,7 +101,7 @@ def _before_damage(engine: EngineEnvironment) -> list[tuple[LogHead, GroupLog[An
 
 
 async def _write(
-    environment: StorageEnvironment,
+    environment: Store,
     logs: list[tuple[LogHead, GroupLog[Any]]],
     path: Path,
     count: Count,

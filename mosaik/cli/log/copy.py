@@ -22,7 +22,7 @@ from mosaik.admin.offline import engine_of, opened_closed, require_its_user
 from mosaik.cli.options import counted, data_dir_option, json_option, require_durable, unfinished
 from mosaik.cli.output import counting
 from mosaik.errors import ConfigError
-from mosaik.storage.contract import StorageEnvironment
+from mosaik.storage.contract import Store
 from mosaik.storage.registry import open_storage
 
 __all__ = ["copy"]
@@ -68,7 +68,7 @@ def copy(source: str, target: str, data_dir: Path | None, as_json: bool) -> None
     click.echo("Both are the same replica now. Run only one of them, and remove the other.")
 
 
-def _is_noted_elsewhere(environment: StorageEnvironment) -> bool:
+def _is_noted_elsewhere(environment: Store) -> bool:
     """Whether nothing beside the store says what of it was acknowledged, as with one on a server."""
     try:
         return engine_of(environment).header is None
@@ -76,7 +76,7 @@ def _is_noted_elsewhere(environment: StorageEnvironment) -> bool:
         return False  # a backend of another kind keeps its own notes
 
 
-def _heads(environment: StorageEnvironment) -> list[LogHead]:
+def _heads(environment: Store) -> list[LogHead]:
     """The heads of all logs: what cannot be copied is found before anything is made."""
     heads = [read_head(each, environment.log(each)) for each in environment.logs()]
     if not heads:
@@ -92,7 +92,7 @@ def _owner(heads: list[LogHead]) -> bytes:
 
 
 def _fill(
-    old: StorageEnvironment,
+    old: Store,
     heads: list[LogHead],
     target: str,
     data_dir: Path | None,

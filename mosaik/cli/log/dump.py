@@ -70,7 +70,7 @@ def dump(
 def _pieces(look: Look, first: int | None, last: int | None) -> Iterator[Entry[Any] | Finding]:
     """Entry by entry; what cannot be read says so in its place."""
     log = look.log
-    start = max(first or 1, log.anchor.index + 1)
+    start = max(first or 1, log.last_pruned.index + 1)
     end = log.tail.index if last is None else min(last, log.tail.index)
     for found in read_past_damage(log, start, end):
         if isinstance(found, Finding):

@@ -14,7 +14,7 @@ from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.cli.options import data_dir_option, human_size, json_option
 from mosaik.cli.output import field_lines, printable
 from mosaik.errors import CorruptEntry
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.registry import storage_size
 from mosaik.storage.store.log import Look
@@ -32,7 +32,7 @@ class Position(msgspec.Struct, frozen=True):
     checksum: str
 
     @classmethod
-    def of(cls, anchor: Anchor) -> Position:
+    def of(cls, anchor: LogId) -> Position:
         return cls(anchor.term, anchor.index, f"{anchor.checksum:08x}")
 
     def __str__(self) -> str:
@@ -50,7 +50,7 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
         store, life: which replica of the node it is.
         history: the history that it belongs to; empty before there is one.
         term: the newest that the replica knows.
-        vote: whom it voted for in that term, as ``peer/store.life``.
+        vote: whom it voted for in that term, as ``peer/store.incarnation``.
         pruned: the last entry that was removed from the front.
         last: the last good entry.
         watermark: the last that is certain to have been acknowledged.
@@ -65,8 +65,8 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
     key: str = ""
     parts: Mapping[str, str] = {}
     store: str = ""
-    life: int = 0
-    history: str = ""
+    incarnation: int = 0
+    cluster_id: str = ""
     term: int = 0
     vote: str | None = None
     pruned: Position | None = None
@@ -174,14 +174,14 @@ def _log_report(
         key=identity.key.hex(),
         parts=identity.parts,
         store=hard.store.hex(),
-        life=hard.life,
-        history=hard.history.hex(),
+        incarnation=hard.incarnation,
+        cluster_id=hard.cluster_id.hex(),
         term=hard.term,
         vote=str(hard.voted_for) if hard.voted_for is not None else None,
-        pruned=Position.of(log.anchor),
+        pruned=Position.of(log.last_pruned),
         last=Position.of(log.tail),
         watermark=Position.of(look.mark),
-        entries=log.tail.index - log.anchor.index,
+        entries=log.tail.index - log.last_pruned.index,
         suspect=(log.suspect.start, log.suspect.end) if log.suspect else None,
         quarantine=hard.quarantine,
         damage=_damage(look),
@@ -231,8 +231,8 @@ def _log_fields(log: LogReport) -> list[tuple[str, Any]]:
         ("watermark", log.watermark),
         ("term", log.term),
         ("vote", log.vote or "none in this term"),
-        ("replica", f"{log.peer[:10]}/{log.store}.{log.life}"),
-        ("history", log.history[:10] or "none yet"),
+        ("replica", f"{log.peer[:10]}/{log.store}.{log.incarnation}"),
+        ("cluster_id", log.cluster_id[:10] or "none yet"),
         ("parts", ", ".join(f"{name}={printable(value)}" for name, value in log.parts.items())),
     ]
     if log.quarantine:

@@ -73,6 +73,6 @@ def _members(payload: bytes) -> str:
     members = configuration_codec.decode(payload).members
     return ", ".join(
         f"{member.role.name.lower()} {short(member.replica.peer)}/{member.replica.store[:3].hex()}"
-        f".{member.replica.life}"
+        f".{member.replica.incarnation}"
         for member in members
     )

@@ -23,7 +23,7 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.ids import short
 from mosaik.primitives.session_header import SessionOp, unwrap
-from mosaik.storage import LogIdentity, StorageEnvironment, StorageURL
+from mosaik.storage import LogIdentity, StorageURL, Store
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.transport.identity import KEY_NAME, Identity
 
@@ -115,7 +115,7 @@ def _of_node(url: str, peer: bytes) -> StorageURL:
 
 
 def _require_successor(
-    environment: StorageEnvironment, wanted: LogIdentity, machine: StateMachine[Any, Any, Any]
+    environment: Store, wanted: LogIdentity, machine: StateMachine[Any, Any, Any]
 ) -> None:
     """Refuses to give a log to a machine that does not know its commands: none could be applied.
 

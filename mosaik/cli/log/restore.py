@@ -25,7 +25,7 @@ from mosaik.cli.options import (
 from mosaik.cli.output import counting
 from mosaik.errors import ConfigError, UnexpectedStore
 from mosaik.primitives.ids import short
-from mosaik.storage.contract import StorageEnvironment
+from mosaik.storage.contract import Store
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.data_dir.store_check import StoreCheck
 from mosaik.storage.registry import open_storage
@@ -45,7 +45,7 @@ _LOST = (
 @click.argument("url")
 @data_dir_option
 @click.option(
-    "--new-history",
+    "--new-cluster",
     is_flag=True,
     help="Found a group anew with this node as its only voter; for when a majority is lost.",
 )
@@ -53,7 +53,7 @@ _LOST = (
     "--group",
     "wanted",
     multiple=True,
-    help="The group that --new-history founds anew, where the backup holds several; repeatable.",
+    help="The group that --new-cluster founds anew, where the backup holds several; repeatable.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @group_access_option
@@ -62,7 +62,7 @@ def restore(
     file: Path,
     url: str,
     data_dir: Path | None,
-    new_history: bool,
+    new_cluster: bool,
     wanted: tuple[str, ...],
     yes: bool,
     allow_group_access: bool,
@@ -77,7 +77,7 @@ def restore(
     with counting("checking the backup", None) as count:
         contents = check_backup(file, count)
     before = contents.head.peer
-    anew = _founded_anew(contents, wanted, new_history=new_history)
+    anew = _founded_anew(contents, wanted, new_cluster=new_cluster)
     if data_dir is not None and not (data_dir / KEY_NAME).exists():
         click.echo(
             f"mosaik: {data_dir} holds no node's key: a new one is made there, and the store becomes that "
@@ -108,16 +108,16 @@ def restore(
 
 
 def _founded_anew(
-    contents: Contents, wanted: Sequence[str], *, new_history: bool
+    contents: Contents, wanted: Sequence[str], *, new_cluster: bool
 ) -> Sequence[bytes]:
     """The groups that are to get a new history.
 
     Raises:
         ConfigError: it is not said which, or one cannot begin a new one.
     """
-    if not new_history:
+    if not new_cluster:
         if wanted:
-            raise ConfigError("--group says which group gets a --new-history, which is missing")
+            raise ConfigError("--group says which group gets a --new-cluster, which is missing")
         return ()
     heads = {head.identity.group: head for head in contents.logs}
     groups = [*heads]
@@ -141,7 +141,7 @@ def _peer(data_dir: Path, allow_group_access: bool) -> bytes:
 
 
 def _fill(
-    environment: StorageEnvironment,
+    environment: Store,
     file: Path,
     contents: Contents,
     peer: bytes,
@@ -161,7 +161,7 @@ def _fill(
                 file,
                 head,
                 peer,
-                new_history=head.identity.group in anew,
+                new_cluster=head.identity.group in anew,
                 replaces=_recorded_store(data_dir, head),
                 report=count,
             )
@@ -177,19 +177,19 @@ def _recorded_store(data_dir: Path | None, head: LogHead) -> bytes:
     return b""
 
 
-def _verify(environment: StorageEnvironment, made: list[LogHead]) -> None:
+def _verify(environment: Store, made: list[LogHead]) -> None:
     """Reads what was made, as the next opening finds it."""
     with counting("reading it back", sum(head.count for head in made)) as count:
         for head in made:
             log = environment.log(head.identity)
-            environment.verify(log, counting_from(log.anchor.index, count))
+            environment.verify(log, counting_from(log.last_pruned.index, count))
 
 
 def _lines(made: list[LogHead]) -> Iterator[str]:
     for head in made:
         store = head.hard_state.store.hex()
         yield f"group {short(head.identity.group)}: {head.count:,} entries, store id {store}"
-        if not head.hard_state.history:
+        if not head.hard_state.cluster_id:
             yield "  its group was never founded, so it held nothing that was acknowledged"
 
 
@@ -199,7 +199,7 @@ def _summary(url: str, peer: bytes, made: list[LogHead]) -> dict[str, object]:
             "group": head.identity.group.hex(),
             "entries": head.count,
             "store": head.hard_state.store.hex(),
-            "history": head.hard_state.history.hex(),
+            "cluster_id": head.hard_state.cluster_id.hex(),
         }
         for head in made
     ]

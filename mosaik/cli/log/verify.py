@@ -80,7 +80,7 @@ def find_all(url: str, data_dir: Path | None) -> StoreFindings:
 
 def _verified(environment: EngineEnvironment, group: bytes) -> LogFindings:
     look = environment.look(group)
-    start = look.log.anchor.index
+    start = look.log.last_pruned.index
     total = max(look.log.tail.index, look.mark.index) - start
     with counting(f"verifying {short(group)}", total) as count:
         findings = tuple(find_damage_in_look(look, counting_from(start, count)))

@@ -127,7 +127,7 @@ def _lines(report: NodeReport) -> list[str]:
     for each in group.members:
         me = " (this)" if each.peer == report.peer else ""
         bonded, leads = ("yes" if it else "no" for it in (each.bonded, each.leads))
-        store = f"{each.store[:10]}.{each.life}"
+        store = f"{each.store[:10]}.{each.incarnation}"
         kind = "volatile" if each.volatile else "durable"
         rows.append((f"{each.peer[:10]}{me}", store, each.role, bonded, leads, kind))
     return [*lines, *table_lines(rows)]
@@ -142,7 +142,7 @@ def _group_fields(group: GroupReport) -> list[tuple[str, object]]:
         ("last", group.last),
         ("committed", group.committed),
         ("applied", group.applied),
-        ("history", group.history[:10] or "none yet"),
+        ("cluster_id", group.cluster_id[:10] or "none yet"),
         ("kind", group.kind or "not known yet"),
         ("parts", ", ".join(f"{name}={printable(value)}" for name, value in group.parts.items())),
     ]

@@ -112,9 +112,9 @@ def _rows(found: Sequence[Measured]) -> Iterator[Sequence[object]]:
 
 def advice(found: Sequence[Measured]) -> str:
     """Which backend fits, in one sentence."""
-    floors = [each for each in found if each.store == _FILE]
-    unreal = {each.directory: each.p50_ms for each in floors if each.p50_ms < _TOO_GOOD}
-    if len(unreal) == len({each.directory for each in floors}):
+    acked_positions = [each for each in found if each.store == _FILE]
+    unreal = {each.directory: each.p50_ms for each in acked_positions if each.p50_ms < _TOO_GOOD}
+    if len(unreal) == len({each.directory for each in acked_positions}):
         return (
             f"A sync returns within {min(unreal.values()):.3f} ms here, which no disk does: this is memory, "
             f"or a disk that says so too soon, and no backend can mend that."
@@ -159,14 +159,14 @@ def _measure(urls: Sequence[str], directory: Path, seconds: float) -> list[Measu
                         most = max(1, _MOST // (size * 168 * _TURNS))
                         taken += _turn(appends, seconds / _TURNS, most)
                         count(1)
-        floors = {
+        acked_positions = {
             (size, each.directory): _quantile(samples[size, number], 0.5)
             for size in SIZES
             for number, each in enumerate(contenders)
             if each.name == _FILE
         }
         return [
-            _measured(each, size, samples[size, number], floors[size, each.directory])
+            _measured(each, size, samples[size, number], acked_positions[size, each.directory])
             for size in SIZES
             for number, each in enumerate(contenders)
         ]

@@ -63,7 +63,7 @@ def _vouched_for(core: Core) -> Cursor:
     """
     if core.is_voter:
         return core.log.last_cursor
-    index = max(core.config_index - 1, core.log.anchor.index)
+    index = max(core.config_index - 1, core.log.last_pruned.index)
     return Cursor(core.log.term_at(index) or 0, index)
 
 

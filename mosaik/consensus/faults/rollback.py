@@ -34,22 +34,24 @@ __all__ = [
 
 def told(core: Core) -> tuple[tuple[Replica, Cursor], ...]:
     """What a leader spreads: how far he saw others, and how far he is himself."""
-    return tuple(sorted({**core.floors, core.me: Cursor(core.term, core.log.stable)}.items()))
+    return tuple(
+        sorted({**core.acked_positions, core.me: Cursor(core.term, core.log.stable)}.items())
+    )
 
 
 def below_floor(core: Core, replica: Replica, term: int, last_index: int) -> bool:
     """Whether a replica that claims this term and log end once showed more."""
-    floor = core.floors.get(replica)
+    floor = core.acked_positions.get(replica)
     if floor is None:
         return False
     return term < floor.term or (term == floor.term and last_index < floor.index)
 
 
-def check(core: Core, sender: Replica, status: Status, history: bytes) -> None:
+def check(core: Core, sender: Replica, status: Status, cluster_id: bytes) -> None:
     """Compares what a replica says of itself with what it once showed."""
     neighbour = core.neighbours[sender.peer]
-    older = seen_life(core, sender) > sender.life
-    shorter = bool(history) and history == core.history
+    older = seen_incarnation(core, sender) > sender.incarnation
+    shorter = bool(cluster_id) and cluster_id == core.cluster_id
     shorter = shorter and below_floor(core, sender, status.term, status.last.index)
     neighbour.doubtful = older or shorter
     if not neighbour.doubtful:
@@ -57,7 +59,7 @@ def check(core: Core, sender: Replica, status: Status, history: bytes) -> None:
     if status.quarantined and not neighbour.reported:
         # Before it has compared, an old status may only have come late, and nobody is to be alarmed.
         neighbour.reported = True
-        seen = f"{core.floors.get(sender)}, life {seen_life(core, sender)}"
+        seen = f"{core.acked_positions.get(sender)}, life {seen_incarnation(core, sender)}"
         core.report(
             Notice.STORE_ROLLED_BACK,
             f"{sender} claims term {status.term}, index {status.last.index}, and once showed {seen}",
@@ -65,10 +67,10 @@ def check(core: Core, sender: Replica, status: Status, history: bytes) -> None:
     object_to(core, sender)
 
 
-def seen_life(core: Core, replica: Replica) -> int:
+def seen_incarnation(core: Core, replica: Replica) -> int:
     """The latest life in which a replica's store was seen; 0 for one that was not."""
-    known = (*core.floors, *(member.replica for member in core.configuration.members))
-    return max((r.life for r in known if r[:2] == replica[:2]), default=0)
+    known = (*core.acked_positions, *(member.replica for member in core.configuration.members))
+    return max((r.incarnation for r in known if r[:2] == replica[:2]), default=0)
 
 
 def doubtful(core: Core, replica: Replica) -> bool:
@@ -78,14 +80,14 @@ def doubtful(core: Core, replica: Replica) -> bool:
         return False
     # The doubt is about the replica that spoke then; its peer may be somebody new by now.
     return neighbour.replica == replica and (
-        replica in core.floors or seen_life(core, replica) > replica.life
+        replica in core.acked_positions or seen_incarnation(core, replica) > replica.incarnation
     )
 
 
 def object_to(core: Core, replica: Replica) -> None:
     """Tells a doubtful replica what it once showed; it stops, or answers with a newer status."""
-    seen = core.floors.get(replica, Cursor())
-    core.send(replica, RolledBack(seen, seen_life(core, replica)))
+    seen = core.acked_positions.get(replica, Cursor())
+    core.send(replica, RolledBack(seen, seen_incarnation(core, replica)))
 
 
 def on_rolled_back(core: Core, sender: Replica, message: RolledBack) -> None:
@@ -94,9 +96,10 @@ def on_rolled_back(core: Core, sender: Replica, message: RolledBack) -> None:
         core.term == message.seen.term
         and max(core.log.last_index, core.suspect) < message.seen.index
     )
-    if message.life > core.me.life:
+    if message.incarnation > core.me.incarnation:
         quarantine(
-            core, f"this store once was in life {message.life}, and now is in {core.me.life}"
+            core,
+            f"this store once was in life {message.incarnation}, and now is in {core.me.incarnation}",
         )
     elif holds_less:
         here = Cursor(core.term, core.log.last_index)

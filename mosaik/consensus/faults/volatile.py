@@ -19,7 +19,7 @@ does not fall while anybody shows more of this history than the survivor has.
 from __future__ import annotations
 
 from mosaik.consensus.effects import Notice
-from mosaik.consensus.membership import incarnation as lives
+from mosaik.consensus.membership import incarnation as incarnations
 from mosaik.consensus.raft import leader as replication
 from mosaik.consensus.state.core import Core, status_of
 from mosaik.consensus.state.peers import Loss, Neighbour
@@ -40,7 +40,7 @@ def consider(core: Core) -> None:
         core.loss = None
     elif core.loss is None or core.loss.gone != gone:
         # Voters first: one of them may know that nothing is lost, and lead again.
-        due = core.now + core.parameters.genesis_timeout * (1 if core.is_voter else 2)
+        due = core.now + core.parameters.bootstrap_timeout * (1 if core.is_voter else 2)
         core.loss = Loss(gone, core.rng.getrandbits(62) | 1, due)
         _ask(core, core.loss)
 
@@ -61,18 +61,18 @@ def tick(core: Core) -> None:
         _ask(core, core.loss)
         return
     core.loss = None
-    shown = core.history[:5].hex()
+    shown = core.cluster_id[:5].hex()
     if not core.marks.first_command and not core.suspect:
-        core.report(Notice.HISTORY_LOST, f"{shown} held no command; starting over")
-        lives.retire(core)
-    elif core.settings.forget_lost_history:
-        core.report(Notice.HISTORY_LOST, f"{shown} is forgotten, as configured")
-        lives.retire(core)
+        core.report(Notice.CLUSTER_LOST, f"{shown} held no command; starting over")
+        incarnations.retire(core)
+    elif core.settings.reset_on_state_loss:
+        core.report(Notice.CLUSTER_LOST, f"{shown} is forgotten, as configured")
+        incarnations.retire(core)
     else:
         core.lost = True
         core.become_follower(None)
         core.report(
-            Notice.HISTORY_LOST,
+            Notice.CLUSTER_LOST,
             f"{shown}: a majority of its volatile voters forgot; writes are refused, weak reads go on. "
             f"{_way_out(core)}",
         )
@@ -103,7 +103,7 @@ def _goes_on_elsewhere(core: Core) -> bool:
     """Whether the one that forgot belongs to another history by now, which holds commands: two groups that
     both take more could never be merged."""
     return any(
-        neighbour.history not in (b"", core.history)
+        neighbour.cluster_id not in (b"", core.cluster_id)
         and neighbour.status is not None
         and neighbour.status.has_client
         for member in core.configuration.members
@@ -162,5 +162,5 @@ def _may_know_more(core: Core, loss: Loss, neighbour: Neighbour) -> bool:
     # One that has judged already holds more, perhaps, and goes on with it no more than we can.
     status = neighbour.status
     last = Cursor(status.last.term, status.damaged - 1) if status.damaged else status.last
-    same = neighbour.history == core.history and not status.lost
+    same = neighbour.cluster_id == core.cluster_id and not status.lost
     return same and core.log.last_cursor.is_behind(last)

@@ -10,8 +10,8 @@ one attempt in a life.
 From there ordinary elections run among the founders, by a majority of entry 1. Whoever leads a log
 that holds entry 1 only appends one of two things:
 
-* ``FOUNDED``, when *every* founder is known to have accepted. Once committed, the history lives.
-* ``DISSOLVE``, when that takes too long. Once committed, every founder erases this life.
+* ``BOOTSTRAPPED``, when *every* founder is known to have accepted. Once committed, the history lives.
+* ``ABANDON``, when that takes too long. Once committed, every founder erases this life.
 
 A founder that knows an attempt can never be founded, because its own life is past the cited one or is
 bound elsewhere, says ``DEAD``; a pristine founder that is asked to give up first ends its life, and
@@ -30,19 +30,19 @@ have one. And it obeys the driver's `Gate`, which covers the peers that it has n
 from __future__ import annotations
 
 from mosaik.consensus.effects import Notice, Waiting
-from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.inputs import Gate
 from mosaik.consensus.membership import durability
-from mosaik.consensus.membership import incarnation as lives
+from mosaik.consensus.membership import incarnation as incarnations
 from mosaik.consensus.messages import Phase, Propose, ProposeReply, ProposeVerdict, Status
 from mosaik.consensus.raft import election
 from mosaik.consensus.state.core import Core, Standing
 from mosaik.consensus.state.log_summary import Landmarks
 from mosaik.errors import CodecError
-from mosaik.primitives.entry import Damage, EntryKind, seal, unseal
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.entry import Corruption, EntryKind, seal, unseal
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import (
-    Attempt,
+    BootstrapProposal,
     Configuration,
     GroupSettings,
     Member,
@@ -67,7 +67,7 @@ __all__ = [
     "waiting",
 ]
 
-#: The payload of a ``DISSOLVE`` entry that gives an attempt up, instead of naming another history.
+#: The payload of a ``ABANDON`` entry that gives an attempt up, instead of naming another history.
 NOWHERE = b""
 
 
@@ -77,7 +77,7 @@ def tick(core: Core) -> None:
         return
     if core.pristine:
         _consider(core)
-    elif core.attempt is not None and not core.founded:
+    elif core.attempt is not None and not core.bootstrapped:
         _push(core)
 
 
@@ -145,7 +145,7 @@ def _consider(core: Core) -> None:
 def _initial_settings(core: Core) -> GroupSettings:
     """The proposer's own settings, with room for every voter that a peer expects."""
     max_voters = max(core.parameters.max_voters, _expected(core))
-    return GroupSettings(max_voters, core.parameters.forget_lost_history)
+    return GroupSettings(max_voters, core.parameters.reset_on_state_loss)
 
 
 def _must_wait(core: Core) -> bool:
@@ -157,11 +157,11 @@ def _must_wait(core: Core) -> bool:
             if core.now < neighbour.heard + core.parameters.dead_voter_timeout:
                 return True
             continue
-        if status.founded or status.phase is Phase.MEMBER or status.lost:
+        if status.bootstrapped or status.phase is Phase.MEMBER or status.lost:
             return True
         if status.phase is Phase.ATTEMPT:
-            since = core.seen_attempts.setdefault(neighbour.history, core.now)
-            if core.now < since + core.parameters.genesis_timeout:
+            since = core.seen_attempts.setdefault(neighbour.cluster_id, core.now)
+            if core.now < since + core.parameters.bootstrap_timeout:
                 return True
     return False
 
@@ -174,7 +174,7 @@ def _pristine_around(core: Core) -> list[Member]:
         if status is None or replica is None or status.observer or status.quarantined:
             continue
         # It is asked once in that time. One that is there and cannot write would fail every attempt.
-        if core.now > neighbour.heard + 2 * core.parameters.genesis_timeout:
+        if core.now > neighbour.heard + 2 * core.parameters.bootstrap_timeout:
             continue
         if status.phase is Phase.PRISTINE:
             members.append(
@@ -199,8 +199,10 @@ def _propose(core: Core, founders: list[Member]) -> None:
     payload = configuration_codec.encode(configuration)
     entry = seal(EntryKind.CONFIG, 1, 1, core.wall_ms, payload, 0)
     nonce = core.rng.randbytes(16)
-    history = Attempt.history_id(core.parameters.group, entry.sealed, core.me, nonce)
-    attempt = Attempt(configuration, core.me, nonce, entry.sealed, bytes(history))
+    cluster_id = BootstrapProposal.derive_cluster_id(
+        core.parameters.group, entry.sealed, core.me, nonce
+    )
+    attempt = BootstrapProposal(configuration, core.me, nonce, entry.sealed, bytes(cluster_id))
     accept(core, attempt)
     election.stand_for_genesis(core)
 
@@ -225,7 +227,7 @@ def propose_to_all(core: Core, *, giving_up: bool = False) -> None:
 
 def _push(core: Core) -> None:
     """Asks again once a heartbeat; after the genesis timeout, asks the undecided to give up."""
-    overdue = core.now >= core.attempt_since + core.parameters.genesis_timeout
+    overdue = core.now >= core.attempt_since + core.parameters.bootstrap_timeout
     if core.now >= core.propose_due:
         core.propose_due = core.now + core.parameters.heartbeat_interval
         propose_to_all(core, giving_up=overdue)
@@ -235,17 +237,17 @@ def _push(core: Core) -> None:
 # -- accepting --------------------------------------------------------------------------------------
 
 
-def accept(core: Core, attempt: Attempt) -> None:
+def accept(core: Core, attempt: BootstrapProposal) -> None:
     """Binds this life to an attempt: entry 1, term 1 and the vote, in one write."""
     entry = unseal(attempt.entry, expected=1)
-    core.history = attempt.history
+    core.cluster_id = attempt.cluster_id
     core.attempt = attempt
     core.attempt_since = core.now
     core.propose_due = core.now + core.parameters.heartbeat_interval
     core.accepts = {core.me, attempt.proposer}
     core.term = 1
     core.voted_for = attempt.proposer
-    core.log.reset(Anchor())
+    core.log.reset(LogId())
     core.marks = Landmarks()
     core.extend([entry])
     core.mark_dirty()
@@ -253,15 +255,15 @@ def accept(core: Core, attempt: Attempt) -> None:
     core.announce()
 
 
-def well_formed(core: Core, attempt: Attempt) -> bool:
+def well_formed(core: Core, attempt: BootstrapProposal) -> bool:
     """Whether an attempt is what its history id says, and is one that this group could make."""
     try:
         entry = unseal(attempt.entry, expected=1)
         configuration = configuration_codec.decode(entry.payload)
-    except (Damage, CodecError):
+    except (Corruption, CodecError):
         return False
     voters = configuration.voters
-    named = Attempt.history_id(
+    named = BootstrapProposal.derive_cluster_id(
         core.parameters.group, attempt.entry, attempt.proposer, attempt.nonce
     )
     return (
@@ -273,7 +275,7 @@ def well_formed(core: Core, attempt: Attempt) -> bool:
         and len({voter.peer for voter in voters}) == len(voters)
         and attempt.proposer in voters
         and len(voters) <= (configuration.settings or core.settings).max_voters
-        and attempt.history == named
+        and attempt.cluster_id == named
     )
 
 
@@ -283,51 +285,51 @@ def on_propose(core: Core, sender: Replica, message: Propose) -> None:
     mine = [f for f in attempt.founders.voters if (f.peer, f.store) == core.me[:2]]
     if not mine or not well_formed(core, attempt):
         return
-    cited = mine[0].life
-    if attempt.history in core.dissolved:
-        into = core.dissolved[attempt.history]
-        core.send(sender, ProposeReply(attempt.history, ProposeVerdict.DISSOLVED, into))
-    elif core.history == attempt.history and cited == core.me.life:
+    cited = mine[0].incarnation
+    if attempt.cluster_id in core.abandoned:
+        into = core.abandoned[attempt.cluster_id]
+        core.send(sender, ProposeReply(attempt.cluster_id, ProposeVerdict.ABANDONED, into))
+    elif core.cluster_id == attempt.cluster_id and cited == core.me.incarnation:
         # A proposal is itself the proposer's acceptance, and a founder's who passes it on.
         if sender in attempt.founders.voters:
             core.accepts.add(sender)
-        core.send(sender, ProposeReply(attempt.history, ProposeVerdict.ACCEPTED))
-    elif cited > core.me.life:
-        floors.quarantine(
-            core, f"this store once was in life {cited}, and now is in {core.me.life}"
+        core.send(sender, ProposeReply(attempt.cluster_id, ProposeVerdict.ACCEPTED))
+    elif cited > core.me.incarnation:
+        acked_positions.quarantine(
+            core, f"this store once was in life {cited}, and now is in {core.me.incarnation}"
         )
-    elif cited < core.me.life or not core.pristine:
-        core.send(sender, ProposeReply(attempt.history, ProposeVerdict.DEAD))
+    elif cited < core.me.incarnation or not core.pristine:
+        core.send(sender, ProposeReply(attempt.cluster_id, ProposeVerdict.DEAD))
     elif message.giving_up:
         # The life ends, durably, before the answer leaves (`Core.send` waits for the write).
-        lives.end_life(core)
-        core.send(sender, ProposeReply(attempt.history, ProposeVerdict.DEAD))
+        incarnations.end_incarnation(core)
+        core.send(sender, ProposeReply(attempt.cluster_id, ProposeVerdict.DEAD))
     elif (
         not core.able
         or core.parameters.observer
         or not _may_bootstrap(core, len(attempt.founders.voters))
     ):
-        core.send(sender, ProposeReply(attempt.history, ProposeVerdict.BUSY))
+        core.send(sender, ProposeReply(attempt.cluster_id, ProposeVerdict.BUSY))
     else:
         accept(core, attempt)
-        core.send(sender, ProposeReply(attempt.history, ProposeVerdict.ACCEPTED))
+        core.send(sender, ProposeReply(attempt.cluster_id, ProposeVerdict.ACCEPTED))
 
 
 def on_propose_reply(core: Core, sender: Replica, reply: ProposeReply) -> None:
     """A founder of our attempt answered."""
     attempt = core.attempt
-    if attempt is None or reply.history != core.history or sender.peer == core.me.peer:
+    if attempt is None or reply.cluster_id != core.cluster_id or sender.peer == core.me.peer:
         return
     if reply.verdict is ProposeVerdict.ACCEPTED:
         if sender in attempt.founders.voters:
             _accepted(core, attempt, sender)
     elif reply.verdict is ProposeVerdict.DEAD:
         give_up(core)
-    elif reply.verdict is ProposeVerdict.DISSOLVED and not core.founded:
-        lives.end_life(core, reply.into)
+    elif reply.verdict is ProposeVerdict.ABANDONED and not core.bootstrapped:
+        incarnations.end_incarnation(core, reply.into)
 
 
-def _accepted(core: Core, attempt: Attempt, founder: Replica) -> None:
+def _accepted(core: Core, attempt: BootstrapProposal, founder: Replica) -> None:
     core.accepts.add(founder)
     core.raise_floor(founder, Cursor(1, 0))
     if core.standing is Standing.CANDIDATE and core.term == 1 and attempt.proposer == core.me:
@@ -337,10 +339,10 @@ def _accepted(core: Core, attempt: Attempt, founder: Replica) -> None:
 
 def give_up(core: Core) -> None:
     """A founder proved that the attempt can never be founded: this life of ours is over."""
-    if core.founded:
+    if core.bootstrapped:
         core.report(Notice.BUG, "a founded history was declared dead")
         return
-    lives.end_life(core)
+    incarnations.end_incarnation(core)
 
 
 # -- deciding ---------------------------------------------------------------------------------------
@@ -358,6 +360,6 @@ def decide(core: Core) -> None:
     if attempt is None or not core.is_leader or core.log.last_index != 1:
         return
     if core.accepts.issuperset(attempt.founders.voters):
-        core.append(EntryKind.FOUNDED, [b""])
-    elif core.now >= max(core.attempt_since, core.led_since) + core.parameters.genesis_timeout:
-        core.append(EntryKind.DISSOLVE, [NOWHERE])
+        core.append(EntryKind.BOOTSTRAPPED, [b""])
+    elif core.now >= max(core.attempt_since, core.led_since) + core.parameters.bootstrap_timeout:
+        core.append(EntryKind.ABANDON, [NOWHERE])

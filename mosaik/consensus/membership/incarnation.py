@@ -10,23 +10,23 @@ from __future__ import annotations
 from mosaik.consensus.effects import ReadReady, Refused
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log_summary import Landmarks
-from mosaik.primitives.hard_state import DISSOLVED_KEPT, Anchor
+from mosaik.primitives.hard_state import ABANDONED_KEPT, LogId
 from mosaik.primitives.membership import Replica, next_store_id
 
-__all__ = ["end_life", "retire"]
+__all__ = ["end_incarnation", "retire"]
 
 
-def end_life(core: Core, into: bytes | None = None) -> None:
+def end_incarnation(core: Core, into: bytes | None = None) -> None:
     """Erases this store and begins its next life, pristine.
 
     Args:
         into: where the history went, when it was dissolved.
     """
-    if into is not None and core.history:
-        core.dissolved[core.history] = into
-        while len(core.dissolved) > DISSOLVED_KEPT:
-            del core.dissolved[next(iter(core.dissolved))]
-    _erase(core, Replica(core.me.peer, core.me.store, core.me.life + 1))
+    if into is not None and core.cluster_id:
+        core.abandoned[core.cluster_id] = into
+        while len(core.abandoned) > ABANDONED_KEPT:
+            del core.abandoned[next(iter(core.abandoned))]
+    _erase(core, Replica(core.me.peer, core.me.store, core.me.incarnation + 1))
 
 
 def retire(core: Core) -> None:
@@ -43,12 +43,12 @@ def _erase(core: Core, reborn: Replica) -> None:
     core.me = reborn
     core.term = 0
     core.voted_for = None
-    core.history = b""
+    core.cluster_id = b""
     core.attempt = None
     core.marks = Landmarks()
-    core.floors = {}
+    core.acked_positions = {}
     core.suspect = 0
-    core.log.reset(Anchor())
+    core.log.reset(LogId())
     core.commit = 0
     core.accepts = set()
     core.joiners = {}

@@ -8,7 +8,7 @@ was ever acknowledged by it, and its next life may choose anew.
 from __future__ import annotations
 
 from mosaik.consensus.effects import Notice
-from mosaik.consensus.membership import incarnation as lives
+from mosaik.consensus.membership import incarnation as incarnations
 from mosaik.consensus.messages import NOT_A_MEMBER, JoinReply, JoinRequest
 from mosaik.consensus.state.core import Core, status_of
 from mosaik.primitives.membership import Replica, Role
@@ -40,18 +40,18 @@ def _outside(core: Core) -> bool:
     member that hears nothing, while others say who leads, asks to join as it is. If it is still a
     member, the leader simply says so.
     """
-    if core.attempt is not None and not core.founded and not _founded_without_us(core):
+    if core.attempt is not None and not core.bootstrapped and not _founded_without_us(core):
         return False
-    silent = core.now >= core.included + core.parameters.genesis_timeout
+    silent = core.now >= core.included + core.parameters.bootstrap_timeout
     return silent or core.configuration.find(core.me) is None
 
 
 def _founded_without_us(core: Core) -> bool:
     """Whether our attempt was founded, and this founder was given up before it heard of that."""
     return any(
-        neighbour.history == core.history
+        neighbour.cluster_id == core.cluster_id
         and neighbour.status is not None
-        and neighbour.status.founded
+        and neighbour.status.bootstrapped
         for neighbour in core.neighbours.values()
     )
 
@@ -59,7 +59,7 @@ def _founded_without_us(core: Core) -> bool:
 def _ask_around(core: Core) -> None:
     """Asks everybody who they are, now and then: a status is said when something changes, and may have
     been lost."""
-    if core.now >= core.asked_around + core.parameters.genesis_timeout:
+    if core.now >= core.asked_around + core.parameters.bootstrap_timeout:
         core.asked_around = core.now
         for peer in core.neighbours:
             core.send_peer(peer, status_of(core, asks=1))
@@ -74,20 +74,22 @@ def _choose(core: Core) -> None:
     histories: dict[bytes, bool] = {}
     for neighbour in core.neighbours.values():
         status = neighbour.status
-        if status is None or not status.founded or not status.member or status.lost:
+        if status is None or not status.bootstrapped or not status.member or status.lost:
             continue
-        if neighbour.history in core.dissolved or not neighbour.history:
+        if neighbour.cluster_id in core.abandoned or not neighbour.cluster_id:
             continue
-        histories[neighbour.history] = histories.get(neighbour.history, False) or status.has_client
+        histories[neighbour.cluster_id] = (
+            histories.get(neighbour.cluster_id, False) or status.has_client
+        )
     if not histories:
         return
-    living = sorted(history for history, has_client in histories.items() if has_client)
+    living = sorted(cluster_id for cluster_id, has_client in histories.items() if has_client)
     if len(living) > 1:
         names = frozenset(living)
         if names != core.divergent:
             core.divergent = names
-            shown = " and ".join(history[:5].hex() for history in living)
-            core.report(Notice.DIVERGENT_HISTORY, f"{shown} both hold commands; joining neither")
+            shown = " and ".join(cluster_id[:5].hex() for cluster_id in living)
+            core.report(Notice.DIVERGENT_CLUSTER, f"{shown} both hold commands; joining neither")
         return
     # One with commands may merely be without a leader for a while, and whoever gives commands elsewhere then
     # parts the two for good.
@@ -104,8 +106,8 @@ def _choose(core: Core) -> None:
     _bind(core, min(histories.keys() - given_up, key=lambda each: (not histories[each], each)))
 
 
-def _bind(core: Core, history: bytes) -> None:
-    core.history = history
+def _bind(core: Core, cluster_id: bytes) -> None:
+    core.cluster_id = cluster_id
     core.attempt = None
     core.term = 0
     core.voted_for = None
@@ -114,14 +116,14 @@ def _bind(core: Core, history: bytes) -> None:
     core.heard_append = False
     core.mark_dirty()
     core.announce()
-    core.report(Notice.JOINED, f"asking to join history {history[:5].hex()}")
+    core.report(Notice.JOINED, f"asking to join history {cluster_id[:5].hex()}")
 
 
 def _ask(core: Core) -> None:
     p = core.parameters
-    if _gave_nothing(core) and core.now >= core.join_since + p.genesis_timeout:
-        core.vain.setdefault(core.history, core.now)
-        lives.end_life(core)
+    if _gave_nothing(core) and core.now >= core.join_since + p.bootstrap_timeout:
+        core.vain.setdefault(core.cluster_id, core.now)
+        incarnations.end_incarnation(core)
         return
     if core.now < core.join_asked + p.heartbeat_interval:
         return
@@ -129,11 +131,11 @@ def _ask(core: Core) -> None:
     target = leader_of(core)
     if target is not None:
         core.send(target, JoinRequest(core.member(Role.LEARNER)))
-    elif core.now >= core.included + 4 * p.genesis_timeout:
+    elif core.now >= core.included + 4 * p.bootstrap_timeout:
         # A replica that was restored from a backup, for one, is in no configuration of its own log.
         core.lose_quorum(
-            f"no leader of {core.history[:5].hex()} can be reached, who could let this replica in; if there "
-            "is none any more, see `mosaik recover`, or `mosaik log restore --new-history`"
+            f"no leader of {core.cluster_id[:5].hex()} can be reached, who could let this replica in; if there "
+            "is none any more, see `mosaik recover`, or `mosaik log restore --new-cluster_id`"
         )
 
 
@@ -145,7 +147,7 @@ def _gave_nothing(core: Core) -> bool:
 
 def leader_of(core: Core) -> Replica | None:
     """The bonded leader of our history: whoever is named for the highest term, and is still that replica."""
-    ours = [n.status for n in core.neighbours.values() if n.history == core.history]
+    ours = [n.status for n in core.neighbours.values() if n.cluster_id == core.cluster_id]
     named = [(core.term, core.leader), *((s.term, s.leader) for s in ours if s is not None)]
     chosen: Replica | None = None
     highest = -1

@@ -96,10 +96,10 @@ def on_leave(core: Core, request: Leave) -> None:
         _remove_other(core, request.token, request.replica_of)
     elif core.left:
         core.answer(Done(request.token))  # whoever asked first had given up when the answer came
-    elif core.pristine or (request.end_history and core.configuration.voters == (core.me,)):
+    elif core.pristine or (request.end_cluster and core.configuration.voters == (core.me,)):
         _have_left(core, [request.token], "this replica belongs to no history any more")
     else:
-        core.leave_tokens[request.token] = request.end_history
+        core.leave_tokens[request.token] = request.end_cluster
         core.leave_asked = float("-inf")
         _tick_leave(core)
 

@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 With ``bootstrap_expect`` = 1, nodes that cannot see each other found histories of their own. When they
 meet, leaders tell each other what their histories hold. A history that never took a client command may
-be given up: its leader appends ``DISSOLVE(into)``, which is also a fence, since no leader appends a
+be given up: its leader appends ``ABANDON(into)``, which is also a fence, since no leader appends a
 command after it. Once that entry is *committed* nothing was ever acknowledged there and nothing ever
 will be, so each member erases its life and joins the other history. If both hold committed commands,
 nothing can be merged without losing some: both go on for their own members, and say so.
@@ -15,8 +15,8 @@ Only leaders decide, and only on the word of a leader that a quorum has just con
 from __future__ import annotations
 
 from mosaik.consensus.effects import Notice
-from mosaik.consensus.membership import incarnation as lives
-from mosaik.consensus.messages import ClientClass, DissolvedNotice, HistoryInfo, Phase
+from mosaik.consensus.membership import incarnation as incarnations
+from mosaik.consensus.messages import AbandonedNotice, ClientClass, ClusterInfo, Phase
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Replica
@@ -25,19 +25,19 @@ __all__ = [
     "apply_dissolve",
     "heartbeat",
     "must_yield",
-    "on_dissolved",
-    "on_history_info",
+    "on_abandoned",
+    "on_cluster_info",
 ]
 
 
 def heartbeat(core: Core) -> None:
     """Tells the neighbours of other histories what ours holds."""
-    if not core.founded:
+    if not core.bootstrapped:
         return
-    info = HistoryInfo(
-        history=core.history,
+    info = ClusterInfo(
+        cluster_id=core.cluster_id,
         term=core.term,
-        founded=core.established,
+        bootstrapped=core.established,
         confirmed=core.quorum_confirmed >= core.now - 2 * core.parameters.heartbeat_interval,
         client=core.client_class,
         volatile=core.configuration.volatile,
@@ -46,91 +46,93 @@ def heartbeat(core: Core) -> None:
         status = neighbour.status
         # One that knows of no commit may be what is left of a history: it wants to hear of ours.
         elsewhere = status is not None and status.phase is Phase.MEMBER
-        if elsewhere and neighbour.history != core.history:
+        if elsewhere and neighbour.cluster_id != core.cluster_id:
             core.send_peer(peer, info)
 
 
-def on_history_info(core: Core, sender: Replica, info: HistoryInfo) -> None:
+def on_cluster_info(core: Core, sender: Replica, info: ClusterInfo) -> None:
     """A leader of another history spoke, directly or through a member of ours."""
-    if core.pristine or info.history == core.history:
+    if core.pristine or info.cluster_id == core.cluster_id:
         return
     if not core.is_leader:
         neighbour = core.neighbours.get(sender.peer)
-        direct = neighbour is None or neighbour.history != core.history
+        direct = neighbour is None or neighbour.cluster_id != core.cluster_id
         if direct and core.leader is not None and core.bonded(core.leader):
             core.send(core.leader, info)
         elif direct and core.leader is None:
             _left_behind(core, info)
         return
-    if not (info.founded and info.confirmed and core.founded):
+    if not (info.bootstrapped and info.confirmed and core.bootstrapped):
         return
     if core.client_class is ClientClass.SOME and info.client is ClientClass.SOME:
-        if info.history not in core.divergent:
-            core.divergent = core.divergent | {info.history}
+        if info.cluster_id not in core.divergent:
+            core.divergent = core.divergent | {info.cluster_id}
             core.report(
-                Notice.DIVERGENT_HISTORY,
-                f"{core.history[:5].hex()} and {info.history[:5].hex()} both hold commands; "
+                Notice.DIVERGENT_CLUSTER,
+                f"{core.cluster_id[:5].hex()} and {info.cluster_id[:5].hex()} both hold commands; "
                 "to give one up, stop its nodes, and run `mosaik log reset` on each",
             )
     elif must_yield(core, info):
-        core.append(EntryKind.DISSOLVE, [info.history])
+        core.append(EntryKind.ABANDON, [info.cluster_id])
 
 
-def _left_behind(core: Core, info: HistoryInfo) -> None:
+def _left_behind(core: Core, info: ClusterInfo) -> None:
     """Nobody leads here, and another history has a majority: this may be one that `recover` gave up."""
     # Without a leader nobody knows how much of the own log is committed.
     both = core.client_class is not ClientClass.NONE and info.client is ClientClass.SOME
-    if both and info.founded and info.confirmed and info.history not in core.divergent:
-        core.divergent = core.divergent | {info.history}
+    if both and info.bootstrapped and info.confirmed and info.cluster_id not in core.divergent:
+        core.divergent = core.divergent | {info.cluster_id}
         core.report(
-            Notice.DIVERGENT_HISTORY,
-            f"nobody leads {core.history[:5].hex()} here, and {info.history[:5].hex()} has a leader and "
+            Notice.DIVERGENT_CLUSTER,
+            f"nobody leads {core.cluster_id[:5].hex()} here, and {info.cluster_id[:5].hex()} has a leader and "
             "holds other commands; if `mosaik recover` gave this replica up, let its node join that history: "
             "`mosaik log reset`. If it chose this one, do that with the others, and not here",
         )
 
 
-def must_yield(core: Core, info: HistoryInfo) -> bool:
+def must_yield(core: Core, info: ClusterInfo) -> bool:
     """Whether our history, having no client entry at all, has to give way to the other."""
     if core.fenced or core.client_class is not ClientClass.NONE:
         return False
     # Of two empty groups the durable one remains; of two of one kind, the one with the lower id.
-    ours = (core.configuration.volatile, core.history)
-    return info.client is ClientClass.SOME or (info.volatile, info.history) < ours
+    ours = (core.configuration.volatile, core.cluster_id)
+    return info.client is ClientClass.SOME or (info.volatile, info.cluster_id) < ours
 
 
 def apply_dissolve(core: Core) -> None:
-    """A committed ``DISSOLVE`` ends this life; the leader first tells everybody."""
-    if not core.fenced or core.marks.dissolve > core.commit or not core.history:
+    """A committed ``ABANDON`` ends this life; the leader first tells everybody."""
+    if not core.fenced or core.marks.abandon > core.commit or not core.cluster_id:
         return
-    if core.marks.dissolve > core.log.stable:
+    if core.marks.abandon > core.log.stable:
         return
-    entry = core.log.entry(core.marks.dissolve)
+    entry = core.log.entry(core.marks.abandon)
     if entry is None:
-        if core.dissolve_fetch != core.marks.dissolve:
-            core.dissolve_fetch = core.marks.dissolve
-            core.want(core.marks.dissolve)
+        if core.dissolve_fetch != core.marks.abandon:
+            core.dissolve_fetch = core.marks.abandon
+            core.want(core.marks.abandon)
         return
     end(core, entry.payload)
 
 
 def end(core: Core, into: bytes) -> None:
     """Leaves a dissolved history for good."""
-    history = core.history
+    cluster_id = core.cluster_id
     core.report(
-        Notice.DISSOLVED,
-        f"{history[:5].hex()} into {into[:5].hex()}" if into else f"{history[:5].hex()} given up",
+        Notice.ABANDONED,
+        f"{cluster_id[:5].hex()} into {into[:5].hex()}"
+        if into
+        else f"{cluster_id[:5].hex()} given up",
     )
-    notice = DissolvedNotice(history, into)
+    notice = AbandonedNotice(cluster_id, into)
     if core.is_leader:
         for peer in core.neighbours:
             core.send_peer(peer, notice)
-    lives.end_life(core, into)
+    incarnations.end_incarnation(core, into)
 
 
-def on_dissolved(core: Core, sender: Replica, notice: DissolvedNotice) -> None:
+def on_abandoned(core: Core, sender: Replica, notice: AbandonedNotice) -> None:
     """Somebody knows that a history was dissolved; if it is ours, we follow."""
-    if not core.history or notice.history != core.history:
+    if not core.cluster_id or notice.cluster_id != core.cluster_id:
         return
     if core.client_class is ClientClass.SOME:
         core.report(Notice.BUG, f"{sender} says that a history with commands was dissolved")

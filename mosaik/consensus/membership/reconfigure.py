@@ -122,7 +122,7 @@ def on_join_request(core: Core, sender: Replica, request: JoinRequest) -> None:
         core.send(sender, JoinReply(0, core.leader, "a replica can only ask for itself"))
     elif not core.is_leader:
         core.send(sender, JoinReply(0, core.leader, "not the leader"))
-    elif not core.founded or core.fenced:
+    elif not core.bootstrapped or core.fenced:
         core.send(sender, JoinReply(0, core.me, "this history takes no members now"))
     elif core.configuration.find(sender) is not None:
         core.send(sender, JoinReply(core.config_index, core.me))

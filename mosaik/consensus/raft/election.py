@@ -18,7 +18,7 @@ from __future__ import annotations
 from typing import Final
 
 from mosaik.consensus.faults import corrupt_tail as suspect
-from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.membership import bootstrap as genesis
 from mosaik.consensus.messages import TimeoutNow, Vote, VoteReply, VoteRequest
 from mosaik.consensus.raft import leader as replication
@@ -221,8 +221,10 @@ def count_vote(core: Core, voter: Replica, granted: bool) -> None:
 
     Not that of a store that was rolled back: it may have voted for, or held, what it forgot.
     """
-    if floors.doubtful(core, voter):
-        floors.object_to(core, voter)  # it is wrong if an old status came late; then it says so
+    if acked_positions.doubtful(core, voter):
+        acked_positions.object_to(
+            core, voter
+        )  # it is wrong if an old status came late; then it says so
         return
     if core.votes.get(voter) is not True:
         core.votes[voter] = granted

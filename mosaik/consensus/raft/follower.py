@@ -18,12 +18,12 @@ from typing import Any
 
 from mosaik.consensus.effects import Notice
 from mosaik.consensus.faults import corrupt_tail as suspect
-from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.messages import AppendEntries, AppendReply
 from mosaik.consensus.state.core import Core, Standing
 from mosaik.errors import CodecError
-from mosaik.primitives.entry import Damage, Entry, EntryKind, split_sealed
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.entry import Corruption, Entry, EntryKind, split_sealed
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.primitives.position import Cursor
 
@@ -70,7 +70,7 @@ def _contradict(core: Core, how: str) -> None:
     back to a time before it let others in.
     """
     if core.configuration.voters == (core.me,):
-        floors.quarantine(
+        acked_positions.quarantine(
             core, f"{how}, but this store knows of no other voter: it was rolled back"
         )
     else:
@@ -88,16 +88,16 @@ def _require_sound(core: Core, message: AppendEntries, entries: list[Entry[Any]]
     first = entries[0]
     before = core.log.entry(message.previous.index)
     if first.term < message.previous.term or entries[-1].term > message.term:
-        raise Damage(
+        raise Corruption(
             first.index, f"its term is not between {message.previous.term} and {message.term}"
         )
     if first.previous != message.previous.checksum:
-        raise Damage(first.index, "it does not continue the entry that the message names")
+        raise Corruption(first.index, "it does not continue the entry that the message names")
     if before is not None and before.checksum == first.previous and first.time_ms < before.time_ms:
-        raise Damage(first.index, "its time goes back")
+        raise Corruption(first.index, "its time goes back")
     for entry in entries:
         if entry.kind is EntryKind.CONFIG and not configuration_codec.decode(entry.payload).voters:
-            raise Damage(entry.index, "it is a configuration without a voter")
+            raise Corruption(entry.index, "it is a configuration without a voter")
 
 
 def _is_news(core: Core, round_: int, repeated: int) -> bool:
@@ -126,7 +126,7 @@ def _hear(core: Core, message: AppendEntries) -> None:
     core.regain_quorum()
     core.leader_round = max(core.leader_round, message.round)
     core.reset_election_timer()
-    for replica, seen in message.floors:
+    for replica, seen in message.acked_positions:
         if replica != core.me and core.configuration.find(replica) is not None:
             core.raise_floor(replica, seen)
 
@@ -138,9 +138,9 @@ def on_busy(core: Core, peer: bytes) -> None:
         core.reset_election_timer()
 
 
-def _joins(core: Core, previous: Anchor) -> bool:
+def _joins(core: Core, previous: LogId) -> bool:
     """Whether our log holds the very entry that the message continues."""
-    if previous.index < core.log.anchor.index:
+    if previous.index < core.log.last_pruned.index:
         return False
     if previous.index <= core.commit and previous.index <= core.log.last_index:
         return core.log.term_at(previous.index) == previous.term
@@ -155,16 +155,16 @@ def _refuse(core: Core, sender: Replica, message: AppendEntries) -> None:
     index = message.previous.index
     if index > core.log.last_index:
         hint = core.log.last_cursor
-    elif index < core.log.anchor.index:
+    elif index < core.log.last_pruned.index:
         hint = Cursor(core.log.term_at(core.commit) or 0, core.commit)
     else:
-        before = max(core.log.first_of_term_at(index) - 1, core.commit, core.log.anchor.index)
+        before = max(core.log.first_of_term_at(index) - 1, core.commit, core.log.last_pruned.index)
         before = min(before, index - 1)
         hint = Cursor(core.log.term_at(before) or 0, before)
     core.send(sender, AppendReply(core.term, False, 0, message.round, hint))
 
 
-def accept_entries(core: Core, previous: Anchor, entries: list[Entry[Any]]) -> bool:
+def accept_entries(core: Core, previous: LogId, entries: list[Entry[Any]]) -> bool:
     """Appends what is new; removes what differs. False if that would undo a commit."""
     if previous.index == core.log.last_index:
         if entries[0].previous != core.log.last.checksum:
@@ -182,12 +182,12 @@ def accept_entries(core: Core, previous: Anchor, entries: list[Entry[Any]]) -> b
             core.truncate(entry.index, before)
             core.extend(entries[at:])
             return True
-        before = Anchor(entry.term, entry.index, entry.checksum)
+        before = LogId(entry.term, entry.index, entry.checksum)
     return True
 
 
 def _holds(core: Core, entry: Entry[Any]) -> bool:
-    if entry.index <= core.log.anchor.index:
+    if entry.index <= core.log.last_pruned.index:
         return True
     if core.log.term_at(entry.index) != entry.term:
         return False

@@ -20,7 +20,7 @@ from __future__ import annotations
 from typing import Any
 
 from mosaik.consensus.effects import Fetch, Notice
-from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.inputs import Fetched
 from mosaik.consensus.membership import bootstrap as genesis
 from mosaik.consensus.membership import merge as histories
@@ -31,7 +31,7 @@ from mosaik.consensus.state.core import GREETING, Core, Standing, status_of
 from mosaik.consensus.state.progress import Progress
 from mosaik.consensus.state.quorum import committed_index, has_majority
 from mosaik.primitives.entry import Entry, EntryKind, join_sealed
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
 
@@ -68,7 +68,7 @@ def become_leader(core: Core) -> None:
     core.progress = {}
     refresh_members(core)
     core.announce()
-    if core.log.last_index == 1 and not core.founded:
+    if core.log.last_index == 1 and not core.bootstrapped:
         # A history of one entry is an attempt, and gets Founded or Dissolve instead of a no-op.
         genesis.lead(core)
     else:
@@ -150,7 +150,7 @@ def _window_is_full(core: Core, progress: Progress) -> bool:
 
 
 def _send(
-    core: Core, replica: Replica, progress: Progress, previous: Anchor, entries: list[Entry[Any]]
+    core: Core, replica: Replica, progress: Progress, previous: LogId, entries: list[Entry[Any]]
 ) -> int:
     """Sends one message; answers its bytes of entries."""
     progress.sent_commit = min(core.commit, entries[-1].index if entries else previous.index)
@@ -163,14 +163,14 @@ def _send(
             entries=sealed,
             commit=core.commit,
             round=core.round,
-            floors=floors.told(core) if not entries else (),
+            acked_positions=acked_positions.told(core) if not entries else (),
             time_ms=core.clock.read(core.log.last_time_ms),
         ),
     )
     return len(sealed)
 
 
-def _anchor_before(core: Core, progress: Progress) -> Anchor | None:
+def _anchor_before(core: Core, progress: Progress) -> LogId | None:
     """The entry before the next one to send, as far as memory knows its checksum."""
     index = progress.next - 1
     if progress.joint is not None and progress.joint.index == index:
@@ -179,7 +179,7 @@ def _anchor_before(core: Core, progress: Progress) -> Anchor | None:
     checksum = core.log.checksum_at(index) if index else 0
     if term is None or checksum is None:
         return None
-    return Anchor(term, index, checksum)
+    return LogId(term, index, checksum)
 
 
 def _fetch(core: Core, progress: Progress) -> None:
@@ -204,13 +204,13 @@ def on_fetched(core: Core, fetched: Fetched) -> None:
         run = [entry for entry in fetched.entries if core.log.term_at(entry.index) == entry.term]
         if run and run[0].index == progress.next - 1:
             before = run.pop(0)
-            progress.joint = Anchor(before.term, before.index, before.checksum)
+            progress.joint = LogId(before.term, before.index, before.checksum)
         previous = _anchor_before(core, progress)
         if not run or previous is None or run[0].index != progress.next or not core.bonded(replica):
             continue
         end = run[-1]
         if progress.sent(end.index, _send(core, replica, progress, previous, run)):
-            progress.joint = Anchor(end.term, end.index, end.checksum)
+            progress.joint = LogId(end.term, end.index, end.checksum)
 
 
 # -- hearing ----------------------------------------------------------------------------------------
@@ -263,7 +263,7 @@ def _join_point(core: Core, hint: Cursor) -> int:
     term = core.log.term_at(index)
     if term is not None and term > hint.term:
         index = min(index, core.log.last_of_terms_up_to(hint.term))
-    return max(index, core.log.anchor.index) + 1
+    return max(index, core.log.last_pruned.index) + 1
 
 
 def _confirm(core: Core) -> None:

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import random
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from mosaik.consensus.effects import (
     Accepted,
@@ -48,7 +48,7 @@ from mosaik.consensus.state.peers import Loss, Neighbour
 from mosaik.consensus.state.progress import Progress, Removal
 from mosaik.errors import InternalError
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.membership import (
     Configuration,
     GroupSettings,
@@ -89,21 +89,21 @@ class Core:
         hard = recovered.hard_state
         if not hard.store:
             raise InternalError("a replica cannot start from a log that has no store id")
-        if recovered.tail.index > recovered.anchor.index and not recovered.newest:
+        if recovered.tail.index > recovered.last_pruned.index and not recovered.newest:
             raise InternalError("the newest entry is missing, whose time the next may not precede")
         # Durable: every change goes with mark_dirty().
-        self.me = Replica(recovered.peer, hard.store, hard.life)
+        self.me = Replica(recovered.peer, hard.store, hard.incarnation)
         self.term = hard.term
         self.voted_for = hard.voted_for
-        self.history = hard.history
+        self.cluster_id = hard.cluster_id
         self.attempt = hard.attempt
         end = recovered.tail.index
         self.marks = Landmarks.recover(hard, recovered.configurations, end)
-        self.dissolved = dict(hard.dissolved)
+        self.abandoned = dict(hard.abandoned)
         self.quarantine = hard.quarantine
-        self.floors = dict(hard.floors)
+        self.acked_positions = dict(hard.acked_positions)
         self.log = Log(
-            recovered.anchor,
+            recovered.last_pruned,
             recovered.tail,
             recovered.term_starts,
             recovered.newest,
@@ -120,7 +120,7 @@ class Core:
         self.suspect_voters: tuple[Replica, ...] = ()
         self.reached: dict[Replica, Cursor] = {}
 
-        self.commit = recovered.anchor.index
+        self.commit = recovered.last_pruned.index
         self._follow_afresh(now)
         self._lead_afresh(now)
         self._ask_afresh()
@@ -231,7 +231,7 @@ class Core:
     def settings(self) -> GroupSettings:
         """The settings in the log; this replica's own while the log holds none."""
         p = self.parameters
-        return self.configuration.settings or GroupSettings(p.max_voters, p.forget_lost_history)
+        return self.configuration.settings or GroupSettings(p.max_voters, p.reset_on_state_loss)
 
     @property
     def config_index(self) -> int:
@@ -245,22 +245,22 @@ class Core:
     @property
     def pristine(self) -> bool:
         """This life is bound to no history."""
-        return not self.history
+        return not self.cluster_id
 
     @property
-    def founded(self) -> bool:
-        """The log holds ``FOUNDED``; in force from the moment it is appended."""
-        return self.marks.founded > 0
+    def bootstrapped(self) -> bool:
+        """The log holds ``BOOTSTRAPPED``; in force from the moment it is appended."""
+        return self.marks.bootstrapped > 0
 
     @property
     def established(self) -> bool:
-        """``FOUNDED`` is committed: from here on the history takes commands, reads and changes."""
-        return 0 < self.marks.founded <= self.commit
+        """``BOOTSTRAPPED`` is committed: from here on the history takes commands, reads and changes."""
+        return 0 < self.marks.bootstrapped <= self.commit
 
     @property
     def fenced(self) -> bool:
-        """The log holds ``DISSOLVE``; nothing but no-ops may follow."""
-        return self.marks.dissolve > 0
+        """The log holds ``ABANDON``; nothing but no-ops may follow."""
+        return self.marks.abandon > 0
 
     @property
     def able(self) -> bool:
@@ -296,7 +296,7 @@ class Core:
 
     def send(self, to: Replica, body: AnyBody) -> None:
         """Says something to a replica, once the hard state it rests on is durable."""
-        self._post(to.peer, Target(to.store, to.life), body)
+        self._post(to.peer, Target(to.store, to.incarnation), body)
 
     def send_peer(self, peer: bytes, body: AnyBody) -> None:
         """Says something to whoever this peer is now."""
@@ -305,11 +305,11 @@ class Core:
     def _post(self, peer: bytes, target: Target, body: AnyBody) -> None:
         if peer not in self.neighbours:
             return
-        outgoing = Outgoing(peer, Envelope(self.history, self.me, target, body))
+        outgoing = Outgoing(peer, Envelope(self.cluster_id, self.me, target, body))
         self.outbox.post(outgoing, self._context(), self.effects.send)
 
     def _context(self) -> Context:
-        return Context(self.term, self.history, self.me.life)
+        return Context(self.term, self.cluster_id, self.me.incarnation)
 
     def announce(self) -> None:
         """Tells every bonded peer our status at the end of this step."""
@@ -338,8 +338,8 @@ class Core:
         Written along with something else, at most once a heartbeat: it is a best effort, and must not
         make every append carry the hard state.
         """
-        if seen > self.floors.get(replica, Cursor(-1, 0)):
-            self.floors[replica] = seen
+        if seen > self.acked_positions.get(replica, Cursor(-1, 0)):
+            self.acked_positions[replica] = seen
             self._floors_dirty = True
 
     def adopt_term(self, term: int, leader: Replica | None = None) -> None:
@@ -429,19 +429,19 @@ class Core:
     def commit_to(self, index: int) -> None:
         """Everything up to ``index`` is known to be committed."""
         before, self.commit = self.commit, index
-        if before < self.marks.founded <= index:
+        if before < self.marks.bootstrapped <= index:
             # Others may be told only now: what is not committed may still be given up.
             self.announce()
-            if self.is_leader and self.log.term_at(self.marks.founded) == self.term:
-                self.report(Notice.FOUNDED, self.history.hex())
+            if self.is_leader and self.log.term_at(self.marks.bootstrapped) == self.term:
+                self.report(Notice.BOOTSTRAPPED, self.cluster_id.hex())
 
     def _reconfigured(self) -> None:
         members = {member.replica for member in self.configuration.members}
-        self.floors = {r: seen for r, seen in self.floors.items() if r in members}
+        self.acked_positions = {r: seen for r, seen in self.acked_positions.items() if r in members}
         self.departed &= members
         self.report(Notice.CONFIGURATION, str(self.configuration))
 
-    def truncate(self, at: int, before: Anchor) -> None:
+    def truncate(self, at: int, before: LogId) -> None:
         """Removes uncommitted entries from ``at`` on, and whatever they implied."""
         if at <= self.commit:
             raise InternalError(f"truncating at {at} would undo the commit of {self.commit}")
@@ -508,16 +508,16 @@ class Core:
             term=self.term,
             voted_for=self.voted_for,
             store=self.me.store,
-            life=self.me.life,
-            history=self.history,
+            incarnation=self.me.incarnation,
+            cluster_id=self.cluster_id,
             attempt=self.attempt,
             configs=named.configs,
-            founded=named.founded,
+            bootstrapped=named.bootstrapped,
             first_command=named.first_command,
-            dissolve=named.dissolve,
-            dissolved=tuple(self.dissolved.items()),
+            abandon=named.abandon,
+            abandoned=tuple(self.abandoned.items()),
             quarantine=self.quarantine,
-            floors=tuple(sorted(self.floors.items())),
+            acked_positions=tuple(sorted(self.acked_positions.items())),
         )
 
 
@@ -540,14 +540,14 @@ def status_of(core: Core, *, asks: int = 0, echo: int = 0) -> Status:
         phase=_phase(core),
         term=core.term,
         last=last,
-        founded=core.established,
+        bootstrapped=core.established,
         has_client=core.client_class is ClientClass.SOME,
         leader=core.leader,
         observer=core.parameters.observer,
         volatile=core.parameters.volatile,
         reluctance=core.parameters.reluctance,
         member=core.configuration.find(core.me) is not None,
-        dissolved=tuple(core.dissolved.items()),
+        abandoned=tuple(core.abandoned.items()),
         lost=core.lost,
         asks=asks,
         echo=echo,
@@ -563,6 +563,6 @@ def _phase(core: Core) -> Phase:
         return Phase.PRISTINE
     # One that cannot be read any more was a founding: a newcomer that took it for an attempt would found
     # another history.
-    if core.attempt is not None and not core.founded and not core.marks.damaged.founded:
+    if core.attempt is not None and not core.bootstrapped and not core.marks.damaged.bootstrapped:
         return Phase.ATTEMPT
     return Phase.MEMBER

@@ -30,12 +30,12 @@ def on_bonded(core: Core, peer: bytes) -> None:
             del core.removing[replica]
 
 
-def on_return(core: Core, sender: Replica, history: bytes, status: Status) -> None:
+def on_return(core: Core, sender: Replica, cluster_id: bytes, status: Status) -> None:
     """At the leader, tell a replica that was removed while it was away to ask to join again.
 
     Without this it would notice only after a timeout, because the leader sends it nothing.
     """
-    believes_member = status.member and history == core.history
+    believes_member = status.member and cluster_id == core.cluster_id
     if core.is_leader and believes_member and core.configuration.find(sender) is None:
         core.send(sender, JoinReply(0, core.me, NOT_A_MEMBER))
 

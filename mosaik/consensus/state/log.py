@@ -29,7 +29,7 @@ from typing import Any, Final
 
 from mosaik.errors import InternalError
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.position import Cursor
 
 __all__ = ["Log"]
@@ -43,15 +43,15 @@ class Log:
 
     def __init__(
         self,
-        anchor: Anchor,
-        tail: Anchor,
+        anchor: LogId,
+        tail: LogId,
         term_starts: Sequence[tuple[int, int]],
         newest: Sequence[Entry[Any]],
         *,
         keep_entries: int,
         keep_bytes: int,
     ) -> None:
-        self.anchor = anchor
+        self.last_pruned = anchor
         self.last = tail
         self.stable = tail.index
         self.handed = tail.index
@@ -65,7 +65,7 @@ class Log:
         self._ends = list(accumulate(len(entry.sealed) for entry in newest))
         self._dropped = 0
         # The pending batch: what the next write will carry.
-        self._reset_to: Anchor | None = None
+        self._reset_to: LogId | None = None
         self._truncate_from: int | None = None
         self._first_pending: int = tail.index + 1
         self._flight_last: int | None = None
@@ -82,11 +82,11 @@ class Log:
 
     def term_at(self, index: int) -> int | None:
         """The term of an entry or of the anchor; 0 for index 0; None for what is gone or not there."""
-        if index == self.anchor.index:
-            return self.anchor.term
+        if index == self.last_pruned.index:
+            return self.last_pruned.term
         if index == 0:
             return 0
-        if not self.anchor.index < index <= self.last.index:
+        if not self.last_pruned.index < index <= self.last.index:
             return None
         at = bisect_right(self._start_indices, index) - 1
         return self._start_terms[at] if at >= 0 else None
@@ -94,7 +94,7 @@ class Log:
     def first_of_term_at(self, index: int) -> int:
         """The first index of the run of equal terms that ``index`` is in."""
         at = bisect_right(self._start_indices, index) - 1
-        return self._start_indices[at] if at >= 0 else self.anchor.index + 1
+        return self._start_indices[at] if at >= 0 else self.last_pruned.index + 1
 
     def last_of_terms_up_to(self, term: int) -> int:
         """The last index whose term is at most ``term``; where a conflict may end (thesis §3.5)."""
@@ -107,8 +107,8 @@ class Log:
         """The chain value at an index, where memory holds it."""
         if index == self.last.index:
             return self.last.checksum
-        if index == self.anchor.index:
-            return self.anchor.checksum
+        if index == self.last_pruned.index:
+            return self.last_pruned.checksum
         entry = self.entry(index)
         return entry.checksum if entry is not None else None
 
@@ -156,16 +156,16 @@ class Log:
             self._ends.append(size)
         self._tail.extend(entries)
         end = entries[-1]
-        self.last = Anchor(end.term, end.index, end.checksum)
+        self.last = LogId(end.term, end.index, end.checksum)
         self.last_time_ms = max(self.last_time_ms, end.time_ms)
         self._trim()
 
-    def truncate(self, at: int, before: Anchor) -> None:
+    def truncate(self, at: int, before: LogId) -> None:
         """Removes every entry from ``at`` on; ``before`` is the entry that then ends the log."""
         if at > self.last.index:
             return
-        if at <= self.anchor.index or before.index != at - 1:
-            raise InternalError(f"cannot truncate at {at} a log that begins at {self.anchor}")
+        if at <= self.last_pruned.index or before.index != at - 1:
+            raise InternalError(f"cannot truncate at {at} a log that begins at {self.last_pruned}")
         while self._start_indices and self._start_indices[-1] >= at:
             self._start_indices.pop()
             self._start_terms.pop()
@@ -191,9 +191,9 @@ class Log:
         at = self.handed + 1
         self._truncate_from = min(at, self._truncate_from or at)
 
-    def reset(self, anchor: Anchor) -> None:
+    def reset(self, anchor: LogId) -> None:
         """Drops everything; the log continues after ``anchor``."""
-        self.anchor = self.last = anchor
+        self.last_pruned = self.last = anchor
         self.stable = self.handed = anchor.index
         self.last_time_ms = 0
         self._start_indices.clear()
@@ -218,7 +218,7 @@ class Log:
             or self.last.index >= self._first_pending
         )
 
-    def take(self, limit: int) -> tuple[Anchor | None, int | None, list[Entry[Any]]]:
+    def take(self, limit: int) -> tuple[LogId | None, int | None, list[Entry[Any]]]:
         """What the next write carries: a reset, a truncation, and up to ``limit`` bytes of entries.
 
         The caller must report the write's completion to `settle` before it takes the next.

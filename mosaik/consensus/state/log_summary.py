@@ -1,6 +1,6 @@
 """The few entries of a log that decide what the log means, found without reading it.
 
-A configuration, ``FOUNDED``, the first command and ``DISSOLVE`` take effect when they are appended and
+A configuration, ``BOOTSTRAPPED``, the first command and ``ABANDON`` take effect when they are appended and
 cease when they are truncated. Their indices are kept in the hard state, so that opening a log of any
 length reads two entries and scans none.
 """
@@ -22,9 +22,9 @@ class _Named(NamedTuple):
     """The part of a `HardState` that names entries."""
 
     configs: tuple[int, ...] = ()
-    founded: int = 0
+    bootstrapped: int = 0
     first_command: int = 0
-    dissolve: int = 0
+    abandon: int = 0
 
 
 class Landmarks:
@@ -32,9 +32,9 @@ class Landmarks:
 
     Attributes:
         configs: the two newest durable configurations, oldest first, and any that are not durable yet.
-        founded: index of the ``FOUNDED`` entry.
+        founded: index of the ``BOOTSTRAPPED`` entry.
         first_command: index of the first ``COMMAND`` entry.
-        dissolve: index of the ``DISSOLVE`` entry.
+        dissolve: index of the ``ABANDON`` entry.
         damaged: what the store named when this replica started with a damaged tail. What stands there is not
             in force, yet the store goes on to name it: else the next start would take the older voters for
             those who decided about the tail.
@@ -42,9 +42,9 @@ class Landmarks:
 
     def __init__(self) -> None:
         self.configs: list[tuple[int, Configuration]] = []
-        self.founded = 0
+        self.bootstrapped = 0
         self.first_command = 0
-        self.dissolve = 0
+        self.abandon = 0
         self.damaged = _Named()
 
     @classmethod
@@ -57,14 +57,14 @@ class Landmarks:
         """
         marks = cls()
         marks.configs = sorted(configurations, key=lambda pair: pair[0])
-        marks.founded = hard.founded if hard.founded <= end else 0
+        marks.bootstrapped = hard.bootstrapped if hard.bootstrapped <= end else 0
         marks.first_command = hard.first_command if hard.first_command <= end else 0
-        marks.dissolve = hard.dissolve if hard.dissolve <= end else 0
+        marks.abandon = hard.abandon if hard.abandon <= end else 0
         marks.damaged = _Named(
             tuple(index for index in hard.configs if index > end),
             *(
                 index if index > end else 0
-                for index in (hard.founded, hard.first_command, hard.dissolve)
+                for index in (hard.bootstrapped, hard.first_command, hard.abandon)
             ),
         )
         return marks
@@ -96,10 +96,10 @@ class Landmarks:
             durable = [pair for pair in self.configs if pair[0] <= stable][-2:]
             others = [pair for pair in self.configs if pair[0] > stable]
             self.configs = [*durable, *others, (entry.index, _decode(entry))]
-        elif entry.kind is EntryKind.FOUNDED:
-            self.founded = entry.index
-        elif entry.kind is EntryKind.DISSOLVE:
-            self.dissolve = entry.index
+        elif entry.kind is EntryKind.BOOTSTRAPPED:
+            self.bootstrapped = entry.index
+        elif entry.kind is EntryKind.ABANDON:
+            self.abandon = entry.index
         else:
             return False
         return True
@@ -108,9 +108,9 @@ class Landmarks:
         """Everything from ``at`` on is gone."""
         while len(self.configs) > 1 and self.configs[-1][0] >= at:
             self.configs.pop()
-        self.founded = self.founded if self.founded < at else 0
+        self.bootstrapped = self.bootstrapped if self.bootstrapped < at else 0
         self.first_command = self.first_command if self.first_command < at else 0
-        self.dissolve = self.dissolve if self.dissolve < at else 0
+        self.abandon = self.abandon if self.abandon < at else 0
 
     def durable(self, written: int) -> _Named:
         """What a store whose entries up to ``written`` are good has to name."""
@@ -122,9 +122,9 @@ class Landmarks:
         good = [index for index, _ in self.configs if index <= written][-2:]
         return _Named(
             configs=(*good, *[index for index in damaged.configs if index > written]),
-            founded=name(self.founded, damaged.founded),
+            bootstrapped=name(self.bootstrapped, damaged.bootstrapped),
             first_command=name(self.first_command, damaged.first_command),
-            dissolve=name(self.dissolve, damaged.dissolve),
+            abandon=name(self.abandon, damaged.abandon),
         )
 
 

@@ -29,8 +29,8 @@ class Context(NamedTuple):
     """When and as whom a message is spoken."""
 
     term: int
-    history: bytes
-    life: int
+    cluster_id: bytes
+    incarnation: int
 
 
 class _Held(msgspec.Struct, gc=False):

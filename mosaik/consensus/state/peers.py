@@ -39,7 +39,7 @@ class Neighbour(msgspec.Struct):
 
     status: Status | None = None
     replica: Replica | None = None
-    history: bytes = b""
+    cluster_id: bytes = b""
     doubtful: bool = False
     reported: bool = False
     echo: int = 0
@@ -48,4 +48,6 @@ class Neighbour(msgspec.Struct):
     def replaces(self, replica: Replica) -> bool:
         """Whether this peer came back as somebody newer than that. An old status may come late."""
         now = self.replica
-        return now is not None and (now.store != replica.store or now.life > replica.life)
+        return now is not None and (
+            now.store != replica.store or now.incarnation > replica.incarnation
+        )

@@ -10,7 +10,7 @@ from collections import deque
 
 import msgspec
 
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica
 
 __all__ = ["Progress", "Removal"]
@@ -61,7 +61,7 @@ class Progress(msgspec.Struct):
     probing: bool = False
     probed: tuple[int, int] = (0, 0)
     fetching: int = 0
-    joint: Anchor | None = None
+    joint: LogId | None = None
     confirmed: int = 0
     caught_up: int = 0
     sent_commit: int = 0

@@ -125,10 +125,10 @@ class Raft(_Message, frozen=True, tag=6):
 
 
 class Forward(_Message, frozen=True, tag=7):
-    """Commands for the leader of ``term`` in ``history``, in order, as their node encoded them."""
+    """Commands for the leader of ``term`` in ``cluster_id``, in order, as their node encoded them."""
 
     token: int
-    history: _Id
+    cluster_id: _Id
     term: int
     payloads: Annotated[tuple[bytes, ...], Meta(min_length=1, max_length=512)]
 

@@ -50,9 +50,9 @@ from mosaik.consensus import (
 )
 from mosaik.consensus.messages import AppendEntries
 from mosaik.errors import (
+    ClusterLost,
     CorruptEntry,
     GroupTerminated,
-    HistoryLost,
     InternalError,
     MosaikError,
     OutcomeUnknown,
@@ -158,7 +158,7 @@ class Replica:
 
     def attach(self, core: Consensus, disk: Disk) -> None:
         """Runs this core over this log from now on."""
-        if self._history and (self._history != core.view.history or not core.view.last):
+        if self._history and (self._history != core.view.cluster_id or not core.view.last):
             # Entries of another history have the same indices, and may have the same terms: none is told from
             # another. And one without entries may be given up, whatever its leader has accepted of ours.
             self.pipeline.lose_all("the store was opened again without the history it was given in")
@@ -184,8 +184,8 @@ class Replica:
         if self._log is not None:
             self._log.end()
         if self.view is not None:
-            self._history = self.view.history
-        self._core = self._log = self.view = self.loans.lend = None
+            self._history = self.view.cluster_id
+        self._core = self._log = self.view = self.loans.read_for_repair = None
         self._core_due = float("inf")
         self._inbox = []
         self.applier.detach()
@@ -348,11 +348,11 @@ class Replica:
         view = self.view
         if view is None or view.leader is None:
             return None
-        return Leadership(view.leader.peer, view.term, view.history)
+        return Leadership(view.leader.peer, view.term, view.cluster_id)
 
     def _with_gate(self, inputs: list[Input]) -> list[Input]:
         """Puts a changed gate first, so that a replica without a log never acts on an old one."""
-        if self.guard is None or self.view is None or self.view.history:
+        if self.guard is None or self.view is None or self.view.cluster_id:
             return inputs
         before, self._gate = self._gate, self.guard.gate()
         return inputs if self._gate == before else [self._gate, *inputs]
@@ -402,7 +402,7 @@ class Replica:
             bond = self._bonds.get(leadership.peer)
             if bond is None or bond.is_terminated:
                 return False
-            bond.send(Forward(token, leadership.history, leadership.term, tuple(payloads)))
+            bond.send(Forward(token, leadership.cluster_id, leadership.term, tuple(payloads)))
             return True
 
         def answered(answer: Answer) -> None:
@@ -474,8 +474,8 @@ class Replica:
     def _restarted(self, events: Sequence[Event]) -> None:
         """This replica's life in a history is over; it is empty again."""
         self.reads.refuse_all("the history ended")  # the next one counts its entries anew
-        if any(event.notice is Notice.HISTORY_LOST for event in events):
-            self.pipeline.raise_all(lambda: HistoryLost("this node's history ended in flight"))
+        if any(event.notice is Notice.CLUSTER_LOST for event in events):
+            self.pipeline.raise_all(lambda: ClusterLost("this node's history ended in flight"))
         else:
             # It was given up or dissolved, which happens only to one that never held a command
             # (docs/membership.md).

@@ -64,7 +64,7 @@ class Ingress:
         """
         admitted: list[tuple[Bond, Forward]] = []
         count = taken = 0
-        led = (leading.history, leading.term) if leading is not None else None
+        led = (leading.cluster_id, leading.term) if leading is not None else None
         while self._waiting:
             bond, forward, size = self._waiting[0]
             full = count + len(forward.payloads) > _PER_TURN or taken + size > _BYTES_PER_TURN
@@ -76,7 +76,7 @@ class Ingress:
             # Who forwards names the term that it knows us to lead. Taking commands in another term
             # could take a later batch where an earlier one was refused, and break the caller's order.
             # In another history it would do what the caller was told is certainly not done.
-            if (forward.history, forward.term) != led:
+            if (forward.cluster_id, forward.term) != led:
                 reason = "this node does not lead that term, or cannot write"
                 bond.send(ForwardRefused(forward.token, reason, retry=True))
             elif not bond.is_terminated and self._readable(bond, forward):

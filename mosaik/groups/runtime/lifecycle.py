@@ -59,7 +59,7 @@ from mosaik.groups.runtime.bootstrap_guard import BootstrapGuard
 from mosaik.groups.runtime.driver import Replica
 from mosaik.groups.runtime.host import Node
 from mosaik.groups.runtime.log.open import OpenedLog, StorageChoice, open_log
-from mosaik.groups.runtime.log.repair import mend
+from mosaik.groups.runtime.log.repair import repair
 from mosaik.groups.when import State
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.membership import Role
@@ -221,7 +221,7 @@ class RunningGroup:
         """Whether somebody gave a damaged entry back; that of one index is asked for once."""
         if not index or index in self._mended:
             return False  # it is no entry; or the disk does not keep what is written to it
-        if not await mend(self, index):
+        if not await repair(self, index):
             return False
         self._mended.add(index)
         return True
@@ -267,10 +267,10 @@ class RunningGroup:
             self._broken = self._loop.create_future()
             self.opened = opened
             self.replica.attach(core, opened)
-            self.replica.loans.lend = opened.lend
+            self.replica.loans.read_for_repair = opened.read_for_repair
             if not self._served:
                 self._served = True
-                if not core.view.history:
+                if not core.view.cluster_id:
                     self._guard.begin(volatile=opened.volatile)
             error = await self._until_broken(opened)
             if error is not None:
@@ -446,7 +446,7 @@ class RunningGroup:
 
     async def _hand_over(self) -> None:
         view = self.replica.view
-        if view is None or not view.founded:
+        if view is None or not view.bootstrapped:
             return
         others = len(view.configuration.voters) > 1
         if self._volatile:
@@ -501,10 +501,10 @@ class RunningGroup:
             self.closing = True
             self._closer = self._loop.create_task(self._wind_down(), name="mosaik dropped group")
 
-    async def leave(self, *, end_history: bool) -> None:
+    async def leave(self, *, end_cluster: bool) -> None:
         """Removes this replica from the group for good and forgets its log."""
         await self._finish_calls()
-        await self._ask(lambda token: Leave(token, None, end_history), "leave")
+        await self._ask(lambda token: Leave(token, None, end_cluster), "leave")
         self._retire = True
         self._request_stop()
         await self.ended()
@@ -564,7 +564,7 @@ class RunningGroup:
             if answer.reason == LAST_VOTER:
                 raise LastVoter(
                     "the only voter cannot leave: that would end the history and all it holds; "
-                    "leave(end_history=True) does so"
+                    "leave(end_cluster=True) does so"
                 )
             raise GroupError(f"{what}: {answer.reason}")
 

@@ -82,7 +82,7 @@ class Leadership(NamedTuple):
 
     peer: bytes
     term: int
-    history: bytes
+    cluster_id: bytes
 
 
 class Port(Protocol):

@@ -14,7 +14,7 @@ import msgspec
 
 from mosaik.storage.contract import Description, SyncMode
 from mosaik.storage.engine import Change
-from mosaik.storage.plugin import EnginePlugin, Layout, Place
+from mosaik.storage.plugin import EnginePlugin, Layout, Location
 
 __all__ = ["MemoryEngine", "MemoryOptions", "plugin"]
 
@@ -74,7 +74,7 @@ class MemoryEngine:
             size += len(blob)
         return found
 
-    def last_row(self, log: bytes) -> tuple[int, bytes] | None:
+    def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
         held = self._logs.get(log)
         if held is None or not held.firsts:
             return None
@@ -109,7 +109,7 @@ class MemoryEngine:
         self._logs.clear()
 
 
-def _connect(place: Place, _options: MemoryOptions) -> MemoryEngine:
+def _connect(place: Location, _options: MemoryOptions) -> MemoryEngine:
     return MemoryEngine(place.url.text())
 
 

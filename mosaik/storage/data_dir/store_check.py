@@ -45,7 +45,7 @@ from mosaik.errors import (
 from mosaik.primitives.ids import short
 from mosaik.primitives.membership import is_successor
 from mosaik.storage.backends.user.plugin import opens_by_url
-from mosaik.storage.contract import Capability, GroupLog, LogIdentity, StorageEnvironment
+from mosaik.storage.contract import Capability, GroupLog, LogIdentity, Store
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
 from mosaik.storage.data_dir.unlisted_logs import refuse_left_behind
 from mosaik.storage.plugin import Probe
@@ -71,7 +71,7 @@ def _lock_of(data_dir: Path, host: str = "") -> Guard:
         return _locks.setdefault((data_dir, host), Guard())
 
 
-def open_unrecorded(where: str | Storage[Any], *, peer: bytes) -> StorageEnvironment:
+def open_unrecorded(where: str | Storage[Any], *, peer: bytes) -> Store:
     """Open the store of a node without a data directory.
 
     Raises:
@@ -100,7 +100,7 @@ class StoreCheck:
         self._url = ""
         self._recorded: ManifestEntry | None = None
 
-    def open(self, where: str | Storage[Any]) -> StorageEnvironment:
+    def open(self, where: str | Storage[Any]) -> Store:
         """Open a store, given as a name, a URL or an instance; create it only if no log is expected.
 
         Raises:
@@ -120,7 +120,7 @@ class StoreCheck:
             with self._naming_the_expected_store():
                 return open_storage(where, peer=peer, data_dir=data_dir)
 
-    def require_log(self, environment: StorageEnvironment) -> None:
+    def require_log(self, environment: Store) -> None:
         """Refuse a store that lacks the log, unless the log is new or was reset.
 
         Raises:
@@ -243,7 +243,7 @@ class StoreCheck:
             machine=self._identity.parts.get("machine", ""),
             url=self._url,
             store=hard.store.hex(),
-            progress=(hard.life, hard.term, index),
+            progress=(hard.incarnation, hard.term, index),
             reset=False,
         )
 
@@ -342,11 +342,11 @@ def _is_openable(*urls: str) -> bool:
         return False
 
 
-def _is_durable(environment: StorageEnvironment) -> bool:
+def _is_durable(environment: Store) -> bool:
     return Capability.KILL_SAFE in environment.describe().capabilities
 
 
-def _may_hold(environment: StorageEnvironment, identity: LogIdentity) -> bool:
+def _may_hold(environment: Store, identity: LogIdentity) -> bool:
     """Return False only if the store certainly has no log with this identity's key."""
     try:
         with suppress(

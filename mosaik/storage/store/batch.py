@@ -33,8 +33,8 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from mosaik.errors import CorruptEntry, InvalidBatch
-from mosaik.primitives.entry import Damage, Entry
-from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
+from mosaik.primitives.entry import Corruption, Entry
+from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.position import MAX_COUNT, IndexRange
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
@@ -101,7 +101,7 @@ def plan(
             f"{misfit}",
             url=url,
         ) from None
-    except Damage as damage:
+    except Corruption as damage:
         raise CorruptEntry(damage.index, damage.reason, url=url) from damage
     after = draft.state()
     meta = None if draft.recorded else log_record.encode(after.record(store, identity))
@@ -123,7 +123,7 @@ class _Draft:
         "_from",
         "_read",
         "_rows",
-        "anchor",
+        "last_pruned",
         "cut",
         "damaged",
         "distrusted",
@@ -140,7 +140,7 @@ class _Draft:
 
     def __init__(self, state: LogState, rows: ReadRows) -> None:
         self.hard_state = state.hard_state
-        self.anchor = state.anchor
+        self.last_pruned = state.last_pruned
         self.tail = state.tail
         self.time = state.tail_time
         self.starts = state.term_starts
@@ -151,7 +151,7 @@ class _Draft:
         self.distrusted = state.distrusted
         self.recorded = True
         self.revision = state.revision
-        self.cut: Anchor | None = None
+        self.cut: LogId | None = None
         self._read = rows
         self._drop = False
         self._from: int | None = None
@@ -171,25 +171,25 @@ class _Draft:
                 "its hard state has no store id; derive it from the log's, as with "
                 "msgspec.structs.replace(log.hard_state, term=...)"
             )
-        if max(new.term, new.life) > MAX_COUNT:
+        if max(new.term, new.incarnation) > MAX_COUNT:
             raise _Misfit(f"term and life end at {MAX_COUNT}")
         if new.store == old.store:
-            _check_life(old, new)
-        reborn = (new.store, new.life) != (old.store, old.life)
+            _check_incarnation(old, new)
+        reborn = (new.store, new.incarnation) != (old.store, old.incarnation)
         if reborn and not emptied and (self.tail.index or self.suspect):
             raise _Misfit("a new life begins with an empty log: reset_to is missing")
         self.hard_state = new
         self.recorded = False
 
-    def reset(self, anchor: Anchor) -> None:
+    def reset(self, anchor: LogId) -> None:
         """Forgets every entry."""
         counts = 0 <= anchor.index <= MAX_COUNT and 0 <= anchor.term <= MAX_COUNT
         if not (counts and 0 <= anchor.checksum <= _MAX_CHECKSUM):
             raise _Misfit(f"reset_to {anchor} is not a position")
         self._drop = True
-        self.anchor = self.tail = anchor
+        self.last_pruned = self.tail = anchor
         # Not `anchor`: until the transaction is done the log holds another entry at its index.
-        self.cut = Anchor()
+        self.cut = LogId()
         self.time = 0
         self.starts = ()
         self.suspect = None
@@ -220,7 +220,7 @@ class _Draft:
         self._entries = entries
         if max(last.index, last.term) > MAX_COUNT:
             raise _Misfit(f"terms and indices end at {MAX_COUNT}")
-        self.tail = Anchor(last.term, last.index, last.checksum)
+        self.tail = LogId(last.term, last.index, last.checksum)
         self.time = last.time_ms
         if starts:
             self.starts = (*self.starts, *starts)
@@ -235,17 +235,17 @@ class _Draft:
         if up_to < 0:
             raise _Misfit(f"prune_to {up_to} is not an index")
         up_to = min(up_to, self.tail.index)
-        if up_to <= self.anchor.index:
+        if up_to <= self.last_pruned.index:
             return
         self.recorded = False
         whole = up_to == self.tail.index
         if whole and not self.damaged:
-            self.anchor = self.tail
+            self.last_pruned = self.tail
             self._below = self.tail.index + 1
         else:
             # What is damaged behind the end stays as it is, and may share a row with the last entry.
             term, checksum = self._boundary(up_to)
-            self.anchor = Anchor(term, up_to, checksum)
+            self.last_pruned = LogId(term, up_to, checksum)
         self.starts = () if whole else starts_from(self.starts, up_to + 1)
         self.time = 0 if whole else self.time
         self._rows = [row for row in self._rows if row.last > up_to]
@@ -255,7 +255,7 @@ class _Draft:
     def state(self) -> LogState:
         return LogState(
             hard_state=self.hard_state,
-            anchor=self.anchor,
+            last_pruned=self.last_pruned,
             tail=self.tail,
             tail_time=self.time,
             term_starts=self.starts,
@@ -285,15 +285,15 @@ class _Draft:
             return False
         try:
             behind = find(self._read, last.index + 1).entry
-        except Damage:
+        except Corruption:
             return True  # nobody can tell yet
         return behind.previous == last.checksum
 
     def _cut_rows(self, at: int) -> None:
         """Removes rows and the end of a row, damaged bytes included."""
-        if at <= self.anchor.index + 1:
+        if at <= self.last_pruned.index + 1:
             self._from = 0
-            self.tail = self.anchor
+            self.tail = self.last_pruned
             self.time = 0
         else:
             found = find(self._read, at - 1)
@@ -301,7 +301,7 @@ class _Draft:
             self._from = found.first
             self._rows.append(found.row())
             entry = found.entry
-            self.tail = Anchor(entry.term, entry.index, entry.checksum)
+            self.tail = LogId(entry.term, entry.index, entry.checksum)
             self.time = entry.time_ms
         if not self._drop:
             self.cut = self.tail
@@ -353,15 +353,17 @@ class _Draft:
         return entry.term, entry.checksum
 
 
-def _check_life(old: HardState, new: HardState) -> None:
+def _check_incarnation(old: HardState, new: HardState) -> None:
     """One store: its life never goes back, and what a life has said it does not take back."""
-    if new.life < old.life:
-        raise _Misfit(f"life goes back from {old.life} to {new.life}")
-    if new.life > old.life:
+    if new.incarnation < old.incarnation:
+        raise _Misfit(f"life goes back from {old.incarnation} to {new.incarnation}")
+    if new.incarnation > old.incarnation:
         return
-    if old.history and new.history != old.history:
-        raise _Misfit(f"life {old.life} is bound to history {old.history[:5].hex()} already")
-    if new.history != old.history:
+    if old.cluster_id and new.cluster_id != old.cluster_id:
+        raise _Misfit(
+            f"life {old.incarnation} is bound to history {old.cluster_id[:5].hex()} already"
+        )
+    if new.cluster_id != old.cluster_id:
         return  # binding a pristine life; terms are counted within a history
     if new.term < old.term:
         raise _Misfit(f"the term goes back from {old.term} to {new.term}")
@@ -374,7 +376,7 @@ def _falls(before: int, column: list[int]) -> bool:
     return column[0] < before or sorted(column) != column
 
 
-def _why(entries: Sequence[Entry[Any]], tail: Anchor, time: int) -> str:
+def _why(entries: Sequence[Entry[Any]], tail: LogId, time: int) -> str:
     """What is wrong with the first entry that does not continue the log."""
     term, index, checksum = tail
     for entry in entries:

@@ -10,7 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from mosaik.errors import CorruptEntry, StorageFull
-from mosaik.primitives.entry import Damage, Entry
+from mosaik.primitives.entry import Corruption, Entry
 from mosaik.primitives.ids import short
 from mosaik.primitives.position import MAX_COUNT
 from mosaik.storage.contract import LogIdentity
@@ -108,35 +108,35 @@ class Records:
         """Reads a log's rows."""
         return partial(self._engine.rows, group)
 
-    def first_damaged(self, group: bytes, index: int) -> int:
+    def first_corrupt(self, group: bytes, index: int) -> int:
         """Where the run of entries begins that cannot be read, up to a damaged one."""
-        rows, least = self.rows(group), self.get(group).anchor.index + 1
+        rows, least = self.rows(group), self.get(group).last_pruned.index + 1
         while index > least:
             try:
                 find(rows, index - 1)
-            except Damage as damage:
+            except Corruption as damage:
                 index = min(index - 1, damage.index)
             else:
                 break
         return max(index, least)
 
-    def mend(self, group: bytes, entries: Sequence[Entry[Any]]) -> Change | None:
+    def repair(self, group: bytes, entries: Sequence[Entry[Any]]) -> Change | None:
         """What puts damaged entries back; None when these are not the ones, or too few."""
-        anchor, mark = self.get(group).anchor, self.mark(group).tail
+        anchor, mark = self.get(group).last_pruned, self.mark(group).tail
         rows = splice(self.rows(group), anchor, mark, entries)
         if rows is None:
             return None
         return Change(log=group, rows=[(row.first, row.blob) for row in rows])
 
-    def lend(self, group: bytes, first: int, limit: int) -> list[Entry[Any]]:
+    def read_for_repair(self, group: bytes, first: int, limit: int) -> list[Entry[Any]]:
         """Entries of a log that may be damaged, up to the first that is."""
         found: list[Entry[Any]] = []
-        with suppress(Damage):
+        with suppress(Corruption):
             for entry in read(self.rows(group), first, MAX_COUNT, limit, None):
                 found.append(entry)  # noqa: PERF402  # what was read before the damage counts
         return found
 
-    def distrust(self, group: bytes, first: int) -> tuple[LogRecord, LogState] | None:
+    def mark_faulty(self, group: bytes, first: int) -> tuple[LogRecord, LogState] | None:
         """A log without a damaged entry and what follows; None if there is none, or nobody else votes."""
         record, rows = self.get(group), self.rows(group)
         if not is_damaged(rows, first) or not others_vote(record, rows):
@@ -150,7 +150,7 @@ class Records:
         """The record of a log that was opened without a damaged entry, once all that lies there can be read
         again; None if it was not, or something cannot."""
         record, rows = self.get(group), self.rows(group)
-        reach = reach_of(record, self._engine.last_row(group))
+        reach = reach_of(record, self._engine.last_segment(group))
         if not record.distrusted or not continues(record, rows, reach):
             return None
         # What its replica remembers since belongs to the shorter log: of the rest its record names only the
@@ -170,7 +170,7 @@ class Records:
         record, trouble, reach = self.get(group), None, 0
         try:
             if record.distrusted:
-                reach = reach_of(record, self._engine.last_row(group))
+                reach = reach_of(record, self._engine.last_segment(group))
                 starts = terms_behind(record, self.rows(group), reach)
                 record = replace(record, term_starts=starts)
             # The mark is for whoever looks to compare: with it, a damaged log would not open.
@@ -201,7 +201,7 @@ class Records:
                 identity.key,
                 identity.parts.get("machine"),
             ):
-                empty = self.mark(group) == Mark() and self._engine.last_row(group) is None
+                empty = self.mark(group) == Mark() and self._engine.last_segment(group) is None
                 return group if empty and is_unused(self.get(group)) else None
         return None
 
@@ -228,7 +228,7 @@ class Records:
         mark = Mark() if trusted else self.mark(group)
         if trusted:
             record = replace(record, distrusted=0)
-        last = self._engine.last_row(group)
+        last = self._engine.last_segment(group)
         return recover(record, self.rows(group), last, mark, url=self._url)
 
 

@@ -15,8 +15,8 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from mosaik.errors import CodecError, CorruptEntry
-from mosaik.primitives.entry import Damage, Entry
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.entry import Corruption, Entry
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.primitives.position import IndexRange
 from mosaik.storage.engine import Engine
@@ -60,7 +60,7 @@ def is_whole(engine: Engine, watermark: Watermark | None, *, url: str) -> bool:
             if record.distrusted:
                 return False
             rows = partial(engine.rows, log)
-            recover(record, rows, engine.last_row(log), watermark.mark(log), url=url)
+            recover(record, rows, engine.last_segment(log), watermark.mark(log), url=url)
     except CorruptEntry:
         return False
     return True
@@ -69,7 +69,7 @@ def is_whole(engine: Engine, watermark: Watermark | None, *, url: str) -> bool:
 def recover(
     record: LogRecord,
     rows: ReadRows,
-    last_row: tuple[int, bytes] | None,
+    last_segment: tuple[int, bytes] | None,
     mark: Mark,
     *,
     url: str,
@@ -80,8 +80,8 @@ def recover(
         CorruptEntry: an acknowledged entry is missing or is not what was acknowledged, or the record is older
             than the acknowledged one.
     """
-    anchor = record.anchor
-    end = _end(rows, last_row, anchor)
+    anchor = record.last_pruned
+    end = _end(rows, last_segment, anchor)
     if record.distrusted:
         end = _before(rows, record.distrusted, anchor, max(end.reach, mark.tail.index))
     while end.last and end.last.index <= record.suspect and not _knows(record, end.last):
@@ -98,7 +98,7 @@ def recover(
         raise CorruptEntry(tail.index, "the log's record knows no such term there", url=url)
     return LogState(
         hard_state=record.hard_state,
-        anchor=anchor,
+        last_pruned=anchor,
         tail=tail,
         tail_time=end.last.time_ms if end.last else 0,
         term_starts=starts_before(record.term_starts, tail.index + 1),
@@ -115,8 +115,8 @@ def unrecovered(record: LogRecord) -> LogState:
     """What a log's record alone says, when its end cannot be read: no entry counts as good."""
     return LogState(
         hard_state=record.hard_state,
-        anchor=record.anchor,
-        tail=record.anchor,
+        last_pruned=record.last_pruned,
+        tail=record.last_pruned,
         snapshot=record.snapshot,
         revision=record.revision,
     )
@@ -145,16 +145,16 @@ def _last_start(record: LogRecord) -> int:
 
 def _last_term(record: LogRecord) -> int:
     """The term of the last entry that was acknowledged: the first of each term is written with the record."""
-    return record.term_starts[-1][1] if record.term_starts else record.anchor.term
+    return record.term_starts[-1][1] if record.term_starts else record.last_pruned.term
 
 
-def _anchor_of(entry: Entry[Any]) -> Anchor:
-    return Anchor(entry.term, entry.index, entry.checksum)
+def _anchor_of(entry: Entry[Any]) -> LogId:
+    return LogId(entry.term, entry.index, entry.checksum)
 
 
-def _end(rows: ReadRows, last_row: tuple[int, bytes] | None, anchor: Anchor) -> _End:
+def _end(rows: ReadRows, last_segment: tuple[int, bytes] | None, anchor: LogId) -> _End:
     """Goes back from the last row to the first that has a good entry; nearly always that is the last."""
-    row, reach = last_row, 0
+    row, reach = last_segment, 0
     while row is not None:
         first, blob = row
         good, held = good_prefix(first, blob, anchor.index)
@@ -168,20 +168,22 @@ def _end(rows: ReadRows, last_row: tuple[int, bytes] | None, anchor: Anchor) -> 
     return _End(None, reach)
 
 
-def _before(rows: ReadRows, distrusted: int, anchor: Anchor, reach: int) -> _End:
+def _before(rows: ReadRows, distrusted: int, anchor: LogId, reach: int) -> _End:
     """The last good entry before one that is not trusted."""
     index = distrusted - 1
     while index > anchor.index:
         try:
             return _End(find(rows, index).entry, reach)
-        except Damage as damage:
+        except Corruption as damage:
             index = min(index, damage.index) - 1
     return _End(None, reach)
 
 
-def reach_of(record: LogRecord, last_row: tuple[int, bytes] | None) -> int:
+def reach_of(record: LogRecord, last_segment: tuple[int, bytes] | None) -> int:
     """The last entry that lies in a log's rows, readable or not."""
-    return good_prefix(*last_row, record.anchor.index)[1] if last_row is not None else 0
+    return (
+        good_prefix(*last_segment, record.last_pruned.index)[1] if last_segment is not None else 0
+    )
 
 
 def terms_behind(record: LogRecord, rows: ReadRows, reach: int) -> TermStarts:
@@ -197,14 +199,14 @@ def terms_behind(record: LogRecord, rows: ReadRows, reach: int) -> TermStarts:
 
 def continues(record: LogRecord, rows: ReadRows, reach: int) -> bool:
     """Whether what lies behind an entry that is not trusted can all be read, and continues what is before."""
-    anchor = record.anchor
+    anchor = record.last_pruned
     first = max(record.distrusted - 1, anchor.index + 1)
     try:
         return all(
             entry.index > anchor.index + 1 or entry.previous == anchor.checksum
             for entry in read(rows, first, reach, sys.maxsize, None)
         )
-    except (Damage, CorruptEntry):
+    except (Corruption, CorruptEntry):
         return False
 
 
@@ -213,7 +215,7 @@ def is_damaged(rows: ReadRows, index: int) -> bool:
     is not: the engine has lost more than that then."""
     try:
         find(rows, index)
-    except Damage:
+    except Corruption:
         return True
     return False
 
@@ -222,9 +224,9 @@ def others_vote(record: LogRecord, rows: ReadRows) -> bool:
     """Whether anybody else certainly votes, by the newest configuration that can be read. Only a leader
     supplies what is damaged here, and an only voter would wait for one for ever, or cut it."""
     hard = record.hard_state
-    me = Replica(record.identity.peer, hard.store, hard.life)
+    me = Replica(record.identity.peer, hard.store, hard.incarnation)
     for unread, index in enumerate(reversed(hard.configs)):
-        with suppress(Damage, CodecError):
+        with suppress(Corruption, CodecError):
             configuration = configuration_codec.decode(find(rows, index).entry.payload)
             if unread and configuration.find(me) is None:
                 return False  # a history that was founded anew left out all others at once
@@ -233,7 +235,7 @@ def others_vote(record: LogRecord, rows: ReadRows) -> bool:
     return False
 
 
-def _check_end(mark: Anchor, tail: Anchor, anchor: Anchor, rows: ReadRows, url: str) -> None:
+def _check_end(mark: LogId, tail: LogId, anchor: LogId, rows: ReadRows, url: str) -> None:
     if mark.index < anchor.index or not mark.index:
         return
     if tail.index < mark.index:
@@ -247,7 +249,7 @@ def _check_end(mark: Anchor, tail: Anchor, anchor: Anchor, rows: ReadRows, url: 
     if mark.index != held.index:
         try:
             held = _anchor_of(find(rows, mark.index).entry)
-        except Damage as damage:
+        except Corruption as damage:
             raise CorruptEntry(damage.index, damage.reason, url=url) from damage
     if held != mark:
         raise CorruptEntry(mark.index, "it is not the entry that was acknowledged", url=url)

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from mosaik.errors import CorruptEntry
-from mosaik.primitives.entry import Damage, Entry
-from mosaik.primitives.hard_state import Anchor, HardState, SnapshotRef, WriteBatch
+from mosaik.primitives.entry import Corruption, Entry
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.position import Cursor, IndexRange
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.store.format import segments
@@ -56,7 +56,7 @@ class Look(NamedTuple):
     """
 
     log: EngineLog[Any]
-    mark: Anchor
+    mark: LogId
     trouble: CorruptEntry | None
     lost: str
     awaited: int
@@ -88,11 +88,11 @@ class EngineLog(Generic[C]):
         return self.slot.state.hard_state
 
     @property
-    def anchor(self) -> Anchor:
-        return self.slot.state.anchor
+    def last_pruned(self) -> LogId:
+        return self.slot.state.last_pruned
 
     @property
-    def tail(self) -> Anchor:
+    def tail(self) -> LogId:
         return self.slot.state.tail
 
     @property
@@ -114,7 +114,7 @@ class EngineLog(Generic[C]):
 
     def available(self) -> IndexRange:
         state = self.slot.state
-        return IndexRange(state.anchor.index, state.tail.index)
+        return IndexRange(state.last_pruned.index, state.tail.index)
 
     def last(self) -> Cursor:
         return self.slot.state.tail.cursor
@@ -128,14 +128,14 @@ class EngineLog(Generic[C]):
     def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[C]]:
         with self._environment.reading(self.slot) as read:
             state = self.slot.state
-            first = max(first, state.anchor.index + 1)
+            first = max(first, state.last_pruned.index + 1)
             last = min(last, state.tail.index)
             found: Iterator[Entry[Any]] = segments.read(
                 read, first, last, sys.maxsize if limit is None else limit, self._decode
             )
             try:
                 return list(found)
-            except Damage as damage:
+            except Corruption as damage:
                 raise CorruptEntry(
                     damage.index, damage.reason, url=self._environment.url
                 ) from damage
@@ -152,7 +152,7 @@ class EngineLog(Generic[C]):
     def prune_prefix(self, up_to: int) -> None:
         self.write(WriteBatch(prune_to=up_to))
 
-    def reset_to(self, anchor: Anchor) -> None:
+    def reset_to(self, anchor: LogId) -> None:
         self.write(WriteBatch(reset_to=anchor))
 
     def retire(self) -> None:

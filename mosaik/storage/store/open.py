@@ -34,9 +34,9 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.storage.backends.sql.rollback import claim_elsewhere
-from mosaik.storage.contract import StorageEnvironment, SyncMode
-from mosaik.storage.engine import CountsOpenings, Engine, SetsAside
-from mosaik.storage.plugin import EnginePlugin, Layout, Place, Probe, Schema
+from mosaik.storage.contract import Store, SyncMode
+from mosaik.storage.engine import Engine, Fenced, SavesCopy
+from mosaik.storage.plugin import EnginePlugin, Layout, Location, Probe, Schema
 from mosaik.storage.store.crash_recovery import is_whole
 from mosaik.storage.store.fork_safety import close, keep, store_files
 from mosaik.storage.store.format.metadata import FORMAT
@@ -137,17 +137,17 @@ def open_engine_store(
     *,
     data_dir: Path | None,
     peer: bytes,
-) -> StorageEnvironment:
+) -> Store:
     """See `EnginePlugin.open`."""
     notes = plugin.notes(url, data_dir)
     if plugin.layout is Layout.NOWHERE:
-        place = Place(url=url)
+        place = Location(url=url)
         # Memory without a name is a store of its own; a server's database is known by its address.
         key = plugin.address(url) if url.host or url.path else f"{plugin.scheme}#{next(_numbers)}"
         beside = None
     else:
         path = _locate(plugin, url, data_dir)
-        place = Place(url=StorageURL.of_path(plugin.scheme, path, url.query), path=path)
+        place = Location(url=StorageURL.of_path(plugin.scheme, path, url.query), path=path)
         key = f"{plugin.scheme}:{path}"
         beside = _beside(plugin, url, data_dir)
     shown = url.text() if place.path is None else f"{plugin.scheme}://{place.path}"
@@ -158,7 +158,7 @@ def open_engine_store(
             _remove(place.path, beside, plugin.files)
         return _connect(plugin, place, options, shown)
 
-    def open_() -> StorageEnvironment:
+    def open_() -> Store:
         if beside is not None:
             _make_directory(beside.lock.parent)
             _require_ours(place, beside, plugin.files, shown)
@@ -228,7 +228,7 @@ def examine_engine_store(
         return
     lock = StoreLock(beside.lock)
     try:
-        plugin.inspect(Place(url=url, path=path))
+        plugin.inspect(Location(url=url, path=path))
     except OSError as error:
         raise StorageUnavailable(f"the store cannot be read: {error}", url=str(url)) from error
     finally:
@@ -261,7 +261,7 @@ def engine_store_format(
 @contextmanager
 def _held(
     plugin: EnginePlugin[O], url: StorageURL, data_dir: Path | None
-) -> Generator[tuple[Place, str]]:
+) -> Generator[tuple[Location, str]]:
     """A closed store's place, and its URL for messages, while nobody else may open it.
 
     Raises:
@@ -270,10 +270,10 @@ def _held(
     """
     with ExitStack() as held:
         if plugin.layout is Layout.NOWHERE:
-            place, shown = Place(url=url), url.text()
+            place, shown = Location(url=url), url.text()
         else:
             path = _locate(plugin, url, data_dir)
-            place, shown = Place(url=url, path=path), f"{plugin.scheme}://{path}"
+            place, shown = Location(url=url, path=path), f"{plugin.scheme}://{path}"
             beside = _beside(plugin, url, data_dir)
             if not path.exists():
                 raise StorageUnavailable("there is no store", url=shown)
@@ -294,7 +294,7 @@ def _held(
             raise _refusal(error, shown) from error
 
 
-def _require_ours(place: Place, beside: Beside, files: Sequence[str], shown: str) -> None:
+def _require_ours(place: Location, beside: Beside, files: Sequence[str], shown: str) -> None:
     """Leaves somebody else's database alone: to open it would change it, and to make it anew would remove it.
 
     Raises:
@@ -346,7 +346,7 @@ def _remove(path: Path, beside: Beside, files: Sequence[str]) -> None:
     beside.watermark.unlink()
 
 
-def _connect(plugin: EnginePlugin[O], place: Place, options: O, shown: str) -> Engine:
+def _connect(plugin: EnginePlugin[O], place: Location, options: O, shown: str) -> Engine:
     with driver_needed(plugin, shown):
         return plugin.connect(place, options)
 
@@ -402,7 +402,7 @@ def engine_environment(
         undo.callback(close, engine)
         engine.settle()
         watermark: Watermark | None
-        if notes is not None and isinstance(engine, CountsOpenings):
+        if notes is not None and isinstance(engine, Fenced):
             record, watermark = claim_elsewhere(engine, engine, peer, url, notes)
         else:
             path = beside.watermark if beside is not None else None
@@ -418,7 +418,7 @@ def engine_environment(
             released=lambda clean: _release(clean, watermark, lock, untrack),
         )
         if (
-            isinstance(engine, SetsAside)
+            isinstance(engine, SavesCopy)
             and engine.set_aside
             and is_whole(engine, watermark, url=url)
         ):

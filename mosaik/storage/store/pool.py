@@ -18,8 +18,8 @@ from mosaik.storage.contract import (
     Description,
     GroupLog,
     LogIdentity,
-    Mendable,
-    StorageEnvironment,
+    Repairable,
+    Store,
 )
 from mosaik.storage.store.fork_safety import Guard
 
@@ -33,9 +33,7 @@ class _Opened:
 
     __slots__ = ("environment", "options", "peer", "users")
 
-    def __init__(
-        self, environment: StorageEnvironment, options: msgspec.Struct, peer: bytes
-    ) -> None:
+    def __init__(self, environment: Store, options: msgspec.Struct, peer: bytes) -> None:
         self.environment: Final = environment
         self.options: Final = options
         self.peer: Final = peer
@@ -64,7 +62,7 @@ os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_i
 
 
 def share(
-    key: str, options: msgspec.Struct, open_: Callable[[], StorageEnvironment], *, peer: bytes
+    key: str, options: msgspec.Struct, open_: Callable[[], Store], *, peer: bytes
 ) -> SharedEnvironment:
     """A handle of the store with this key, which is opened if this process has not got it open.
 
@@ -103,7 +101,7 @@ def is_open(key: str) -> bool:
         return opened is not None and not _is_over(opened.environment)
 
 
-def _is_over(environment: StorageEnvironment) -> bool:
+def _is_over(environment: Store) -> bool:
     if environment.poisoned is not None or bool(getattr(environment, "closed", False)):
         return True
     check: Callable[[], None] | None = getattr(environment, "check", None)
@@ -163,21 +161,23 @@ class SharedEnvironment:
     def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
         self._usable().verify(log, report)
 
-    def first_damaged(self, identity: LogIdentity, index: int) -> int:
+    def first_corrupt(self, identity: LogIdentity, index: int) -> int:
         shared = self._usable()
-        return shared.first_damaged(identity, index) if isinstance(shared, Mendable) else index
+        return shared.first_corrupt(identity, index) if isinstance(shared, Repairable) else index
 
-    def mend(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
+    def repair(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
         shared = self._usable()
-        return isinstance(shared, Mendable) and shared.mend(identity, entries)
+        return isinstance(shared, Repairable) and shared.repair(identity, entries)
 
-    def lend(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
+    def read_for_repair(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
         shared = self._usable()
-        return shared.lend(identity, first, limit) if isinstance(shared, Mendable) else []
+        return (
+            shared.read_for_repair(identity, first, limit) if isinstance(shared, Repairable) else []
+        )
 
-    def distrust(self, identity: LogIdentity, first: int) -> bool:
+    def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
         shared = self._usable()
-        return isinstance(shared, Mendable) and shared.distrust(identity, first)
+        return isinstance(shared, Repairable) and shared.mark_faulty(identity, first)
 
     def describe(self) -> Description:
         return self.shared.describe()
@@ -197,7 +197,7 @@ class SharedEnvironment:
                 del _table[self._key]
             opened.environment.close()
 
-    def _usable(self) -> StorageEnvironment:
+    def _usable(self) -> Store:
         if self._opened is None:
             raise StorageClosed("the store was closed by this user", url=self.describe().url)
         return self.shared

@@ -11,8 +11,8 @@ from contextlib import suppress
 from itertools import pairwise
 from typing import Any, Final
 
-from mosaik.primitives.entry import Damage, Entry
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.entry import Corruption, Entry
+from mosaik.primitives.hard_state import LogId
 from mosaik.storage.store.format.segments import (
     HEAD_SIZE,
     ReadRows,
@@ -29,7 +29,7 @@ _LAST: Final = (1 << 63) - 1
 
 
 def splice(
-    rows: ReadRows, anchor: Anchor, mark: Anchor, entries: Sequence[Entry[Any]]
+    rows: ReadRows, anchor: LogId, mark: LogId, entries: Sequence[Entry[Any]]
 ) -> list[Row] | None:
     """The rows that put entries back into a log; None when they are not what stood there, or too few.
 
@@ -47,7 +47,7 @@ def splice(
     if first - 1 != anchor.index:
         try:
             before = find(rows, first - 1).entry.checksum
-        except Damage:
+        except Corruption:
             return None
     if entries[0].previous != before:
         return None
@@ -77,7 +77,7 @@ def lay_over(rows: ReadRows, entries: Sequence[Entry[Any]]) -> list[Row]:
     made: list[Row] = []
     starts = [first]
     row, blob, offset = first, b"", 0
-    with suppress(Damage):  # nobody needs what was pruned
+    with suppress(Corruption):  # nobody needs what was pruned
         before = find(rows, first - 1)
         row, blob, offset = before.first, before.blob, before.end
         if offset < len(blob):
@@ -94,7 +94,7 @@ def lay_over(rows: ReadRows, entries: Sequence[Entry[Any]]) -> list[Row]:
     # Should these be the very entries that stood there, what follows begins where they end, whatever is
     # damaged on the way. If they are others, nothing that follows can be read as an entry.
     offset += sum(len(entry.sealed) for entry in entries[max(row, first) - first :])
-    with suppress(Damage):
+    with suppress(Corruption):
         behind = find(rows, last + 1)
         row, blob, offset = behind.first, behind.blob, behind.end - len(behind.entry.sealed)
     rest = rest_of(row, blob, offset, last + 1) if row <= last else None

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from mosaik.primitives.hard_state import Anchor, HardState, SnapshotRef
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.position import IndexRange
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.store.format.metadata import LogRecord
@@ -33,8 +33,8 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     hard_state: HardState
-    anchor: Anchor = Anchor()
-    tail: Anchor = Anchor()
+    last_pruned: LogId = LogId()
+    tail: LogId = LogId()
     tail_time: int = 0
     term_starts: TermStarts = ()
     snapshot: SnapshotRef | None = None
@@ -55,7 +55,7 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
             store=store,
             identity=identity,
             hard_state=self.hard_state,
-            anchor=self.anchor,
+            last_pruned=self.last_pruned,
             term_starts=self.term_starts,
             snapshot=self.snapshot,
             suspect=self.suspect.end if self.suspect else 0,
@@ -69,9 +69,9 @@ def term_at(state: LogState, index: int) -> int | None:
     """The term of an entry, of the anchor, or of index 0; None for any other index."""
     if index == 0:
         return 0
-    if index == state.anchor.index:
-        return state.anchor.term
-    if not state.anchor.index < index <= state.tail.index:
+    if index == state.last_pruned.index:
+        return state.last_pruned.term
+    if not state.last_pruned.index < index <= state.tail.index:
         return None
     position = bisect_right(state.term_starts, (index, _MAX)) - 1
     return state.term_starts[position][1]

@@ -42,11 +42,11 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.ids import short
 from mosaik.storage.backends.sql.rollback import succeeded
 from mosaik.storage.contract import Description, GroupLog, LogIdentity, SyncMode
-from mosaik.storage.engine import Change, CountsOpenings, Engine
+from mosaik.storage.engine import Change, Engine, Fenced
 from mosaik.storage.store.batch import Plan, plan
 from mosaik.storage.store.catalog import Records, noted
 from mosaik.storage.store.fork_safety import Guard, close
@@ -109,7 +109,7 @@ class HeldEngine:
     @property
     def is_elsewhere(self) -> bool:
         """Whether it may be lost without notice, so that it has to be looked after; see `check`."""
-        return isinstance(self._engine, CountsOpenings)
+        return isinstance(self._engine, Fenced)
 
     def check(self) -> None:
         """Makes sure that the store is still this opening's, which ends otherwise.
@@ -119,7 +119,7 @@ class HeldEngine:
         """
         with self._lock, self._mapped():
             engine = self._usable()
-            if isinstance(engine, CountsOpenings):
+            if isinstance(engine, Fenced):
                 try:
                     engine.check()
                 except StorageLocked as error:
@@ -231,7 +231,7 @@ C = TypeVar("C")
 
 
 class EngineEnvironment(HeldEngine):
-    """Implements `StorageEnvironment` over an engine that is open and settled.
+    """Implements `Store` over an engine that is open and settled.
 
     Args:
         engine: what this now owns.
@@ -285,36 +285,36 @@ class EngineEnvironment(HeldEngine):
             slot.released = False
             return EngineLog(self, slot, decode)
 
-    def first_damaged(self, identity: LogIdentity, index: int) -> int:
+    def first_corrupt(self, identity: LogIdentity, index: int) -> int:
         with self._lock, self._mapped():
             self._usable()
             check_identity(identity, self._record, self.url)
-            return self._records.first_damaged(bytes(identity.group), index)
+            return self._records.first_corrupt(bytes(identity.group), index)
 
-    def mend(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
+    def repair(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
         with self._lock:
             engine = self._usable()
             check_identity(identity, self._record, self.url)
             with self._mapped():
-                change = self._records.mend(bytes(identity.group), entries)
+                change = self._records.repair(bytes(identity.group), entries)
             if change is not None:
                 self._transact(engine, [change])
             return change is not None
 
-    def lend(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
+    def read_for_repair(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
         with self._lock, self._mapped():
             self._usable()
             check_identity(identity, self._record, self.url)
-            return self._records.lend(bytes(identity.group), first, limit)
+            return self._records.read_for_repair(bytes(identity.group), first, limit)
 
-    def distrust(self, identity: LogIdentity, first: int) -> bool:
+    def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
         with self._lock:
             engine, group = self._usable(), bytes(identity.group)
             check_identity(identity, self._record, self.url)
             with self._mapped():
-                if first <= self._records.get(group).anchor.index:
+                if first <= self._records.get(group).last_pruned.index:
                     return True  # pruned since it was read: nobody misses it
-                if (found := self._records.distrust(group, first)) is None:
+                if (found := self._records.mark_faulty(group, first)) is None:
                     return False
             record, state = found
             self._transact(engine, [Change(log=group, meta=log_record.encode(record))])
@@ -323,7 +323,7 @@ class EngineEnvironment(HeldEngine):
             return True
 
     def trust(self, group: bytes) -> bool:
-        """Ends what `distrust` began, if all that lies there can be read again by now.
+        """Ends what `mark_faulty` began, if all that lies there can be read again by now.
 
         Returns:
             Whether there was anything to end, and it could be.
@@ -449,7 +449,7 @@ class EngineEnvironment(HeldEngine):
             engine = self._unopened(group)
             record = self._records.get(group)
             state, rows = self._records.state(record), self._records.rows(group)
-            if state.tail != Anchor(entry.term, entry.index - 1, entry.previous):
+            if state.tail != LogId(entry.term, entry.index - 1, entry.previous):
                 raise StorageMismatch("the log ends elsewhere by now", url=self.url)
             batch: WriteBatch[Any] = WriteBatch(truncate_from=entry.index, entries=[entry])
             state, whose = replace(state, hard_state=hard_state), record.identity
@@ -516,7 +516,7 @@ class EngineEnvironment(HeldEngine):
 
     def _succeeded(self, engine: Engine, group: bytes) -> tuple[bytes, StoreRecord]:
         """The store that the record of a log which is begun anew names, and this store's own record then."""
-        if self._watermark is None and isinstance(engine, CountsOpenings):
+        if self._watermark is None and isinstance(engine, Fenced):
             return succeeded(engine, self._record, group, self.url)
         return self._record.store, self._record
 

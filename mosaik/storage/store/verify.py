@@ -1,6 +1,6 @@
 """What is wrong with a log: every bad entry by name, not the first only.
 
-`StorageEnvironment.verify` stops at the first damage, which is all that a node needs to know. Whoever has to
+`Store.verify` stops at the first damage, which is all that a node needs to know. Whoever has to
 decide what to do about it wants to see all of it, so this goes on behind each bad entry, and looks at a log
 that a node could not even open because it ends before what was acknowledged.
 
@@ -16,7 +16,7 @@ import msgspec
 
 from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 from mosaik.storage.contract import GroupLog
 from mosaik.storage.store.log import Look
 
@@ -72,7 +72,7 @@ def find_damage_in_look(look: Look, report: Report | None = None) -> Iterator[Fi
         # Each of these was acknowledged, so each is asked for by its name.
         log.slot.state = msgspec.structs.replace(log.slot.state, tail=mark._replace(index=last))
     yield from _joined(_walk(log, last, good, report))
-    if log.anchor.index < mark.index and _is_other(log, mark):
+    if log.last_pruned.index < mark.index and _is_other(log, mark):
         yield Finding(mark.index, mark.index, "it is not the entry that was acknowledged")
     if suspect is not None and suspect.end > last:
         yield _suspect(last + 1, suspect.end)
@@ -83,7 +83,7 @@ def _suspect(first: int, last: int) -> Finding:
     return Finding(first, last, reason, suspect=True)
 
 
-def _is_other(log: GroupLog[Any], mark: Anchor) -> bool:
+def _is_other(log: GroupLog[Any], mark: LogId) -> bool:
     try:
         entry = log.get(mark.index)
     except (CorruptEntry, StorageUnavailable):
@@ -94,8 +94,8 @@ def _is_other(log: GroupLog[Any], mark: Anchor) -> bool:
 def _walk(log: GroupLog[Any], last: int, recorded: int, report: Report | None) -> Iterator[Finding]:
     """Every bad entry up to ``last``, one by one; up to ``recorded`` the log's record knows their terms."""
     # What the next entry must continue; None behind a bad one, where nobody can tell.
-    before: Anchor | None = log.anchor
-    for found in read_past_damage(log, log.anchor.index + 1, last):
+    before: LogId | None = log.last_pruned
+    for found in read_past_damage(log, log.last_pruned.index + 1, last):
         if isinstance(found, Finding):
             yield found
             reached, before = found.last, None
@@ -125,8 +125,8 @@ def read_past_damage(
         first = (found.last if isinstance(found, Finding) else found[-1].index) + 1
 
 
-def _end_of(entry: Entry[Any]) -> Anchor:
-    return Anchor(entry.term, entry.index, entry.checksum)
+def _end_of(entry: Entry[Any]) -> LogId:
+    return LogId(entry.term, entry.index, entry.checksum)
 
 
 def _good_run(log: GroupLog[Any], first: int, last: int) -> list[Entry[Any]] | Finding:
@@ -175,8 +175,8 @@ def _joined(findings: Iterator[Finding]) -> Iterator[Finding]:
 
 
 def verify(log: GroupLog[Any], url: str, report: Callable[[int], None] | None = None) -> None:
-    """See `StorageEnvironment.verify`. Works for any `GroupLog`."""
-    before = log.anchor
+    """See `Store.verify`. Works for any `GroupLog`."""
+    before = log.last_pruned
     index, end = before.index + 1, log.tail
     while index <= end.index:
         entries = log.get_range(index, end.index, limit=_CHUNK)

@@ -18,7 +18,7 @@ from typing import Annotated, Final
 import msgspec
 
 from mosaik.errors import CorruptEntry, InvalidBatch, StorageFull
-from mosaik.storage import StorageEnvironment
+from mosaik.storage import Store
 from mosaik.storage.url import Seconds, Size
 from mosaik.testing.faults.wrapped import Batches, WrappedEnvironment, Wrapper
 
@@ -60,7 +60,7 @@ class FaultyOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class FaultyEnvironment(WrappedEnvironment):
     """Fails at chosen commits. What the store behind refuses by itself is not counted."""
 
-    def __init__(self, inner: StorageEnvironment, options: FaultyOptions) -> None:
+    def __init__(self, inner: Store, options: FaultyOptions) -> None:
         super().__init__("faulty", inner)
         self._at = {name: at for name, at in msgspec.structs.asdict(options).items() if at}
         self._commits = 0
@@ -113,7 +113,7 @@ class SlowOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class SlowEnvironment(WrappedEnvironment):
     """Takes its time over each commit, on the writer thread."""
 
-    def __init__(self, inner: StorageEnvironment, options: SlowOptions) -> None:
+    def __init__(self, inner: Store, options: SlowOptions) -> None:
         super().__init__("slow", inner)
         self._delay = options.delay
 
@@ -137,7 +137,7 @@ class FullEnvironment(WrappedEnvironment):
     """Has room for so many sealed bytes, counted since it was opened. From the first commit that does not
     fit it refuses every one, until it is closed; pruning gives nothing back."""
 
-    def __init__(self, inner: StorageEnvironment, options: FullOptions) -> None:
+    def __init__(self, inner: Store, options: FullOptions) -> None:
         super().__init__("full", inner)
         self._left = int(options.after)
         self._full = False

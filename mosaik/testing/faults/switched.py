@@ -18,7 +18,7 @@ from typing import Annotated, Final
 import msgspec
 
 from mosaik.errors import ConfigError, StorageFull
-from mosaik.storage import StorageEnvironment
+from mosaik.storage import Store
 from mosaik.testing.faults.wrapped import Batches, WrappedEnvironment, Wrapper
 
 __all__ = [
@@ -95,7 +95,7 @@ class SwitchedOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class SwitchedEnvironment(WrappedEnvironment):
     """Does what is ordered."""
 
-    def __init__(self, inner: StorageEnvironment, data_dir: Path) -> None:
+    def __init__(self, inner: Store, data_dir: Path) -> None:
         super().__init__("switched", inner)
         self._data_dir = data_dir
 
@@ -118,7 +118,7 @@ class SwitchedEnvironment(WrappedEnvironment):
 class _Switched(Wrapper[SwitchedOptions]):
     def connect(
         self,
-        inner: StorageEnvironment,
+        inner: Store,
         options: SwitchedOptions,
         opened: ExitStack,
         *,

@@ -24,16 +24,16 @@ import msgspec
 
 from mosaik.errors import ConfigError, CorruptEntry, MosaikError, StoragePoisoned
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.ids import short
 from mosaik.primitives.position import Cursor, IndexRange
 from mosaik.storage import (
     Description,
     GroupLog,
     LogIdentity,
-    Mendable,
-    StorageEnvironment,
+    Repairable,
     StorageURL,
+    Store,
     SyncMode,
 )
 from mosaik.storage.registry import open_storage
@@ -117,7 +117,7 @@ class TeeStorage(WrappedStorage[C], Generic[C]):
     def compare_state(self) -> None:
         """Compares what is known of the log without reading it."""
         self._both("hard_state", lambda log: self._normal(log.hard_state))
-        self._both("anchor", lambda log: log.anchor)
+        self._both("last_pruned", lambda log: log.last_pruned)
         self._both("tail", lambda log: log.tail)
         self._both("term_starts", lambda log: list(log.term_starts))
         self._both("snapshot", lambda log: log.snapshot)
@@ -146,7 +146,7 @@ class TeeEnvironment(WrappedEnvironment):
         second: the one that it is compared with.
     """
 
-    def __init__(self, inner: StorageEnvironment, second: StorageEnvironment) -> None:
+    def __init__(self, inner: Store, second: Store) -> None:
         super().__init__("tee", inner)
         self.second: Final = second
         # Between the two answers to one question nothing may be written.
@@ -169,7 +169,7 @@ class TeeEnvironment(WrappedEnvironment):
     ) -> GroupLog[Any]:
         opened: list[GroupLog[Any]] = []
 
-        def open_in(environment: StorageEnvironment) -> None:
+        def open_in(environment: Store) -> None:
             opened.append(
                 environment.log(identity) if decode is None else environment.log(identity, decode)
             )
@@ -182,45 +182,45 @@ class TeeEnvironment(WrappedEnvironment):
             log.compare_state()
         return log
 
-    def first_damaged(self, identity: LogIdentity, index: int) -> int:
-        def first(environment: StorageEnvironment) -> int:
-            if not isinstance(environment, Mendable):
+    def first_corrupt(self, identity: LogIdentity, index: int) -> int:
+        def first(environment: Store) -> int:
+            if not isinstance(environment, Repairable):
                 return index
-            return environment.first_damaged(identity, index)
+            return environment.first_corrupt(identity, index)
 
         with self._lock:
             return min(first(self.inner), first(self.second))
 
-    def mend(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
-        def mend(environment: StorageEnvironment) -> bool:
-            return isinstance(environment, Mendable) and environment.mend(identity, entries)
+    def repair(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
+        def repair(environment: Store) -> bool:
+            return isinstance(environment, Repairable) and environment.repair(identity, entries)
 
         with self._lock:  # one of them may be whole
-            return any([mend(self.inner), mend(self.second)])
+            return any([repair(self.inner), repair(self.second)])
 
-    def lend(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
-        def lend(environment: StorageEnvironment) -> list[Entry[Any]]:
-            if not isinstance(environment, Mendable):
+    def read_for_repair(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
+        def read_for_repair(environment: Store) -> list[Entry[Any]]:
+            if not isinstance(environment, Repairable):
                 return []
-            return environment.lend(identity, first, limit)
+            return environment.read_for_repair(identity, first, limit)
 
         with self._lock:  # one of them may be whole
-            return max(lend(self.inner), lend(self.second), key=len)
+            return max(read_for_repair(self.inner), read_for_repair(self.second), key=len)
 
-    def distrust(self, identity: LogIdentity, first: int) -> bool:
-        def distrust(environment: StorageEnvironment) -> bool:
-            return isinstance(environment, Mendable) and environment.distrust(identity, first)
+    def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
+        def mark_faulty(environment: Store) -> bool:
+            return isinstance(environment, Repairable) and environment.mark_faulty(identity, first)
 
         with self._lock:
             return self.compare(
                 identity.group,
                 f"distrust({first})",
-                lambda: distrust(self.inner),
-                lambda: distrust(self.second),
+                lambda: mark_faulty(self.inner),
+                lambda: mark_faulty(self.second),
             )
 
     def logs(self) -> list[LogIdentity]:
-        def listed(environment: StorageEnvironment) -> list[LogIdentity]:
+        def listed(environment: Store) -> list[LogIdentity]:
             return sorted(environment.logs(), key=lambda each: each.group)
 
         return self.compare(b"", "logs()", lambda: listed(self.inner), lambda: listed(self.second))
@@ -345,7 +345,7 @@ def _first_difference(one: object, other: object) -> int:
     for answer in (one, other):
         if isinstance(answer, _Raised):
             return _index_of(answer.error)
-    if isinstance(one, Anchor) and isinstance(other, Anchor):
+    if isinstance(one, LogId) and isinstance(other, LogId):
         return min(one.index, other.index) + (one.index != other.index)
     if isinstance(one, list) and isinstance(other, list):
         pairs = zip_longest(cast("list[object]", one), cast("list[object]", other))
@@ -374,7 +374,7 @@ class _Tee(Wrapper[TeeOptions]):
 
     def connect(
         self,
-        inner: StorageEnvironment,
+        inner: Store,
         options: TeeOptions,
         opened: ExitStack,
         *,

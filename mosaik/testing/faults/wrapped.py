@@ -16,15 +16,15 @@ import msgspec
 
 from mosaik.errors import InvalidBatch, StorageClosed, StoragePoisoned
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import Anchor, HardState, SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.position import Cursor, IndexRange
 from mosaik.storage import (
     Capability,
     Description,
     GroupLog,
     LogIdentity,
-    Mendable,
-    StorageEnvironment,
+    Repairable,
+    Store,
 )
 from mosaik.storage.plugin import API_VERSION
 from mosaik.storage.registry import examine_storage, open_storage
@@ -36,7 +36,7 @@ __all__ = ["Batches", "WrappedEnvironment", "WrappedStorage", "Wrapper"]
 C = TypeVar("C")
 O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
 
-#: What `StorageEnvironment.commit` is given.
+#: What `Store.commit` is given.
 Batches = Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]
 
 
@@ -64,11 +64,11 @@ class WrappedStorage(Generic[C]):
         return self.inner.hard_state
 
     @property
-    def anchor(self) -> Anchor:
-        return self.inner.anchor
+    def last_pruned(self) -> LogId:
+        return self.inner.last_pruned
 
     @property
-    def tail(self) -> Anchor:
+    def tail(self) -> LogId:
         return self.inner.tail
 
     @property
@@ -116,7 +116,7 @@ class WrappedStorage(Generic[C]):
     def prune_prefix(self, up_to: int) -> None:
         self.write(WriteBatch(prune_to=up_to))
 
-    def reset_to(self, anchor: Anchor) -> None:
+    def reset_to(self, anchor: LogId) -> None:
         self.write(WriteBatch(reset_to=anchor))
 
     def retire(self) -> None:
@@ -128,7 +128,7 @@ class WrappedStorage(Generic[C]):
 
 
 class WrappedEnvironment:
-    """Implements `StorageEnvironment` over another one.
+    """Implements `Store` over another one.
 
     A subclass overrides `write`, and calls `poison` where a disk would fail.
 
@@ -137,7 +137,7 @@ class WrappedEnvironment:
         inner: what it stands in front of, and closes.
     """
 
-    def __init__(self, scheme: str, inner: StorageEnvironment) -> None:
+    def __init__(self, scheme: str, inner: Store) -> None:
         self.scheme: Final = scheme
         self.inner: Final = inner
         self._poison: BaseException | None = None
@@ -180,23 +180,25 @@ class WrappedEnvironment:
         self.usable()
         self.inner.verify(self.behind(log), report)
 
-    def first_damaged(self, identity: LogIdentity, index: int) -> int:
+    def first_corrupt(self, identity: LogIdentity, index: int) -> int:
         self.usable()
         inner = self.inner
-        return inner.first_damaged(identity, index) if isinstance(inner, Mendable) else index
+        return inner.first_corrupt(identity, index) if isinstance(inner, Repairable) else index
 
-    def mend(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
+    def repair(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
         self.usable()
-        return isinstance(self.inner, Mendable) and self.inner.mend(identity, entries)
+        return isinstance(self.inner, Repairable) and self.inner.repair(identity, entries)
 
-    def lend(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
+    def read_for_repair(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
         self.usable()
         inner = self.inner
-        return inner.lend(identity, first, limit) if isinstance(inner, Mendable) else []
+        return (
+            inner.read_for_repair(identity, first, limit) if isinstance(inner, Repairable) else []
+        )
 
-    def distrust(self, identity: LogIdentity, first: int) -> bool:
+    def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
         self.usable()
-        return isinstance(self.inner, Mendable) and self.inner.distrust(identity, first)
+        return isinstance(self.inner, Repairable) and self.inner.mark_faulty(identity, first)
 
     def describe(self) -> Description:
         inner = self.inner.describe()
@@ -273,15 +275,13 @@ class Wrapper(Generic[O]):
         self,
         scheme: str,
         options: type[O],
-        wrap: Callable[[StorageEnvironment, O], WrappedEnvironment] | None = None,
+        wrap: Callable[[Store, O], WrappedEnvironment] | None = None,
     ) -> None:
         self.scheme: Final = scheme
         self.options: Final = options
         self._wrap = wrap
 
-    def open(
-        self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes
-    ) -> StorageEnvironment:
+    def open(self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes) -> Store:
         """Opens the store behind and stands in front of it; two openings in one process share both."""
         with ExitStack() as opened:
             inner = open_storage(url, peer=peer, data_dir=data_dir)
@@ -294,7 +294,7 @@ class Wrapper(Generic[O]):
 
     def connect(
         self,
-        inner: StorageEnvironment,
+        inner: Store,
         options: O,
         opened: ExitStack,
         *,

@@ -34,7 +34,7 @@ from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.groups.config import Observer
 from mosaik.primitives.ids import Digest
 from mosaik.storage import writer
-from mosaik.storage.contract import StorageEnvironment
+from mosaik.storage.contract import Store
 from mosaik.testing.simulation.checks import Ledger, Property, Violation, monitor
 from mosaik.testing.simulation.checks.convergence import settle
 from mosaik.testing.simulation.checks.pending_calls import Waiting
@@ -77,7 +77,7 @@ class _ObservedCore(Consensus):
         self._node: Final = node
         node.core = self
         node.incarnation += 1
-        node.history, node.commit = node.store.hard_state.history, 0
+        node.cluster_id, node.commit = node.store.hard_state.cluster_id, 0
         self._shown = self.view
 
     def step(self, inputs: Sequence[Input], now: float, wall_ms: int) -> Effects:
@@ -275,9 +275,11 @@ class Simulation:
         Nor do several who come when there is one: `docs/membership.md` promises one history to those who
         started before it was founded.
         """
-        held = {node.disk.contents.hard_state.history for node in self.nodes if node.disk.contents}
+        held = {
+            node.disk.contents.hard_state.cluster_id for node in self.nodes if node.disk.contents
+        }
         there = any(
-            self.ledger.histories[each].founded for each in held & self.ledger.histories.keys()
+            self.ledger.histories[each].bootstrapped for each in held & self.ledger.histories.keys()
         )
         expect = _NOBODY if there else self.scenario.initial_voters
         changed = msgspec.structs.replace(
@@ -308,7 +310,7 @@ class Simulation:
         leading = [node for node in self.running() if node.leading]
         return self.chance.choice(leading) if leading else None
 
-    def open_storage(self, url: str, **_: Any) -> StorageEnvironment:
+    def open_storage(self, url: str, **_: Any) -> Store:
         """Opens a node's store, for the process that runs on it."""
         name = url.removeprefix("sim://")
         return next(node for node in self.nodes if node.name == name).open_store()
@@ -317,7 +319,7 @@ class Simulation:
         """What a file holds is durable from now on."""
         self.durable[descriptor] = os.pread(descriptor, os.fstat(descriptor).st_size, 0)
 
-    def forget_worker(self, environment: StorageEnvironment) -> None:
+    def forget_worker(self, environment: Store) -> None:
         """The process of a worker is gone."""
         writer.workers.pop(id(environment), None)
 

@@ -14,8 +14,8 @@ from weakref import WeakKeyDictionary
 import msgspec
 
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import Anchor, HardState
-from mosaik.storage import GroupLog, LogIdentity, StorageEnvironment
+from mosaik.primitives.hard_state import HardState, LogId
+from mosaik.storage import GroupLog, LogIdentity, Store
 from mosaik.testing.storage.subject import PEER, Subject
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def identity(name: str = "group", *, peer: bytes = PEER, **parts: str) -> LogIde
 
 
 def entries(
-    count: int, after: Anchor | None = None, *, term: int = 1, size: int = 16, tag: str = ""
+    count: int, after: LogId | None = None, *, term: int = 1, size: int = 16, tag: str = ""
 ) -> list[Entry[Any]]:
     """So many entries that continue a log which ends at ``after``; the same arguments, the same bytes.
 
@@ -45,7 +45,7 @@ def entries(
         size: bytes of each payload, at least.
         tag: begins each payload, and tells entries of one term and index apart.
     """
-    start = after or Anchor()
+    start = after or LogId()
     made: list[Entry[Any]] = []
     previous = start.checksum
     for index in range(start.index + 1, start.index + count + 1):
@@ -96,11 +96,11 @@ class Ground:
         self._scratch = tempfile.TemporaryDirectory(prefix="mosaik-kit-", dir=under)
         self.place = Path(self._scratch.name).resolve() / "place"
         self.place.mkdir(mode=0o700)
-        self._opened: list[StorageEnvironment] = []
+        self._opened: list[Store] = []
         self._stack = contextlib.ExitStack()
         self._stack.callback(self.close)
 
-    def open(self, place: Path | None = None, *, peer: bytes = PEER) -> StorageEnvironment:
+    def open(self, place: Path | None = None, *, peer: bytes = PEER) -> Store:
         """Opens the store of this trial, or of another place; closed at the end if it is open then."""
         environment = self.subject.open(place or self.place, peer=peer)
         self._opened.append(environment)

@@ -9,7 +9,7 @@ from hashlib import blake2s
 from pathlib import Path
 from typing import Any, Final, Self
 
-from mosaik.storage import Description, Storage, StorageEnvironment, open_storage
+from mosaik.storage import Description, Storage, Store, open_storage
 from mosaik.storage.backends.user.plugin import class_url
 
 __all__ = ["PEER", "Subject", "data_dir"]
@@ -61,7 +61,7 @@ class Subject:
         """The template, without a password."""
         return _PASSWORD.sub(r"\1***@", self.template)
 
-    def open(self, place: Path, *, peer: bytes = PEER, query: str = "") -> StorageEnvironment:
+    def open(self, place: Path, *, peer: bytes = PEER, query: str = "") -> Store:
         """Opens the store of this place, making it the first time."""
         url = self.url(place, query)
         return open_storage(url, peer=peer, data_dir=data_dir(url, place))

@@ -18,9 +18,9 @@ import msgspec
 
 from mosaik.errors import StorageError
 from mosaik.primitives.entry import Entry, join_sealed, unseal
-from mosaik.primitives.hard_state import Anchor, WriteBatch
+from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.membership import Replica
-from mosaik.storage import GroupLog, StorageEnvironment
+from mosaik.storage import GroupLog, Store
 from mosaik.testing.storage.context import entries, identity
 
 __all__ = [
@@ -54,20 +54,20 @@ class LogView(NamedTuple):
 
     term: int = 0
     voted_for: bytes = b""
-    anchor: Anchor = Anchor()
+    last_pruned: LogId = LogId()
     entries: tuple[Entry[Any], ...] = ()
 
     @property
-    def tail(self) -> Anchor:
+    def tail(self) -> LogId:
         """Where the log ends."""
         if not self.entries:
-            return self.anchor
+            return self.last_pruned
         last = self.entries[-1]
-        return Anchor(last.term, last.index, last.checksum)
+        return LogId(last.term, last.index, last.checksum)
 
     def __str__(self) -> str:
         vote = self.voted_for[:4].decode("ascii", "replace") if self.voted_for else "nobody"
-        return f"{self.anchor.index}..{self.tail.index} in term {self.term}, vote for {vote}"
+        return f"{self.last_pruned.index}..{self.tail.index} in term {self.term}, vote for {vote}"
 
 
 #: What all logs show.
@@ -78,7 +78,7 @@ class Part(NamedTuple):
     """One log's part of a step: a batch, without what only the opened log knows."""
 
     vote: bytes = b""
-    reset_to: Anchor | None = None
+    reset_to: LogId | None = None
     truncate_from: int | None = None
     entries: tuple[Entry[Any], ...] = ()
     prune_to: int | None = None
@@ -110,7 +110,7 @@ class Part(NamedTuple):
         held += self.entries
         if self.prune_to is not None:
             anchor = LogView(
-                anchor=anchor, entries=tuple(e for e in held if e.index <= self.prune_to)
+                last_pruned=anchor, entries=tuple(e for e in held if e.index <= self.prune_to)
             ).tail
             held = tuple(entry for entry in held if entry.index > self.prune_to)
         return LogView(term, vote, anchor, held)
@@ -131,7 +131,7 @@ def decode_part(text: str) -> Part:
 
 class _WirePart(msgspec.Struct, frozen=True):
     vote: bytes
-    reset_to: Anchor | None
+    reset_to: LogId | None
     truncate_from: int | None
     entries: tuple[bytes, ...]
     prune_to: int | None
@@ -140,7 +140,9 @@ class _WirePart(msgspec.Struct, frozen=True):
 def fingerprint(view: LogView) -> str:
     """A short text that differs when anything does that a log shows; begins with what people ask first."""
     content = join_sealed(view.entries) + repr(view[:3]).encode()
-    return f"{view.anchor.index}-{view.tail.index}:{blake2s(content, digest_size=8).hexdigest()}"
+    return (
+        f"{view.last_pruned.index}-{view.tail.index}:{blake2s(content, digest_size=8).hexdigest()}"
+    )
 
 
 #: One commit: a part for each log that takes part in it.
@@ -179,9 +181,7 @@ class History:
             self._states.append(tuple(after))
         return self._states[number]
 
-    def commit(
-        self, environment: StorageEnvironment, logs: list[GroupLog[Any]], number: int
-    ) -> None:
+    def commit(self, environment: Store, logs: list[GroupLog[Any]], number: int) -> None:
         """Writes step ``number``; the logs must be as the step before left them."""
         step = self.step(number)
         environment.commit([(logs[at], part.batch(logs[at])) for at, part in step.items()])
@@ -213,13 +213,13 @@ class History:
         return vote._replace(entries=self._run(vote.applied(view)))
 
     def cut(self, view: LogView) -> Part:
-        first = view.anchor.index + 1
+        first = view.last_pruned.index + 1
         return Part(
             truncate_from=self._rng.randint(max(first, view.tail.index - 3), view.tail.index)
         )
 
     def reset(self, _view: LogView) -> Part:
-        return Part(reset_to=Anchor())
+        return Part(reset_to=LogId())
 
     def replace(self, view: LogView) -> Part:
         """Another leader's entries take the place of the last ones, and its term comes with them."""
@@ -227,7 +227,9 @@ class History:
         return part._replace(entries=self._run(part.applied(view)))
 
     def prune(self, view: LogView) -> Part:
-        first = view.anchor.index + 1  # goes always, as a step that changes nothing writes nothing
+        first = (
+            view.last_pruned.index + 1
+        )  # goes always, as a step that changes nothing writes nothing
         return Part(prune_to=max(first, view.tail.index - _KEPT))
 
 
@@ -291,7 +293,7 @@ class Contradiction(Exception):
     """A log tells two things about itself."""
 
 
-def read(open_: Callable[[], StorageEnvironment], history: History, limit: int) -> Reading:
+def read(open_: Callable[[], Store], history: History, limit: int) -> Reading:
     """Opens the store and tells which step's state it holds, up to ``limit``."""
     try:
         environment = open_()
@@ -347,7 +349,7 @@ def look(log: GroupLog[Any]) -> LogView:
         Contradiction: one way tells something else than another.
         CorruptEntry: an entry is damaged.
     """
-    anchor, tail, hard = log.anchor, log.tail, log.hard_state
+    anchor, tail, hard = log.last_pruned, log.tail, log.hard_state
     held = tuple(log.get_range(0, _ALL))
     view = LogView(hard.term, hard.voted_for.peer if hard.voted_for else b"", anchor, held)
     if [entry.index for entry in held] != list(range(anchor.index + 1, tail.index + 1)):

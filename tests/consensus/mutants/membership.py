@@ -12,11 +12,11 @@ from mosaik.consensus.effects import Accepted
 from mosaik.consensus.inputs import Submit
 from mosaik.consensus.membership import bootstrap as genesis
 from mosaik.consensus.membership import durability
-from mosaik.consensus.membership import incarnation as lives
+from mosaik.consensus.membership import incarnation as incarnations
 from mosaik.consensus.membership import merge as histories
 from mosaik.consensus.messages import (
     ClientClass,
-    HistoryInfo,
+    ClusterInfo,
     Propose,
     ProposeReply,
     ProposeVerdict,
@@ -60,9 +60,9 @@ def _accepts_again(patch: pytest.MonkeyPatch) -> None:
         attempt = message.attempt
         undecided = core.attempt is not None and core.log.last_index == 1
         named = core.me in attempt.founders.voters
-        if undecided and named and core.history != attempt.history:
+        if undecided and named and core.cluster_id != attempt.cluster_id:
             genesis.accept(core, attempt)
-            core.send(sender, ProposeReply(attempt.history, ProposeVerdict.ACCEPTED))
+            core.send(sender, ProposeReply(attempt.cluster_id, ProposeVerdict.ACCEPTED))
         else:
             before(core, sender, message)
 
@@ -159,7 +159,7 @@ def founds_with_a_majority(patch: pytest.MonkeyPatch) -> None:
 def giving_up_is_answered_but_not_recorded(patch: pytest.MonkeyPatch) -> None:
     def on_propose(core: Core, sender: Replica, message: Propose) -> None:
         if message.giving_up and core.pristine:
-            core.send(sender, ProposeReply(message.attempt.history, ProposeVerdict.DEAD))
+            core.send(sender, ProposeReply(message.attempt.cluster_id, ProposeVerdict.DEAD))
         else:
             before(core, sender, message)
 
@@ -171,8 +171,8 @@ def giving_up_is_answered_but_not_recorded(patch: pytest.MonkeyPatch) -> None:
 @mutant(Property.LAWFUL_END, scenario=GENESIS)
 def an_accepted_attempt_is_given_up_by_a_timer(patch: pytest.MonkeyPatch) -> None:
     def push(core: Core) -> None:
-        if core.now >= core.attempt_since + core.parameters.genesis_timeout:
-            lives.end_life(core)
+        if core.now >= core.attempt_since + core.parameters.bootstrap_timeout:
+            incarnations.end_incarnation(core)
         else:
             before(core)
 
@@ -183,8 +183,8 @@ def an_accepted_attempt_is_given_up_by_a_timer(patch: pytest.MonkeyPatch) -> Non
 @mutant(Property.LAWFUL_END, scenario=GENESIS)
 def an_attempt_is_left_before_its_dissolve_commits(patch: pytest.MonkeyPatch) -> None:
     def apply_dissolve(core: Core) -> None:
-        if core.fenced and core.history:
-            lives.end_life(core, b"")
+        if core.fenced and core.cluster_id:
+            incarnations.end_incarnation(core, b"")
 
     patch.setattr(histories, "apply_dissolve", apply_dissolve)
 
@@ -203,7 +203,7 @@ def _wiped_keeps_id(patch: pytest.MonkeyPatch) -> None:
 @mutant(
     Property.ONE_HISTORY,
     Property.ONE_VOTE,
-    Property.LIFE_FORWARD,
+    Property.INCARNATION_INCREASES,
     Property.LAWFUL_END,  # what it says in its next life is taken for a proof
     scenario=GENESIS,
 )
@@ -217,7 +217,7 @@ def a_wiped_store_keeps_its_id_in_genesis(patch: pytest.MonkeyPatch) -> None:
     Property.LEADER_COMPLETENESS,
     Property.S3_SHARED_STORE,
     scenario=replace(CHURN, faults={"wipe": 3, "isolate leader": 3, "crash leader": 2}),
-    ignoring=(Property.ONE_HISTORY, Property.LAWFUL_END, Property.LIFE_FORWARD),
+    ignoring=(Property.ONE_HISTORY, Property.LAWFUL_END, Property.INCARNATION_INCREASES),
 )
 def a_wiped_store_keeps_its_id_in_raft(patch: pytest.MonkeyPatch) -> None:
     _wiped_keeps_id(patch)
@@ -241,17 +241,17 @@ def a_command_is_appended_after_dissolve(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(Property.S4_DISSOLVED, scenario=MEETING_UNDER_LOAD)
 def dissolve_over_an_uncommitted_command(patch: pytest.MonkeyPatch) -> None:
-    def must_yield(core: Core, info: HistoryInfo) -> bool:
+    def must_yield(core: Core, info: ClusterInfo) -> bool:
         if core.fenced or core.client_class is ClientClass.SOME:
             return False
-        return info.client is ClientClass.SOME or info.history < core.history
+        return info.client is ClientClass.SOME or info.cluster_id < core.cluster_id
 
     patch.setattr(histories, "must_yield", must_yield)
 
 
 @mutant(Property.S4_CYCLE, scenario=MEETING)
 def dissolve_in_any_direction(patch: pytest.MonkeyPatch) -> None:
-    def must_yield(core: Core, info: HistoryInfo) -> bool:
+    def must_yield(core: Core, info: ClusterInfo) -> bool:
         return not core.fenced and core.client_class is ClientClass.NONE
 
     patch.setattr(histories, "must_yield", must_yield)
@@ -263,8 +263,8 @@ def an_erased_store_keeps_its_life(patch: pytest.MonkeyPatch) -> None:
         del reborn
         before(core, core.me)
 
-    before = lives._erase
-    patch.setattr(lives, "_erase", erase)
+    before = incarnations._erase
+    patch.setattr(incarnations, "_erase", erase)
 
 
 # -- durable and volatile groups --------------------------------------------------------------------

@@ -25,7 +25,7 @@ from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.outbox import Context, Outbox
 from mosaik.consensus.state.quorum import Outcome, committed_index
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import Anchor, HardState
+from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.membership import Replica
 from tests.consensus.mutants.registry import mutant, nothing
 from tests.consensus.mutants.scenarios import (
@@ -204,7 +204,7 @@ def the_old_configuration_decides(patch: pytest.MonkeyPatch) -> None:
 def a_late_message_truncates_below_the_commit(patch: pytest.MonkeyPatch) -> None:
     """Whatever follows the entries of a message is cut, although nothing of it differs."""
 
-    def accept_entries(core: Core, previous: Anchor, entries: list[Entry[Any]]) -> bool:
+    def accept_entries(core: Core, previous: LogId, entries: list[Entry[Any]]) -> bool:
         if previous.index < core.log.last_index:
             commit, core.commit = core.commit, min(core.commit, previous.index)
             core.truncate(previous.index + 1, previous)
@@ -222,7 +222,7 @@ def a_leader_drops_what_it_did_not_commit(patch: pytest.MonkeyPatch) -> None:
         last = core.log.entry(core.log.last_index)
         before = core.log.entry(core.log.last_index - 1)
         if due and last is not None and before is not None and last.index > core.commit + 1:
-            core.truncate(last.index, Anchor(before.term, before.index, before.checksum))
+            core.truncate(last.index, LogId(before.term, before.index, before.checksum))
         beat(core)
 
     beat = replication.heartbeat
@@ -231,7 +231,7 @@ def a_leader_drops_what_it_did_not_commit(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(Property.STATE_MACHINE_SAFETY, Property.NO_BUG_REPORTED)
 def entries_are_taken_without_looking_where_they_join(patch: pytest.MonkeyPatch) -> None:
-    def joins(core: Core, previous: Anchor) -> bool:
+    def joins(core: Core, previous: LogId) -> bool:
         return previous.index <= core.log.last_index
 
     patch.setattr(following, "_joins", joins)

@@ -89,10 +89,10 @@ def a_read_index_before_the_first_commit_of_the_term(patch: pytest.MonkeyPatch) 
     """Confirmed by a quorum, at a commit index that a new leader does not know to be old."""
 
     def term_is_committed(core: Core) -> bool:
-        return core.is_leader and core.founded
+        return core.is_leader and core.bootstrapped
 
     def established(core: Core) -> bool:
-        return core.founded
+        return core.bootstrapped
 
     patch.setattr(reads, "term_is_committed", term_is_committed)
     patch.setattr(Core, "established", property(established))
@@ -104,7 +104,7 @@ def a_read_index_before_the_first_commit_of_the_term(patch: pytest.MonkeyPatch) 
 @mutant(Property.FOUNDED_FIRST, scenario=EARLY)
 def commands_are_taken_before_the_founding_is_committed(patch: pytest.MonkeyPatch) -> None:
     def established(core: Core) -> bool:
-        return core.founded
+        return core.bootstrapped
 
     patch.setattr(Core, "established", property(established))
 

@@ -200,7 +200,7 @@ class Group(Transcript):
         assert leader.core is not None
         bonded = replica.peer in leader.bonds
         me = leader.core.replica
-        envelope = Envelope(leader.history, replica, Target(me.store, me.life), body)
+        envelope = Envelope(leader.cluster_id, replica, Target(me.store, me.incarnation), body)
         if not bonded:
             self.step(leader, (Bonded(replica.peer),))
         self.step(leader, (Received(envelope),))

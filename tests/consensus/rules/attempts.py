@@ -13,7 +13,7 @@ from mosaik.consensus.messages import Phase, Propose, ProposeReply, ProposeVerdi
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.membership import (
-    Attempt,
+    BootstrapProposal,
     Configuration,
     Member,
     Replica,
@@ -43,13 +43,15 @@ class Draft:
     cited: Configuration | None = None
     group: bytes | None = None
 
-    def attempt(self, core: Core) -> Attempt:
+    def attempt(self, core: Core) -> BootstrapProposal:
         configuration = Configuration(self.members)
         payload = configuration_codec.encode(configuration)
         entry = seal(self.kind, 1, self.term, 0, payload, self.previous).sealed
         named = core.parameters.group if self.group is None else self.group
-        history = Attempt.history_id(named, entry, self.proposer, b"n" * 16)
-        return Attempt(self.cited or configuration, self.proposer, b"n" * 16, entry, bytes(history))
+        cluster_id = BootstrapProposal.derive_cluster_id(named, entry, self.proposer, b"n" * 16)
+        return BootstrapProposal(
+            self.cited or configuration, self.proposer, b"n" * 16, entry, bytes(cluster_id)
+        )
 
 
 def two_pristine(ignored: frozenset[Property] = frozenset()) -> tuple[Transcript, Draft]:
@@ -69,8 +71,8 @@ def another_store(member: Member) -> Member:
     return Member(Replica(member.replica.peer, b"another store id", 0), Role.VOTER)
 
 
-def replace_life(replica: Replica, life: int) -> Replica:
-    return Replica(replica.peer, replica.store, life)
+def replace_life(replica: Replica, incarnation: int) -> Replica:
+    return Replica(replica.peer, replica.store, incarnation)
 
 
 def of_another_kind(draft: Draft) -> Draft:
@@ -150,7 +152,7 @@ FLAWS: list[tuple[Callable[[Draft], Draft], str, str]] = [
     (
         of_another_group,
         "the id of a history names its group, its first entry and its proposer",
-        "attempt.history == named",
+        "attempt.cluster_id == named",
     ),
 ]
 
@@ -182,8 +184,8 @@ def nobody_accepts_what_is_not_well_formed() -> None:
         assert core.pristine
         attempt = draft.attempt(core)
         answers = tell(transcript, 2, 1, Propose(attempt))
-        assert ProposeReply(attempt.history, ProposeVerdict.ACCEPTED) in answers
-        assert core.history == attempt.history
+        assert ProposeReply(attempt.cluster_id, ProposeVerdict.ACCEPTED) in answers
+        assert core.cluster_id == attempt.cluster_id
 
 
 @rule(
@@ -198,7 +200,7 @@ def replica_is_busy_for_too_few_initial_voters() -> None:
     core = core_of(transcript, 1)
     attempt = by_too_few(draft).attempt(core)
     answers = tell(transcript, 2, 1, Propose(attempt))
-    assert ProposeReply(attempt.history, ProposeVerdict.BUSY) in answers
+    assert ProposeReply(attempt.cluster_id, ProposeVerdict.BUSY) in answers
     assert core.pristine
 
 
@@ -213,7 +215,7 @@ def replica_is_busy_for_too_few_initial_voters() -> None:
         "it accepts",
         (
             genesis.on_propose,
-            "elif cited < core.me.life or not core.pristine:",
+            "elif cited < core.me.incarnation or not core.pristine:",
             "elif not core.pristine:",
         ),
     ),
@@ -224,17 +226,17 @@ def an_earlier_life_is_over() -> None:
     attempt = draft.attempt(core)
     given_up = Propose(attempt, giving_up=True)
     # The simulator's rule has to know the attempt: n2 has accepted it.
-    transcript.ledger.history(attempt.history).attempt = attempt
+    transcript.ledger.cluster_id(attempt.cluster_id).attempt = attempt
     tell(transcript, 2, 1, given_up)
-    assert core.me.life == 1
-    answers = tell(transcript, 2, 1, Propose(attempt), life=0)
-    assert ProposeReply(attempt.history, ProposeVerdict.DEAD) in answers
+    assert core.me.incarnation == 1
+    answers = tell(transcript, 2, 1, Propose(attempt), incarnation=0)
+    assert ProposeReply(attempt.cluster_id, ProposeVerdict.DEAD) in answers
     assert core.pristine
 
 
 @rule(
     "a store that is cited in a life that it has not reached was rolled back",
-    bug("it accepts", (genesis.on_propose, "elif cited > core.me.life:", "elif False:")),
+    bug("it accepts", (genesis.on_propose, "elif cited > core.me.incarnation:", "elif False:")),
 )
 def a_later_life_was_rolled_back() -> None:
     transcript, draft = two_pristine()
@@ -252,8 +254,8 @@ def a_later_life_was_rolled_back() -> None:
         "it accepts another",
         (
             genesis.on_propose,
-            "elif cited < core.me.life or not core.pristine:",
-            "elif cited < core.me.life:",
+            "elif cited < core.me.incarnation or not core.pristine:",
+            "elif cited < core.me.incarnation:",
         ),
     ),
 )
@@ -263,11 +265,11 @@ def one_attempt_in_a_life() -> None:
     first = draft.attempt(core)
     second = replace(draft, proposer=draft.members[0].replica).attempt(core)
     for attempt in (first, second):
-        transcript.ledger.history(attempt.history).attempt = attempt
+        transcript.ledger.cluster_id(attempt.cluster_id).attempt = attempt
     tell(transcript, 2, 1, Propose(first))
     answers = tell(transcript, 2, 1, Propose(second))
-    assert ProposeReply(second.history, ProposeVerdict.DEAD) in answers
-    assert core.history == first.history
+    assert ProposeReply(second.cluster_id, ProposeVerdict.DEAD) in answers
+    assert core.cluster_id == first.cluster_id
 
 
 # -- who accepts, who proposes ----------------------------------------------------------------------
@@ -291,7 +293,7 @@ def an_observer_does_not_accept() -> None:
     founders = tuple(Member(core_of(transcript, n).me, Role.VOTER) for n in (1, 2))
     attempt = Draft(founders, founders[1].replica).attempt(core)
     answers = tell(transcript, 2, 1, Propose(attempt))
-    assert ProposeReply(attempt.history, ProposeVerdict.BUSY) in answers
+    assert ProposeReply(attempt.cluster_id, ProposeVerdict.BUSY) in answers
     assert core.pristine
 
 
@@ -332,8 +334,8 @@ def an_observer_is_not_named() -> None:
         "only founded histories are",
         (
             genesis._must_wait,
-            "status.founded or status.phase is Phase.MEMBER or",
-            "status.founded or",
+            "status.bootstrapped or status.phase is Phase.MEMBER or",
+            "status.bootstrapped or",
         ),
     ),
     bug("attempts are not", (genesis._must_wait, "if status.phase is Phase.ATTEMPT:", "if False:")),
@@ -341,13 +343,19 @@ def an_observer_is_not_named() -> None:
 def nobody_founds_beside_a_history() -> None:
     for seen in (
         status(has_client=True),
-        status(phase=Phase.MEMBER, founded=False),
-        status(phase=Phase.ATTEMPT, founded=False),
+        status(phase=Phase.MEMBER, bootstrapped=False),
+        status(phase=Phase.ATTEMPT, bootstrapped=False),
     ):
         transcript = Transcript()
         do(transcript, "node 1 2 expect=1", "bond all", "drop all")
         core = core_of(transcript, 1)
         # What is lost meanwhile cannot be joined either.
-        tell(transcript, 2, 1, msgspec.structs.replace(seen, lost=seen.founded), history=b"h" * 32)
+        tell(
+            transcript,
+            2,
+            1,
+            msgspec.structs.replace(seen, lost=seen.bootstrapped),
+            cluster_id=b"h" * 32,
+        )
         do(transcript, "tick 1.5")
         assert core.pristine

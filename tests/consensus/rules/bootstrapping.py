@@ -128,13 +128,13 @@ def leader_follows_max_voters_of_log() -> None:
 
 
 @rule(
-    "a survivor follows the `on_lost_history` of the log, not its own",
+    "a survivor follows the `on_state_loss` of the log, not its own",
     bug("it follows its own", (lost.tick, "core.settings.forget", "core.parameters.forget")),
 )
 def survivor_follows_on_lost_history_of_log() -> None:
     transcript = Transcript()
     do(transcript, "node 1 2 volatile expect=3")
-    transcript.scenario = replace(transcript.scenario, forget_lost_history=True)
+    transcript.scenario = replace(transcript.scenario, reset_on_state_loss=True)
     do(transcript, "node 3 volatile", "bond all", "run 1", "submit 1 a", "run 1")
     do(transcript, "crash 1", "crash 2", "wipe 1", "wipe 2", "start 1", "start 2")
     do(transcript, "bond all", "run 5")

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from mosaik.consensus.membership import reconfigure as changes
-from mosaik.consensus.messages import ClientClass, HistoryInfo, JoinRequest
+from mosaik.consensus.messages import ClientClass, ClusterInfo, JoinRequest
 from mosaik.consensus.raft import leader as replication
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Role
@@ -61,7 +61,7 @@ def no_change_before_a_commit_of_the_own_term() -> None:
     assert core.log.term_at(core.commit) != core.term
     do(transcript, "node 9", "bond 2 9", "drop all")
     newcomer = core_of(transcript, 9).member(Role.LEARNER)
-    tell(transcript, 9, 2, JoinRequest(newcomer), history=core.history)
+    tell(transcript, 9, 2, JoinRequest(newcomer), cluster_id=core.cluster_id)
     assert configurations(transcript, 2) == 1
     do(transcript, "run 1")
     assert configurations(transcript, 2) == 2, "it is made once the term has committed something"
@@ -78,7 +78,7 @@ def no_change_behind_the_fence() -> None:
     transcript = group(1, 2, 3, 4)
     core = core_of(transcript, 1)
     do(transcript, "node 9", "bond 1 9", "drop all")
-    info = HistoryInfo(LOWEST, 1, founded=True, confirmed=True, client=ClientClass.NONE)
+    info = ClusterInfo(LOWEST, 1, bootstrapped=True, confirmed=True, client=ClientClass.NONE)
     tell(transcript, 9, 1, info)
     assert core.fenced
     do(transcript, "deliver persist=1 1>2 persist=2", "remove 1 4")
@@ -92,8 +92,8 @@ def no_change_behind_the_fence() -> None:
         "it lets members in",
         (
             changes.on_join_request,
-            "elif not core.founded or core.fenced:",
-            "elif not core.founded:",
+            "elif not core.bootstrapped or core.fenced:",
+            "elif not core.bootstrapped:",
         ),
     ),
 )
@@ -101,10 +101,10 @@ def nobody_joins_behind_the_fence() -> None:
     transcript = group(1, 2, 3)
     core = core_of(transcript, 1)
     do(transcript, "node 9", "bond 1 9", "drop all")
-    info = HistoryInfo(LOWEST, 1, founded=True, confirmed=True, client=ClientClass.NONE)
+    info = ClusterInfo(LOWEST, 1, bootstrapped=True, confirmed=True, client=ClientClass.NONE)
     tell(transcript, 9, 1, info)
     wish = JoinRequest(core_of(transcript, 9).member(Role.LEARNER))
-    tell(transcript, 9, 1, wish, history=core.history)
+    tell(transcript, 9, 1, wish, cluster_id=core.cluster_id)
     assert not core.joiners
     assert configurations(transcript) == 1
 
@@ -127,7 +127,7 @@ def no_change_of_an_attempt() -> None:
             break
     core = core_of(transcript, 1)
     assert core.is_leader
-    assert not core.founded
+    assert not core.bootstrapped
     do(transcript, "deliver 1>2 persist=2 2>1", "remove 1 3", "deliver persist=1 1>2 persist=2 2>1")
     assert configurations(transcript) == 1
 
@@ -140,7 +140,7 @@ def promotions_wait_as_well() -> None:
     transcript = group(1, 2)
     do(transcript, "node 3", "bond all", "run 1", "node 9", "bond 1 9", "drop all")
     core = core_of(transcript, 1)
-    info = HistoryInfo(LOWEST, 1, founded=True, confirmed=True, client=ClientClass.NONE)
+    info = ClusterInfo(LOWEST, 1, bootstrapped=True, confirmed=True, client=ClientClass.NONE)
     tell(transcript, 9, 1, info)
     assert core.fenced
     core.progress[core_of(transcript, 3).me].caught_up = changes.CAUGHT_UP_HEARTBEATS
@@ -181,7 +181,7 @@ def nobody_is_let_in_by_others() -> None:
     do(transcript, "node 8 9", "bond 1 9", "drop all")
     core = core_of(transcript, 1)
     other = core_of(transcript, 8).member(Role.LEARNER)
-    tell(transcript, 9, 1, JoinRequest(other), history=core.history)
+    tell(transcript, 9, 1, JoinRequest(other), cluster_id=core.cluster_id)
     assert configurations(transcript) == 1
 
 
@@ -324,9 +324,9 @@ def stale_leader() -> Transcript:
 def a_stale_leader_replaces_nobody() -> None:
     transcript = stale_leader()
     core = core_of(transcript, 1)
-    do(transcript, "mend", "crash 4", "wipe 4", "start 4", "bond 1 4", "deliver 4>1")
+    do(transcript, "repair", "crash 4", "wipe 4", "start 4", "bond 1 4", "deliver 4>1")
     wish = JoinRequest(core_of(transcript, 4).member(Role.LEARNER))
-    tell(transcript, 4, 1, wish, history=core.history)
+    tell(transcript, 4, 1, wish, cluster_id=core.cluster_id)
     assert core.is_leader, "it has not noticed yet"
     assert configurations(transcript) == 1
     do(transcript, "bond all", "run 3")
@@ -391,7 +391,7 @@ def a_silent_voter_may_be_needed_again() -> None:
     limit = core.parameters.dead_voter_timeout - core.parameters.heartbeat_interval
     while core.now < core.progress[silent].heard + limit:
         do(transcript, "run 0.05")
-    do(transcript, "crash 2", "drop all", "run 0.5", "mend", "run 10", "submit 1 b", "run 1")
+    do(transcript, "crash 2", "drop all", "run 0.5", "repair", "run 10", "submit 1 b", "run 1")
     assert core.configuration.find(silent)
     assert core_of(transcript, 4).commit > 4
 

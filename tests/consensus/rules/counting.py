@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from mosaik.consensus import step
-from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.messages import (
     AppendEntries,
     AppendReply,
@@ -15,7 +15,7 @@ from mosaik.consensus.messages import (
 )
 from mosaik.consensus.raft import leader as replication
 from mosaik.consensus.state.outbox import Outbox
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 from tests.consensus.rules.attempts import two_pristine
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import core_of, do, group, said, tell
@@ -44,7 +44,7 @@ def doubtful_follower() -> Transcript:
     do(transcript, "bond 1 2", "deliver 2>1", "drop all")
     first = core_of(transcript, 1)
     assert first.is_leader
-    assert floors.doubtful(first, core_of(transcript, 2).me)
+    assert acked_positions.doubtful(first, core_of(transcript, 2).me)
     return transcript
 
 
@@ -69,7 +69,7 @@ def a_doubtful_acknowledgement_commits_nothing() -> None:
     do(transcript, "submit 1 b", "deliver persist=1")
     tell(transcript, 2, 1, AppendReply(core.term, True, core.log.last_index, core.round))
     assert core.commit == before
-    do(transcript, "mend", "run 0.6")
+    do(transcript, "repair", "run 0.6")
     assert core.commit == core.log.last_index
 
 
@@ -210,7 +210,7 @@ def an_old_entry_is_not_committed_by_counting() -> None:
     joint = core.log.entry(2)
     assert old is not None
     assert joint is not None
-    before = Anchor(joint.term, joint.index, joint.checksum)
+    before = LogId(joint.term, joint.index, joint.checksum)
     do(transcript, "drop all")
     tell(transcript, 2, 3, AppendEntries(core.term, before, bytes(old.sealed), 2, core.round))
     do(transcript, "deliver 3>2")
@@ -251,7 +251,7 @@ def a_term_is_written_first() -> None:
 def an_acceptance_is_written_first() -> None:
     transcript, draft = two_pristine()
     attempt = draft.attempt(core_of(transcript, 1))
-    accepted = ProposeReply(attempt.history, ProposeVerdict.ACCEPTED)
+    accepted = ProposeReply(attempt.cluster_id, ProposeVerdict.ACCEPTED)
     assert accepted not in tell(transcript, 2, 1, Propose(attempt), persist=False)
     transcript._persist(transcript._one("1"))
     assert accepted in [outgoing.envelope.body for _, outgoing in transcript._under_way]
@@ -262,7 +262,7 @@ def the_end_of_a_life_is_written_first() -> None:
     # The simulator's rule would have to know the attempt, which nobody has proposed.
     transcript, draft = two_pristine(frozenset({Property.DURABLE_ACCEPT}))
     attempt = draft.attempt(core_of(transcript, 1))
-    dead = ProposeReply(attempt.history, ProposeVerdict.DEAD)
+    dead = ProposeReply(attempt.cluster_id, ProposeVerdict.DEAD)
     assert dead not in tell(transcript, 2, 1, Propose(attempt, giving_up=True), persist=False)
     transcript._persist(transcript._one("1"))
     assert dead in [outgoing.envelope.body for _, outgoing in transcript._under_way]

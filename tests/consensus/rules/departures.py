@@ -107,7 +107,7 @@ def departed_voter_is_kept_while_another_is_silent() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "node 4", "bond all", "run 1", "cut 2/1,3,4", "close 3", "run 0.5")
     assert voters(transcript, 1) == [1, 2, 3]
-    do(transcript, "start 3", "bond 1 3 4", "mend", "bond all", "run 0.6")
+    do(transcript, "start 3", "bond 1 3 4", "repair", "bond all", "run 0.6")
     assert 3 in voters(transcript, 1)
 
 

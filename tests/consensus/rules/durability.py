@@ -98,7 +98,11 @@ def volatile_group_keeps_its_kind() -> None:
     "of two empty groups that meet, the volatile one dissolves into the durable one",
     bug(
         "the lower id remains",
-        (histories.must_yield, "(info.volatile, info.history) < ours", "info.history < ours[1]"),
+        (
+            histories.must_yield,
+            "(info.volatile, info.cluster_id) < ours",
+            "info.cluster_id < ours[1]",
+        ),
     ),
 )
 def empty_volatile_group_yields() -> None:
@@ -106,7 +110,9 @@ def empty_volatile_group_yields() -> None:
     for durable in range(2, 10):
         transcript = Transcript()
         do(transcript, f"node {durable} expect=1", f"node {durable + 10} volatile", "run 2")
-        orders.add(core_of(transcript, durable).history < core_of(transcript, durable + 10).history)
+        orders.add(
+            core_of(transcript, durable).cluster_id < core_of(transcript, durable + 10).cluster_id
+        )
         do(transcript, "bond all", "run 2")
         assert voters(transcript, durable + 10) == [durable]
     assert orders == {True, False}

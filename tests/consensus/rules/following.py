@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from mosaik.consensus.messages import AppendEntries, AppendReply
 from mosaik.consensus.raft import follower as following
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import core_of, do, group, tell
 from tests.consensus.transcript import Transcript
@@ -12,7 +12,7 @@ from tests.consensus.transcript import Transcript
 __all__: list[str] = []
 
 
-def heartbeat(term: int, previous: Anchor, commit: int) -> AppendEntries:
+def heartbeat(term: int, previous: LogId, commit: int) -> AppendEntries:
     return AppendEntries(term, previous, b"", commit, round=99)
 
 
@@ -54,9 +54,9 @@ def a_message_that_does_not_join_is_refused() -> None:
     last = core.log.last
     assert last.index > core.commit
     for other in (
-        Anchor(last.term, last.index, last.checksum ^ 1),
-        Anchor(0, last.index, last.checksum),
-        Anchor(last.term, last.index + 1, last.checksum),
+        LogId(last.term, last.index, last.checksum ^ 1),
+        LogId(0, last.index, last.checksum),
+        LogId(last.term, last.index + 1, last.checksum),
     ):
         assert not reply(transcript, 1, 3, heartbeat(1, other, core.commit)).success
     assert reply(transcript, 1, 3, heartbeat(1, last, core.commit)).success
@@ -67,12 +67,12 @@ def with_a_tail_of_its_own() -> Transcript:
     another at the place of the first."""
     transcript = group(1, 2, 3, 4, 5)
     do(transcript, "submit 1 a b", "deliver persist=1 1>3 persist=3", "crash 1", "drop all")
-    do(transcript, "cut 3/2,4,5", "stand 2", "deliver", "mend", "drop all")
+    do(transcript, "cut 3/2,4,5", "stand 2", "deliver", "repair", "drop all")
     second, third = core_of(transcript, 2), core_of(transcript, 3)
     assert second.is_leader
     assert second.commit == 3
     assert (third.log.last, third.commit) != (second.log.last, third.log.last.index)
-    assert third.log.last == Anchor(1, 4, third.log.last.checksum)
+    assert third.log.last == LogId(1, 4, third.log.last.checksum)
     return transcript
 
 
@@ -92,7 +92,7 @@ def only_what_agrees_is_committed() -> None:
     core = core_of(transcript, 3)
     before = core.log.entry(2)
     assert before is not None
-    joint = Anchor(before.term, before.index, before.checksum)
+    joint = LogId(before.term, before.index, before.checksum)
     tell(transcript, 2, 3, heartbeat(2, joint, 3))
     assert core.commit == 2
     do(transcript, "run 1")
@@ -111,7 +111,7 @@ def only_what_agrees_is_acknowledged() -> None:
     transcript = with_a_tail_of_its_own()
     before = core_of(transcript, 3).log.entry(2)
     assert before is not None
-    joint = Anchor(before.term, before.index, before.checksum)
+    joint = LogId(before.term, before.index, before.checksum)
     answer = reply(transcript, 2, 3, heartbeat(2, joint, 2))
     assert (answer.success, answer.match) == (True, 2)
 
@@ -138,6 +138,6 @@ def what_differs_is_removed() -> None:
     assert entries is not None
     before, repeated = entries
     assert repeated.index > third.commit
-    joint = Anchor(before.term, before.index, before.checksum)
+    joint = LogId(before.term, before.index, before.checksum)
     tell(transcript, 2, 3, AppendEntries(2, joint, bytes(repeated.sealed), 2, round=99))
     assert third.log.last == end

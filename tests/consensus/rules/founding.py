@@ -42,7 +42,7 @@ def founded_by_all() -> None:
     transcript = attempt_without_the_third()
     assert kinds(core_of(transcript, 1)) == [EntryKind.CONFIG]
     assert kinds(core_of(transcript, 2)) == [EntryKind.CONFIG]
-    do(transcript, "mend", "run 1")
+    do(transcript, "repair", "run 1")
     assert core_of(transcript, 1).established
 
 
@@ -50,7 +50,7 @@ def founded_by_all() -> None:
     "an attempt is left only when its dissolution is committed: until then another leader may found it",
     bug(
         "as soon as that is appended",
-        (histories.apply_dissolve, "or core.marks.dissolve > core.commit", ""),
+        (histories.apply_dissolve, "or core.marks.abandon > core.commit", ""),
     ),
 )
 def given_up_by_a_majority() -> None:
@@ -64,25 +64,25 @@ def given_up_by_a_majority() -> None:
     assert first.fenced
     assert second.fenced
     assert first.log.stable == second.log.stable == 2
-    assert (first.me.life, second.me.life) == (0, 0)
-    assert first.history == second.history != b""
+    assert (first.me.incarnation, second.me.incarnation) == (0, 0)
+    assert first.cluster_id == second.cluster_id != b""
     do(transcript, "deliver", "run 0.3")
-    assert (first.me.life, second.me.life) == (1, 1)
+    assert (first.me.incarnation, second.me.incarnation) == (1, 1)
 
 
 @rule(
     "a founded history is never dead, whoever says so",
     bug(
         "it is believed",
-        (genesis.give_up, "if core.founded:", "if False:"),
+        (genesis.give_up, "if core.bootstrapped:", "if False:"),
     ),
 )
 def a_founded_history_does_not_die() -> None:
     # That somebody says so is a bug somewhere, and is reported as one.
     transcript = group(1, 2, 3, ignored=frozenset({Property.NO_BUG_REPORTED}))
     core = core_of(transcript, 2)
-    tell(transcript, 3, 2, ProposeReply(core.history, ProposeVerdict.DEAD))
-    assert (core.me.life, core.founded) == (0, True)
+    tell(transcript, 3, 2, ProposeReply(core.cluster_id, ProposeVerdict.DEAD))
+    assert (core.me.incarnation, core.bootstrapped) == (0, True)
 
 
 @rule(
@@ -91,16 +91,16 @@ def a_founded_history_does_not_die() -> None:
         "it is",
         (
             genesis.on_propose_reply,
-            "elif reply.verdict is ProposeVerdict.DISSOLVED and not core.founded:",
-            "elif reply.verdict is ProposeVerdict.DISSOLVED:",
+            "elif reply.verdict is ProposeVerdict.ABANDONED and not core.bootstrapped:",
+            "elif reply.verdict is ProposeVerdict.ABANDONED:",
         ),
     ),
 )
 def a_founded_history_is_not_dissolved_by_an_answer() -> None:
     transcript = group(1, 2, 3)
     core = core_of(transcript, 2)
-    tell(transcript, 3, 2, ProposeReply(core.history, ProposeVerdict.DISSOLVED))
-    assert (core.me.life, core.founded) == (0, True)
+    tell(transcript, 3, 2, ProposeReply(core.cluster_id, ProposeVerdict.ABANDONED))
+    assert (core.me.incarnation, core.bootstrapped) == (0, True)
 
 
 @rule(
@@ -119,7 +119,7 @@ def a_stranger_accepts_nothing() -> None:
     transcript = attempt_without_the_third()
     core = core_of(transcript, 1)
     do(transcript, "node 9", "bond 1 9", "drop all")
-    tell(transcript, 9, 1, ProposeReply(core.history, ProposeVerdict.ACCEPTED))
+    tell(transcript, 9, 1, ProposeReply(core.cluster_id, ProposeVerdict.ACCEPTED))
     assert core_of(transcript, 9).me not in core.accepts
     assert kinds(core) == [EntryKind.CONFIG]
 
@@ -134,7 +134,7 @@ def a_stranger_accepts_nothing() -> None:
 def to_be_busy_is_not_to_accept() -> None:
     transcript = attempt_without_the_third()
     core = core_of(transcript, 1)
-    tell(transcript, 3, 1, ProposeReply(core.history, ProposeVerdict.BUSY))
+    tell(transcript, 3, 1, ProposeReply(core.cluster_id, ProposeVerdict.BUSY))
     assert core_of(transcript, 3).me not in core.accepts
     assert kinds(core) == [EntryKind.CONFIG]
 
@@ -147,7 +147,7 @@ def to_be_busy_is_not_to_accept() -> None:
     ),
     bug(
         "every attempt is meant",
-        (genesis.on_propose_reply, "or reply.history != core.history", ""),
+        (genesis.on_propose_reply, "or reply.cluster_id != core.cluster_id", ""),
     ),
 )
 def an_attempt_is_left_when_it_is_dead() -> None:
@@ -155,12 +155,12 @@ def an_attempt_is_left_when_it_is_dead() -> None:
     transcript = attempt_without_the_third(frozenset({Property.LAWFUL_END}))
     core = core_of(transcript, 1)
     tell(transcript, 3, 1, ProposeReply(bytes(32), ProposeVerdict.DEAD))
-    tell(transcript, 3, 1, ProposeReply(bytes(32), ProposeVerdict.DISSOLVED))
+    tell(transcript, 3, 1, ProposeReply(bytes(32), ProposeVerdict.ABANDONED))
     tell(transcript, 3, 1, ProposeReply(bytes(32), ProposeVerdict.ACCEPTED))
-    assert core.me.life == 0
+    assert core.me.incarnation == 0
     assert kinds(core) == [EntryKind.CONFIG]
-    tell(transcript, 3, 1, ProposeReply(core.history, ProposeVerdict.DEAD))
-    assert (core.me.life, core.history) == (1, b"")
+    tell(transcript, 3, 1, ProposeReply(core.cluster_id, ProposeVerdict.DEAD))
+    assert (core.me.incarnation, core.cluster_id) == (1, b"")
 
 
 @rule(
@@ -176,12 +176,12 @@ def an_attempt_is_left_when_it_is_dead() -> None:
 )
 def an_acceptance_is_a_vote_in_the_first_term() -> None:
     transcript = attempt_without_the_third()
-    do(transcript, "cut 1/2", "run 1.5", "mend", "cut 3/1,2", "drop all")
+    do(transcript, "cut 1/2", "run 1.5", "repair", "cut 3/1,2", "drop all")
     core = core_of(transcript, 1)
     assert not core.is_leader
     do(transcript, "stand 1", "deliver 1>2 persist=2 2>1 persist=1")
     assert (core.standing, core.term) == (Standing.CANDIDATE, 2)
-    tell(transcript, 2, 1, ProposeReply(core.history, ProposeVerdict.ACCEPTED))
+    tell(transcript, 2, 1, ProposeReply(core.cluster_id, ProposeVerdict.ACCEPTED))
     assert core.standing is Standing.CANDIDATE
 
 
@@ -202,7 +202,7 @@ def a_silent_neighbour_may_have_a_history() -> None:
     do(transcript, *["tick 0.5", "drop all"] * 6)
     assert core_of(transcript, 4).pristine
     do(transcript, "unbond 1 4", "unbond 2 4", "unbond 3 4", "bond all", "run 3")
-    assert core_of(transcript, 4).history == core_of(transcript, 1).history
+    assert core_of(transcript, 4).cluster_id == core_of(transcript, 1).cluster_id
 
 
 @rule(
@@ -228,7 +228,7 @@ def a_mute_neighbour_holds_up_nobody_for_ever() -> None:
         "every attempt names it, and fails",
         (
             genesis._pristine_around,
-            "if core.now > neighbour.heard + 2 * core.parameters.genesis_timeout:",
+            "if core.now > neighbour.heard + 2 * core.parameters.bootstrap_timeout:",
             "if False:",
         ),
     ),
@@ -243,5 +243,5 @@ def found_without_the_third(transcript: Transcript) -> None:
     """Its disk takes nothing."""
     for _ in range(120):
         do(transcript, "tick 0.25", *["deliver 1>2 2>1 1>3 2>3 3>1 3>2 persist=1 persist=2"] * 3)
-    assert core_of(transcript, 1).founded
-    assert core_of(transcript, 2).founded
+    assert core_of(transcript, 1).bootstrapped
+    assert core_of(transcript, 2).bootstrapped

@@ -6,7 +6,7 @@ from mosaik.consensus import Received
 from mosaik.consensus.membership import join as joining
 from mosaik.consensus.messages import AppendEntries, Envelope, Phase, Status, Target
 from mosaik.consensus.state.core import Core
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import ask, core_of, do, group, status, tell
 from tests.consensus.transcript import Transcript
@@ -22,15 +22,17 @@ def hears(*members: tuple[bytes, Status]) -> tuple[Transcript, list[str]]:
     do(transcript, "node 1 2 3 4 expect=4", "bond all", "drop all")
     me = core_of(transcript, 1).me
     spoken = [
-        Received(Envelope(history, core_of(transcript, n).me, Target(me.store, me.life), what))
-        for n, (history, what) in enumerate(members, start=2)
+        Received(
+            Envelope(cluster_id, core_of(transcript, n).me, Target(me.store, me.incarnation), what)
+        )
+        for n, (cluster_id, what) in enumerate(members, start=2)
     ]
     return transcript, ask(transcript, 1, *spoken)
 
 
 def joins(*members: tuple[bytes, Status]) -> bytes:
     """Which of these histories it binds itself to."""
-    return core_of(hears(*members)[0], 1).history
+    return core_of(hears(*members)[0], 1).cluster_id
 
 
 # -- which ------------------------------------------------------------------------------------------
@@ -62,7 +64,7 @@ def the_lowest_id_otherwise() -> None:
     "a history that was asked in vain has its next turn after the others: its majority may be gone for good",
     bug(
         "it is asked again and again",
-        (joining._ask, "core.vain.setdefault(core.history, core.now)", "pass"),
+        (joining._ask, "core.vain.setdefault(core.cluster_id, core.now)", "pass"),
     ),
     bug(
         "it is given up at once, although it has commands and may have a leader in a moment",
@@ -75,7 +77,7 @@ def what_is_left_of_a_group_keeps_no_newcomer() -> None:
     do(transcript, "node 1 2 expect=1", "bond all", "run 2", "submit 1 x", "run 1", "crash 2")
     do(transcript, "node 3", "run 4", "node 4", "bond 1 4", "bond 3 4", "run 5")
     leader, newcomer = core_of(transcript, 3), core_of(transcript, 4)
-    assert newcomer.history != leader.history, "a restart of the other may take that long"
+    assert newcomer.cluster_id != leader.cluster_id, "a restart of the other may take that long"
     do(transcript, "run 5")
     assert leader.configuration.find(newcomer.me) is not None
 
@@ -93,30 +95,30 @@ def none_of_several_with_commands() -> None:
 
 @rule(
     "only what a founded history's member says is an invitation",
-    bug("an attempt is joined", (joining._choose, "not status.founded or ", "")),
+    bug("an attempt is joined", (joining._choose, "not status.bootstrapped or ", "")),
     bug("so is what somebody saw who was removed", (joining._choose, "not status.member or ", "")),
     bug("so is a history that is lost", (joining._choose, " or status.lost", "")),
 )
 def what_cannot_be_joined() -> None:
     assert joins((LOW, status())) == LOW
-    assert not joins((LOW, status(phase=Phase.ATTEMPT, founded=False)))
+    assert not joins((LOW, status(phase=Phase.ATTEMPT, bootstrapped=False)))
     assert not joins((LOW, status(member=False)))
     assert not joins((LOW, status(lost=True)))
 
 
 @rule(
     "a history that this store knows to be dissolved is not joined, whoever is still in it",
-    bug("it is", (joining._choose, "neighbour.history in core.dissolved or ", "")),
+    bug("it is", (joining._choose, "neighbour.cluster_id in core.abandoned or ", "")),
 )
 def a_dissolved_history_is_not_joined() -> None:
     transcript = Transcript()
     do(transcript, "node 1 2 expect=2", "bond all", "drop all")
     core = core_of(transcript, 1)
-    core.dissolved[LOW] = HIGH
-    tell(transcript, 2, 1, status(), history=LOW)
+    core.abandoned[LOW] = HIGH
+    tell(transcript, 2, 1, status(), cluster_id=LOW)
     assert core.pristine
-    tell(transcript, 2, 1, status(), history=HIGH)
-    assert core.history == HIGH
+    tell(transcript, 2, 1, status(), cluster_id=HIGH)
+    assert core.cluster_id == HIGH
 
 
 # -- giving up --------------------------------------------------------------------------------------
@@ -124,7 +126,7 @@ def a_dissolved_history_is_not_joined() -> None:
 
 def bound_to_a_silent_history() -> Transcript:
     transcript, _ = hears((LOW, status()))
-    assert core_of(transcript, 1).history == LOW
+    assert core_of(transcript, 1).cluster_id == LOW
     return transcript
 
 
@@ -135,7 +137,7 @@ def bound_to_a_silent_history() -> Transcript:
 def a_join_is_given_up() -> None:
     transcript = bound_to_a_silent_history()
     do(transcript, *["tick 0.2", "drop all", "deliver persist=1"] * 15)
-    assert core_of(transcript, 1).me.life > 0
+    assert core_of(transcript, 1).me.incarnation > 0
 
 
 @rule(
@@ -148,11 +150,11 @@ def a_join_is_given_up() -> None:
 def a_join_that_was_heard_is_kept() -> None:
     transcript = bound_to_a_silent_history()
     # It does not join the empty log, so that this stays empty.
-    entries = AppendEntries(1, Anchor(1, 5, 77), b"", 0, 1)
-    tell(transcript, 2, 1, entries, history=LOW)
+    entries = AppendEntries(1, LogId(1, 5, 77), b"", 0, 1)
+    tell(transcript, 2, 1, entries, cluster_id=LOW)
     do(transcript, *["tick 0.2", "drop all", "deliver persist=1"] * 25)
     core = core_of(transcript, 1)
-    assert (core.me.life, core.history) == (0, LOW)
+    assert (core.me.incarnation, core.cluster_id) == (0, LOW)
     assert core.log.last_index == 0
 
 

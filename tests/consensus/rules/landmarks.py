@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mosaik.consensus.messages import ClientClass, HistoryInfo
+from mosaik.consensus.messages import ClientClass, ClusterInfo
 from mosaik.consensus.state.log_summary import Landmarks
 from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.membership import Configuration
@@ -18,7 +18,11 @@ EMPTY = Configuration()
     "what is truncated is not in force any more",
     bug(
         "a history stays founded",
-        (Landmarks.truncate, "self.founded = self.founded if self.founded < at else 0", "pass"),
+        (
+            Landmarks.truncate,
+            "self.bootstrapped = self.bootstrapped if self.bootstrapped < at else 0",
+            "pass",
+        ),
     ),
     bug(
         "a command still keeps a history from being dissolved",
@@ -30,7 +34,7 @@ EMPTY = Configuration()
     ),
     bug(
         "a history stays fenced",
-        (Landmarks.truncate, "self.dissolve = self.dissolve if self.dissolve < at else 0", "pass"),
+        (Landmarks.truncate, "self.abandon = self.abandon if self.abandon < at else 0", "pass"),
     ),
     bug(
         "a configuration stays in force",
@@ -38,11 +42,11 @@ EMPTY = Configuration()
     ),
     bug(
         "what comes before goes as well",
-        (Landmarks.truncate, "self.founded if self.founded < at else 0", "0"),
+        (Landmarks.truncate, "self.bootstrapped if self.bootstrapped < at else 0", "0"),
     ),
     bug(
         "the fence goes, wherever it stands",
-        (Landmarks.truncate, "self.dissolve if self.dissolve < at else 0", "0"),
+        (Landmarks.truncate, "self.abandon if self.abandon < at else 0", "0"),
     ),
     bug(
         "the first command goes, wherever it stands",
@@ -53,19 +57,23 @@ def truncation_takes_back() -> None:
     for at in range(2, 8):
         marks = Landmarks()
         marks.configs = [(1, EMPTY), (3, EMPTY)]
-        marks.founded, marks.first_command, marks.dissolve = 2, 4, 5
+        marks.bootstrapped, marks.first_command, marks.abandon = 2, 4, 5
         marks.truncate(at)
-        assert marks.founded == (2 if at > 2 else 0)
+        assert marks.bootstrapped == (2 if at > 2 else 0)
         assert marks.config_index == (3 if at > 3 else 1)
         assert marks.first_command == (4 if at > 4 else 0)
-        assert marks.dissolve == (5 if at > 5 else 0)
+        assert marks.abandon == (5 if at > 5 else 0)
 
 
 @rule(
     "what stands in a damaged tail is not in force until a leader supplies it again",
     bug(
         "the founding is",
-        (Landmarks.recover, "hard.founded if hard.founded <= end else 0", "hard.founded"),
+        (
+            Landmarks.recover,
+            "hard.bootstrapped if hard.bootstrapped <= end else 0",
+            "hard.bootstrapped",
+        ),
     ),
     bug(
         "the first command is",
@@ -77,33 +85,33 @@ def truncation_takes_back() -> None:
     ),
     bug(
         "the fence is",
-        (Landmarks.recover, "hard.dissolve if hard.dissolve <= end else 0", "hard.dissolve"),
+        (Landmarks.recover, "hard.abandon if hard.abandon <= end else 0", "hard.abandon"),
     ),
 )
 def damage_takes_back() -> None:
-    hard = HardState(founded=2, first_command=4, dissolve=5)
+    hard = HardState(bootstrapped=2, first_command=4, abandon=5)
     for end in range(1, 7):
         marks = Landmarks.recover(hard, [(1, EMPTY)], end)
-        assert marks.founded == (2 if end >= 2 else 0)
+        assert marks.bootstrapped == (2 if end >= 2 else 0)
         assert marks.first_command == (4 if end >= 4 else 0)
-        assert marks.dissolve == (5 if end >= 5 else 0)
+        assert marks.abandon == (5 if end >= 5 else 0)
 
 
 @rule(
     "a fence that another leader's entries replace is none: the history goes on",
     bug(
         "it stays",
-        (Landmarks.truncate, "self.dissolve = self.dissolve if self.dissolve < at else 0", "pass"),
+        (Landmarks.truncate, "self.abandon = self.abandon if self.abandon < at else 0", "pass"),
     ),
 )
 def a_fence_may_be_taken_back() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "cut 1/2,3", "node 9", "bond 1 9", "drop all")
     core = core_of(transcript, 1)
-    info = HistoryInfo(bytes(32), 1, founded=True, confirmed=True, client=ClientClass.NONE)
+    info = ClusterInfo(bytes(32), 1, bootstrapped=True, confirmed=True, client=ClientClass.NONE)
     tell(transcript, 9, 1, info)
     assert core.fenced
-    do(transcript, "run 4", "unbond 1 9", "mend", "run 2")
+    do(transcript, "run 4", "unbond 1 9", "repair", "run 2")
     assert not core.fenced
-    assert core.history == core_of(transcript, 2).history
+    assert core.cluster_id == core_of(transcript, 2).cluster_id
     assert core.commit == core_of(transcript, 2).commit > 2

@@ -28,10 +28,10 @@ from tests.consensus.transcript import Transcript
 __all__: list[str] = []
 
 
-def end_history(transcript: Transcript, number: int) -> list[str]:
+def end_cluster(transcript: Transcript, number: int) -> list[str]:
     """A caller wants this replica gone, and if it is the last one the history, too."""
     item = transcript.workload.leave(transcript._one(str(number)))
-    return ask(transcript, number, msgspec.structs.replace(item, end_history=True))
+    return ask(transcript, number, msgspec.structs.replace(item, end_cluster=True))
 
 
 @rule(
@@ -40,21 +40,21 @@ def end_history(transcript: Transcript, number: int) -> list[str]:
         "whoever says so ends it",
         (
             leaving.on_leave,
-            "(request.end_history and core.configuration.voters == (core.me,))",
-            "request.end_history",
+            "(request.end_cluster and core.configuration.voters == (core.me,))",
+            "request.end_cluster",
         ),
     ),
 )
 def a_history_ends_with_the_only_voter() -> None:
     for number in (1, 2):
         transcript = group(1, 2)
-        assert f"n{number} reports: left" not in end_history(transcript, number)
+        assert f"n{number} reports: left" not in end_cluster(transcript, number)
         do(transcript, "run 3")
         left = core_of(transcript, 3 - number)
         assert left.configuration.voters == (left.me,), "it was removed as anybody is"
         assert left.is_leader
     transcript = group(1)
-    assert "n1 reports: left" in end_history(transcript, 1)
+    assert "n1 reports: left" in end_cluster(transcript, 1)
 
 
 @rule(
@@ -66,7 +66,7 @@ def a_history_ends_with_the_only_voter() -> None:
 )
 def both_may_end_the_history() -> None:
     transcript = group(1, 2)
-    lines = [*end_history(transcript, 1), *end_history(transcript, 2), *do(transcript, "run 6")]
+    lines = [*end_cluster(transcript, 1), *end_cluster(transcript, 2), *do(transcript, "run 6")]
     assert {"n1 reports: left", "n2 reports: left"} <= set(lines), lines
 
 
@@ -92,7 +92,7 @@ def another_than_the_named_heir_takes_over() -> None:
     "the only voter does not leave by accident: it is refused, and goes on",
     bug(
         "it leaves",
-        (leaving.on_leave, "(request.end_history and core.configuration", "(core.configuration"),
+        (leaving.on_leave, "(request.end_cluster and core.configuration", "(core.configuration"),
     ),
     bug(
         "it hears nothing", (leaving._leave_as_leader, "if not learners and not disk:", "if False:")
@@ -216,8 +216,8 @@ def who_left_stays_away() -> None:
         "the last who leaves is the only one",
         (
             leaving.on_leave,
-            "core.leave_tokens[request.token] = request.end_history",
-            "core.leave_tokens = {request.token: request.end_history}",
+            "core.leave_tokens[request.token] = request.end_cluster",
+            "core.leave_tokens = {request.token: request.end_cluster}",
         ),
     ),
     bug(
@@ -248,7 +248,7 @@ def everybody_is_answered() -> None:
     transcript = group(1, 2, 3, 4)
     do(transcript, "remove 1 4")
     answer(transcript, 1, 2, 3)
-    do(transcript, "drop all", "cut 1/2,3,4", "remove 1 4", "run 3", "mend")
+    do(transcript, "drop all", "cut 1/2,3,4", "remove 1 4", "run 3", "repair")
     assert not core_of(transcript, 1).is_leader
     assert len(said(do(transcript, "run 3"), "n1 answers: done")) == 2
 

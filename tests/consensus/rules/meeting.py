@@ -6,7 +6,7 @@ import msgspec
 
 from mosaik.consensus import step
 from mosaik.consensus.membership import merge as histories
-from mosaik.consensus.messages import ClientClass, HistoryInfo
+from mosaik.consensus.messages import ClientClass, ClusterInfo
 from mosaik.primitives.entry import EntryKind
 from tests.consensus.rules.founding import attempt_without_the_third
 from tests.consensus.rules.registry import bug, rule
@@ -19,7 +19,7 @@ __all__: list[str] = []
 LOWEST, HIGHEST = bytes(32), b"\xff" * 32
 
 #: What is believed, and makes a history without commands give way.
-BELIEVED = HistoryInfo(LOWEST, 1, founded=True, confirmed=True, client=ClientClass.NONE)
+BELIEVED = ClusterInfo(LOWEST, 1, bootstrapped=True, confirmed=True, client=ClientClass.NONE)
 
 
 def with_a_stranger(transcript: Transcript) -> Transcript:
@@ -28,7 +28,7 @@ def with_a_stranger(transcript: Transcript) -> Transcript:
     return transcript
 
 
-def yields(transcript: Transcript, info: HistoryInfo, *, number: int = 1) -> bool:
+def yields(transcript: Transcript, info: ClusterInfo, *, number: int = 1) -> bool:
     """Whether a leader dissolves its history when it hears this."""
     tell(transcript, 9, number, info)
     return core_of(transcript, number).fenced
@@ -41,7 +41,7 @@ def yields(transcript: Transcript, info: HistoryInfo, *, number: int = 1) -> boo
     "a leader believes only one that a quorum has just confirmed: another may have been deposed long ago",
     bug(
         "it believes anyone",
-        (histories.on_history_info, "info.confirmed and core.founded", "core.founded"),
+        (histories.on_cluster_info, "info.confirmed and core.bootstrapped", "core.bootstrapped"),
     ),
 )
 def only_a_confirmed_leader_is_believed() -> None:
@@ -52,17 +52,17 @@ def only_a_confirmed_leader_is_believed() -> None:
 
 @rule(
     "nobody gives way to an attempt: it may never be founded",
-    bug("they do", (histories.on_history_info, "if not (info.founded and ", "if not (")),
+    bug("they do", (histories.on_cluster_info, "if not (info.bootstrapped and ", "if not (")),
 )
 def only_a_founded_history_is_yielded_to() -> None:
     transcript = with_a_stranger(group(1, 2, 3))
-    assert not yields(transcript, msgspec.structs.replace(BELIEVED, founded=False))
+    assert not yields(transcript, msgspec.structs.replace(BELIEVED, bootstrapped=False))
     assert yields(transcript, BELIEVED)
 
 
 @rule(
     "an attempt ends in Founded or in being given up, and not in another history",
-    bug("it ends there", (histories.on_history_info, " and core.founded):", "):")),
+    bug("it ends there", (histories.on_cluster_info, " and core.bootstrapped):", "):")),
 )
 def an_attempt_yields_to_nobody() -> None:
     transcript = with_a_stranger(attempt_without_the_third())
@@ -74,7 +74,7 @@ def an_attempt_yields_to_nobody() -> None:
     "divergence is reported on a confirmed leader's word only, where nobody leads, too",
     bug(
         "on anybody's",
-        (histories._left_behind, "both and info.founded and info.confirmed and", "both and"),
+        (histories._left_behind, "both and info.bootstrapped and info.confirmed and", "both and"),
     ),
 )
 def divergence_is_not_rumoured() -> None:
@@ -94,7 +94,7 @@ def divergence_is_not_rumoured() -> None:
     core = core_of(transcript, 3)
     for doubtful in (
         msgspec.structs.replace(theirs, confirmed=False),
-        msgspec.structs.replace(theirs, founded=False),
+        msgspec.structs.replace(theirs, bootstrapped=False),
     ):
         tell(transcript, 9, 3, doubtful)
         assert not core.divergent
@@ -106,7 +106,7 @@ def divergence_is_not_rumoured() -> None:
     "divergence needs commands on both sides",
     bug(
         "it is reported without",
-        (histories._left_behind, "if both and info.founded", "if info.founded"),
+        (histories._left_behind, "if both and info.bootstrapped", "if info.bootstrapped"),
     ),
 )
 def no_divergence_without_commands() -> None:
@@ -118,7 +118,7 @@ def no_divergence_without_commands() -> None:
 
 @rule(
     "only a leader decides; others pass on what they hear",
-    bug("a follower does", (histories.on_history_info, "if not core.is_leader:", "if False:")),
+    bug("a follower does", (histories.on_cluster_info, "if not core.is_leader:", "if False:")),
 )
 def a_follower_decides_nothing() -> None:
     transcript = group(1, 2, 3)
@@ -129,12 +129,12 @@ def a_follower_decides_nothing() -> None:
     assert core_of(transcript, 1).fenced
 
 
-def infos(transcript: Transcript) -> list[HistoryInfo]:
+def infos(transcript: Transcript) -> list[ClusterInfo]:
     """What is under way from n1 to n9."""
     said_to = [
         outgoing.envelope.body for node, outgoing in transcript._under_way if node.name == "n1"
     ]
-    return [body for body in said_to if isinstance(body, HistoryInfo)]
+    return [body for body in said_to if isinstance(body, ClusterInfo)]
 
 
 @rule(
@@ -150,7 +150,7 @@ def infos(transcript: Transcript) -> list[HistoryInfo]:
 )
 def confirmed_means_just_now() -> None:
     transcript = with_a_stranger(group(1, 2, 3))
-    tell(transcript, 9, 1, status(), history=LOWEST)
+    tell(transcript, 9, 1, status(), cluster_id=LOWEST)
     do(transcript, "drop all", "tick 0.3", "deliver 1>2 1>3 2>1 3>1", "tick 0.25")
     assert infos(transcript)[-1].confirmed
     do(transcript, "cut 1/2,3", "drop all", "tick 0.8")
@@ -160,11 +160,11 @@ def confirmed_means_just_now() -> None:
 
 @rule(
     "the leader of an attempt has nothing to say to other histories",
-    bug("it passes for founded", (histories.heartbeat, "if not core.founded:", "if False:")),
+    bug("it passes for founded", (histories.heartbeat, "if not core.bootstrapped:", "if False:")),
 )
 def an_attempt_says_nothing() -> None:
     transcript = with_a_stranger(attempt_without_the_third())
-    tell(transcript, 9, 1, status(), history=LOWEST)
+    tell(transcript, 9, 1, status(), cluster_id=LOWEST)
     do(transcript, "drop all", "tick 0.3", "tick 0.3")
     assert core_of(transcript, 1).is_leader
     assert not infos(transcript)
@@ -180,13 +180,13 @@ def an_attempt_says_nothing() -> None:
 def founded_means_committed() -> None:
     transcript = with_a_stranger(attempt_without_the_third())
     core = core_of(transcript, 1)
-    do(transcript, "mend", "tick 0.3", "deliver 1>3 persist=3 3>1", "drop all")
-    assert core.founded
+    do(transcript, "repair", "tick 0.3", "deliver 1>3 persist=3 3>1", "drop all")
+    assert core.bootstrapped
     assert not core.established
-    tell(transcript, 9, 1, status(), history=LOWEST)
+    tell(transcript, 9, 1, status(), cluster_id=LOWEST)
     do(transcript, "drop all", "tick 0.3")
     assert infos(transcript)
-    assert not infos(transcript)[-1].founded
+    assert not infos(transcript)[-1].bootstrapped
 
 
 # -- who gives way ----------------------------------------------------------------------------------
@@ -194,13 +194,13 @@ def founded_means_committed() -> None:
 
 @rule(
     "of two histories without commands the higher id gives way, so that not both do",
-    bug("both give way", (histories.must_yield, "(info.volatile, info.history) < ours", "True")),
-    bug("neither does", (histories.must_yield, "(info.volatile, info.history) < ours", "False")),
+    bug("both give way", (histories.must_yield, "(info.volatile, info.cluster_id) < ours", "True")),
+    bug("neither does", (histories.must_yield, "(info.volatile, info.cluster_id) < ours", "False")),
 )
 def the_higher_id_gives_way() -> None:
     transcript = with_a_stranger(group(1, 2, 3))
     for client in (ClientClass.NONE, ClientClass.PENDING):
-        higher = msgspec.structs.replace(BELIEVED, history=HIGHEST, client=client)
+        higher = msgspec.structs.replace(BELIEVED, cluster_id=HIGHEST, client=client)
         assert not yields(transcript, higher)
     assert yields(transcript, BELIEVED)
 
@@ -211,7 +211,7 @@ def the_higher_id_gives_way() -> None:
 )
 def commands_are_given_way_to() -> None:
     transcript = with_a_stranger(group(1, 2, 3))
-    theirs = msgspec.structs.replace(BELIEVED, history=HIGHEST, client=ClientClass.SOME)
+    theirs = msgspec.structs.replace(BELIEVED, cluster_id=HIGHEST, client=ClientClass.SOME)
     assert yields(transcript, theirs)
 
 
@@ -244,7 +244,7 @@ def no_dissolution_over_a_pending_command() -> None:
             "core.fenced",
         ),
         (
-            histories.on_history_info,
+            histories.on_cluster_info,
             "core.client_class is ClientClass.SOME and info.client is ClientClass.SOME",
             "False",
         ),
@@ -252,7 +252,7 @@ def no_dissolution_over_a_pending_command() -> None:
     bug(
         "they do not say so",
         (
-            histories.on_history_info,
+            histories.on_cluster_info,
             "core.client_class is ClientClass.SOME and info.client is ClientClass.SOME",
             "False",
         ),
@@ -300,7 +300,7 @@ def no_command_behind_an_old_fence() -> None:
     do(transcript, *["deliver 2>3 persist=3 3>2 persist=2"] * 2)
     core = core_of(transcript, 2)
     assert core.is_leader
-    assert core.marks.dissolve > core.commit
+    assert core.marks.abandon > core.commit
     lines = do(transcript, "submit 2 a")
     assert said(lines, "n2 answers: refused: the history is being dissolved"), lines
 
@@ -313,4 +313,4 @@ def one_fence() -> None:
     transcript = with_a_stranger(group(1, 2, 3))
     assert yields(transcript, BELIEVED)
     tell(transcript, 9, 1, BELIEVED)
-    assert kinds(core_of(transcript, 1)).count(EntryKind.DISSOLVE) == 1
+    assert kinds(core_of(transcript, 1)).count(EntryKind.ABANDON) == 1

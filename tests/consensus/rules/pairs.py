@@ -38,7 +38,7 @@ def who_led_a_pair_misses_nothing() -> None:
     transcript = pair_that_meets_another_group()
     lines = do(transcript, "run 60")
     assert not said(lines, "n1 is leader")
-    assert core_of(transcript, 1).history == core_of(transcript, 3).history
+    assert core_of(transcript, 1).cluster_id == core_of(transcript, 3).cluster_id
 
 
 @rule(
@@ -47,8 +47,8 @@ def who_led_a_pair_misses_nothing() -> None:
         "it judges as soon as they do",
         (
             lost.consider,
-            "core.parameters.genesis_timeout * (1 if core.is_voter else 2)",
-            "core.parameters.genesis_timeout",
+            "core.parameters.bootstrap_timeout * (1 if core.is_voter else 2)",
+            "core.parameters.bootstrap_timeout",
         ),
     ),
 )
@@ -84,7 +84,7 @@ def a_pair_that_was_not_agreed_on_is_none() -> None:
     do(transcript, "drop all", "cut 1/2,3")
     leader = core_of(transcript, 1)
     assert len(leader.configuration.voters) == 2
-    do(transcript, "crash 2", "run 3", "mend", "start 2", "bond all")
+    do(transcript, "crash 2", "run 3", "repair", "start 2", "bond all")
     assert not said(do(transcript, "run 30"), "n1 is leader")
 
 
@@ -113,7 +113,7 @@ def a_term_without_a_commit_replaces_nobody() -> None:
 )
 def who_is_to_forget_joins_the_other() -> None:
     transcript = Transcript()
-    transcript.scenario = replace(transcript.scenario, forget_lost_history=True)
+    transcript.scenario = replace(transcript.scenario, reset_on_state_loss=True)
     do(transcript, "node 1 volatile expect=1", "run 6", "submit 1 a")
     do(transcript, "node 2 volatile expect=1", "bond all", "run 12")
     assert len(core_of(transcript, 1).configuration.voters) == 2
@@ -128,7 +128,7 @@ def who_is_to_forget_joins_the_other() -> None:
         "bond all",
         "run 60",
     )
-    assert core_of(transcript, 1).history == core_of(transcript, 2).history
+    assert core_of(transcript, 1).cluster_id == core_of(transcript, 2).cluster_id
 
 
 @rule(
@@ -143,7 +143,7 @@ def one_of_two_histories_goes_on() -> None:
     do(transcript, "submit 1 a", "run 1", "cut 1/2", "crash 2", "run 3", "start 2")
     do(transcript, "node 3 volatile", "bond 2 3", "run 8")
     other = 2 if core_of(transcript, 2).is_leader else 3
-    lines = do(transcript, f"submit {other} b", "run 1", "mend", "bond all", "run 20")
+    lines = do(transcript, f"submit {other} b", "run 1", "repair", "bond all", "run 20")
     assert said(lines, "n1 reports: history lost")
     assert "accepted" not in "".join(do(transcript, "submit 1 c"))
     assert "accepted" in "".join(do(transcript, f"submit {other} d"))
@@ -196,7 +196,7 @@ def an_old_divergence_does_not_matter() -> None:
 def an_empty_history_gives_way() -> None:
     transcript = group(1, 2, more="volatile")
     do(transcript, "submit 1 a", "run 1", "cut 1/2", "crash 2", "run 3", "start 2")
-    do(transcript, "node 3 volatile", "bond 2 3", "run 8", "mend", "bond all", "run 30")
+    do(transcript, "node 3 volatile", "bond 2 3", "run 8", "repair", "bond all", "run 30")
     first, second = core_of(transcript, 1), core_of(transcript, 2)
     assert first.client_class is ClientClass.SOME
-    assert first.history == second.history
+    assert first.cluster_id == second.cluster_id

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from mosaik.consensus import step
-from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.membership import bootstrap as genesis
 from mosaik.consensus.membership import leave as leaving
 from mosaik.consensus.raft import follower as following
@@ -24,9 +24,9 @@ __all__: list[str] = []
     bug(
         "he says it of others only",
         (
-            floors.told,
-            "{**core.floors, core.me: Cursor(core.term, core.log.stable)}",
-            "core.floors",
+            acked_positions.told,
+            "{**core.acked_positions, core.me: Cursor(core.term, core.log.stable)}",
+            "core.acked_positions",
         ),
     ),
 )
@@ -34,7 +34,7 @@ def a_leader_that_went_back_is_noticed() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "submit 1 a", "run 1", "keep 1", "cut 3/1,2", "submit 1 b", "run 0.7")
     last = core_of(transcript, 1).commit
-    do(transcript, "crash 1", "drop all", "roll back 1", "mend", "start 1", "bond all", "deliver")
+    do(transcript, "crash 1", "drop all", "roll back 1", "repair", "start 1", "bond all", "deliver")
     assert core_of(transcript, 1).quarantine
     do(transcript, "stand 3", "run 5")
     assert core_of(transcript, 2).is_leader

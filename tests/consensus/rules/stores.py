@@ -6,11 +6,11 @@ from dataclasses import replace
 
 from mosaik.consensus import Bonded, step
 from mosaik.consensus.effects import Outgoing
-from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.faults import volatile as lost
 from mosaik.consensus.messages import (
+    AbandonedNotice,
     AppendReply,
-    DissolvedNotice,
     Envelope,
     RolledBack,
     Status,
@@ -38,7 +38,7 @@ __all__: list[str] = []
         "nobody looks",
         (
             step._receive,
-            "if envelope.target.store and envelope.target != Target(core.me.store, core.me.life):",
+            "if envelope.target.store and envelope.target != Target(core.me.store, core.me.incarnation):",
             "if False:",
         ),
     ),
@@ -46,16 +46,16 @@ __all__: list[str] = []
         "only the store has to be right",
         (
             step._receive,
-            "Target(core.me.store, core.me.life)",
-            "Target(core.me.store, envelope.target.life)",
+            "Target(core.me.store, core.me.incarnation)",
+            "Target(core.me.store, envelope.target.incarnation)",
         ),
     ),
     bug(
         "only the life has to be right",
         (
             step._receive,
-            "Target(core.me.store, core.me.life)",
-            "Target(envelope.target.store, core.me.life)",
+            "Target(core.me.store, core.me.incarnation)",
+            "Target(envelope.target.store, core.me.incarnation)",
         ),
     ),
 )
@@ -66,7 +66,7 @@ def a_message_for_somebody_else() -> None:
     asked = VoteRequest(core.term + 1, core.log.last_cursor)
     for answers in (
         tell(transcript, 3, 2, asked, store=b"another store id"),
-        tell(transcript, 3, 2, asked, life=core.me.life + 1),
+        tell(transcript, 3, 2, asked, incarnation=core.me.incarnation + 1),
     ):
         assert answers
         assert all(isinstance(answer, Status) for answer in answers)
@@ -81,7 +81,7 @@ def a_message_for_somebody_else() -> None:
         "it is read",
         (
             step._receive,
-            "if isinstance(body, RAFT) and envelope.history != core.history:",
+            "if isinstance(body, RAFT) and envelope.cluster_id != core.cluster_id:",
             "if False:",
         ),
     ),
@@ -91,7 +91,7 @@ def a_message_of_another_history() -> None:
     do(transcript, "cut 1/2,3", "tick 1", "drop all")
     core = core_of(transcript, 2)
     asked = VoteRequest(core.term + 1, core.log.last_cursor)
-    answers = tell(transcript, 3, 2, asked, history=bytes(32))
+    answers = tell(transcript, 3, 2, asked, cluster_id=bytes(32))
     assert answers
     assert all(isinstance(answer, Status) for answer in answers)
     assert core.term == 1
@@ -125,10 +125,17 @@ def quarantined() -> Transcript:
 
 @rule(
     "what a replica saw of others is on its disk: a rolled back store is noticed by one that restarted",
-    bug("it is not read", (Core.__init__, "self.floors = dict(hard.floors)", "self.floors = {}")),
+    bug(
+        "it is not read",
+        (
+            Core.__init__,
+            "self.acked_positions = dict(hard.acked_positions)",
+            "self.acked_positions = {}",
+        ),
+    ),
     bug(
         "it is not written",
-        (Core._hard_state, "floors=tuple(sorted(self.floors.items()))", "floors=()"),
+        (Core._hard_state, "floors=tuple(sorted(self.acked_positions.items()))", "floors=()"),
     ),
 )
 def floors_survive_a_restart() -> None:
@@ -150,7 +157,7 @@ def floors_survive_a_restart() -> None:
 
 @rule(
     "a status that comes late alarms nobody: its replica is asked first whether it holds less than it did",
-    bug("whoever doubts it says so", (floors.check, "status.quarantined and ", "")),
+    bug("whoever doubts it says so", (acked_positions.check, "status.quarantined and ", "")),
 )
 def a_late_status_is_no_rollback() -> None:
     transcript = group(1, 2, 3)
@@ -167,7 +174,11 @@ def a_late_status_is_no_rollback() -> None:
     "what a replica saw of another never decreases: an old answer that comes late lowers nothing",
     bug(
         "the last word counts",
-        (Core.raise_floor, "if seen > self.floors.get(replica, Cursor(-1, 0)):", "if True:"),
+        (
+            Core.raise_floor,
+            "if seen > self.acked_positions.get(replica, Cursor(-1, 0)):",
+            "if True:",
+        ),
     ),
 )
 def floors_only_rise() -> None:
@@ -175,10 +186,10 @@ def floors_only_rise() -> None:
     do(transcript, "submit 1 a b c", "run 0.6")
     core = core_of(transcript, 1)
     other = core_of(transcript, 2).me
-    before = core.floors[other]
+    before = core.acked_positions[other]
     assert before == Cursor(1, 5)
     tell(transcript, 2, 1, AppendReply(1, True, 3, core.round))
-    assert core.floors[other] == before
+    assert core.acked_positions[other] == before
 
 
 @rule(
@@ -195,15 +206,15 @@ def quarantine_survives_a_restart() -> None:
     assert core_of(transcript, 2).quarantine
 
 
-def dissolved() -> tuple[Transcript, int, bytes]:
+def abandoned() -> tuple[Transcript, int, bytes]:
     """Two began apart and met: who gave way, and the history that it gave up."""
     transcript = Transcript()
     do(transcript, "node 1 2 expect=1", "run 2")
-    histories = {n: core_of(transcript, n).history for n in (1, 2)}
+    histories = {n: core_of(transcript, n).cluster_id for n in (1, 2)}
     loser = max(histories, key=lambda n: histories[n])
     do(transcript, "bond all", "run 4")
     assert histories[1] != histories[2]
-    assert core_of(transcript, loser).history == histories[3 - loser]
+    assert core_of(transcript, loser).cluster_id == histories[3 - loser]
     return transcript, loser, histories[loser]
 
 
@@ -211,18 +222,18 @@ def dissolved() -> tuple[Transcript, int, bytes]:
     "where a dissolved history went is on the disk of whoever left it: others may come later and ask",
     bug(
         "it is not read",
-        (Core.__init__, "self.dissolved = dict(hard.dissolved)", "self.dissolved = {}"),
+        (Core.__init__, "self.abandoned = dict(hard.abandoned)", "self.abandoned = {}"),
     ),
     bug(
         "it is not written",
-        (Core._hard_state, "dissolved=tuple(self.dissolved.items())", "dissolved=()"),
+        (Core._hard_state, "dissolved=tuple(self.abandoned.items())", "dissolved=()"),
     ),
 )
 def dissolved_histories_survive_a_restart() -> None:
-    transcript, loser, gone = dissolved()
+    transcript, loser, gone = abandoned()
     do(transcript, f"crash {loser}", f"start {loser}", "bond all", "drop all")
-    answers = tell(transcript, 3 - loser, loser, VoteRequest(9, Cursor(9, 9)), history=gone)
-    assert DissolvedNotice(gone, core_of(transcript, loser).history) in answers
+    answers = tell(transcript, 3 - loser, loser, VoteRequest(9, Cursor(9, 9)), cluster_id=gone)
+    assert AbandonedNotice(gone, core_of(transcript, loser).cluster_id) in answers
 
 
 @rule(
@@ -231,15 +242,15 @@ def dissolved_histories_survive_a_restart() -> None:
         "every start begins the first life",
         (
             Core.__init__,
-            "self.me = Replica(recovered.peer, hard.store, hard.life)",
+            "self.me = Replica(recovered.peer, hard.store, hard.incarnation)",
             "self.me = Replica(recovered.peer, hard.store, 0)",
         ),
     ),
 )
 def lives_survive_a_restart() -> None:
-    transcript, loser, _ = dissolved()
+    transcript, loser, _ = abandoned()
     before = core_of(transcript, loser).me
-    assert before.life == 1
+    assert before.incarnation == 1
     do(transcript, f"crash {loser}", f"start {loser}")
     assert core_of(transcript, loser).me == before
 
@@ -255,8 +266,8 @@ def an_attempt_survives_a_restart() -> None:
     assert before is not None
     do(transcript, "crash 2", "start 2")
     assert core_of(transcript, 2).attempt == before
-    do(transcript, "mend", "bond all", "run 3")
-    assert core_of(transcript, 2).history == before.history
+    do(transcript, "repair", "bond all", "run 3")
+    assert core_of(transcript, 2).cluster_id == before.cluster_id
     assert core_of(transcript, 2).established
 
 
@@ -275,12 +286,12 @@ def a_durable_store_is_never_gone() -> None:
         transcript = group(1, 2, 3)
         do(transcript, *commands)
         core = core_of(transcript, 3)
-        before = (core.me, core.history)
+        before = (core.me, core.cluster_id)
         do(transcript, "crash 1", "crash 2", "wipe 1", "wipe 2", "start 1", "start 2", "bond all")
         lines = do(transcript, "run 5")
         assert not said(lines, "n3 reports: history lost"), lines
         assert not core.lost
-        assert (core.me, core.history) == before
+        assert (core.me, core.cluster_id) == before
 
 
 @rule(
@@ -292,7 +303,7 @@ def a_dead_observer_is_not_waited_for() -> None:
     do(transcript, "node 4 volatile observer", "bond all", "run 3", "crash 4", "run 0.5")
     do(transcript, "crash 2", "crash 3", "run 0.2", "start 2", "start 3", "bond all", "run 30")
     cores = [core_of(transcript, number) for number in (1, 2, 3)]
-    assert len({core.history for core in cores}) == 1
+    assert len({core.cluster_id for core in cores}) == 1
     assert all(core.established for core in cores)
 
 
@@ -347,7 +358,7 @@ def a_rebuilt_core_asks_who_is_there() -> None:
     do(transcript, "deliver")
     assert all(other.status is not None for other in core_of(transcript, 1).neighbours.values())
     do(transcript, "run 10")
-    assert core_of(transcript, 2).history == core_of(transcript, 1).history, (
+    assert core_of(transcript, 2).cluster_id == core_of(transcript, 1).cluster_id, (
         "the empty one gave way"
     )
 
@@ -360,20 +371,20 @@ def a_rebuilt_core_asks_who_is_there() -> None:
     ),
     bug(
         "it is given up as if it were a cache",
-        (lost.tick, "elif core.settings.forget_lost_history:", "elif True:"),
+        (lost.tick, "elif core.settings.reset_on_state_loss:", "elif True:"),
     ),
 )
 def a_lost_history_with_commands_is_kept() -> None:
     transcript = group(1, 2, 3, more="volatile")
     do(transcript, "submit 1 a", "run 0.6")
     core = core_of(transcript, 3)
-    before = (core.me, core.history, core.log.last_index)
+    before = (core.me, core.cluster_id, core.log.last_index)
     do(transcript, "crash 1", "crash 2", "start 1", "start 2", "bond all")
     lines = do(transcript, "run 3", "submit 3 b")
     assert said(lines, "n3 reports: history lost")
     assert said(lines, "n3 answers: refused")
     assert core.lost
-    assert (core.me, core.history, core.log.last_index) == before
+    assert (core.me, core.cluster_id, core.log.last_index) == before
 
 
 @rule(
@@ -387,29 +398,29 @@ def a_lost_history_with_commands_is_kept() -> None:
 def nobody_waits_for_one_that_blocks() -> None:
     transcript = group(1, 2, 3, 4, more="volatile")
     do(transcript, "cut 1/2,3,4", "submit 1 a", "deliver persist=1", "crash 2", "crash 3")
-    do(transcript, "run 3", "mend", "start 2", "start 3", "bond all")
+    do(transcript, "run 3", "repair", "start 2", "start 3", "bond all")
     for _ in range(200):
         do(transcript, "deliver", "tick 0.05")
         if core_of(transcript, 1).lost:
             break
     do(transcript, "drop 1>4", "run 20")
     assert core_of(transcript, 1).lost
-    assert core_of(transcript, 4).history != core_of(transcript, 1).history
+    assert core_of(transcript, 4).cluster_id != core_of(transcript, 1).cluster_id
 
 
 @rule(
     "a lost volatile history is given up where that is configured",
-    bug("it is kept", (lost.tick, "elif core.settings.forget_lost_history:", "elif False:")),
+    bug("it is kept", (lost.tick, "elif core.settings.reset_on_state_loss:", "elif False:")),
 )
 def a_lost_cache_is_given_up() -> None:
     transcript = Transcript()
-    transcript.scenario = replace(transcript.scenario, forget_lost_history=True)
+    transcript.scenario = replace(transcript.scenario, reset_on_state_loss=True)
     do(transcript, "node 1 2 3 expect=3 volatile", "bond all", "run 1", "submit 1 a", "run 0.6")
-    before = core_of(transcript, 3).history
+    before = core_of(transcript, 3).cluster_id
     do(transcript, "crash 1", "crash 2", "start 1", "start 2", "bond all", "run 5")
     core = core_of(transcript, 3)
     assert not core.lost
-    assert core.history != before
+    assert core.cluster_id != before
 
 
 @rule(
@@ -438,7 +449,7 @@ def who_was_cut_off_does_not_give_up_what_others_hold() -> None:
     for number in (5, 4, 3):
         do(transcript, f"crash {number}", f"wipe {number}", f"start {number}")
         do(transcript, "bond 2 3 4 5", "run 8")
-    do(transcript, "mend", "bond 1 3 4 5", "deliver 3>1 4>1 5>1 1>3 1>4 1>5")
+    do(transcript, "repair", "bond 1 3 4 5", "deliver 3>1 4>1 5>1 1>3 1>4 1>5")
     do(transcript, "deliver 3>1 4>1 5>1", "drop all")
     assert core_of(transcript, 1).loss is not None
     do(transcript, "cut 1/2,3,4,5", *(f"unbond 1 {number}" for number in (2, 3, 4, 5)), "run 4")

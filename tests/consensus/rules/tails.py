@@ -143,7 +143,7 @@ def a_mended_member_counts_before_the_next_one_dies() -> None:
 def a_tail_that_the_dead_may_hold_is_kept() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "cut 1/2", "submit 1 a", "run 0.3")
-    do(transcript, "crash 1", "crash 3", "damage 3 3", "mend", "start 3", "bond 2 3", "run 8")
+    do(transcript, "crash 1", "crash 3", "damage 3 3", "repair", "start 3", "bond 2 3", "run 8")
     assert core_of(transcript, 3).suspect
     assert not core_of(transcript, 2).is_leader
 
@@ -201,7 +201,7 @@ def a_pre_candidate_proves_nothing_of_its_next_term() -> None:
 def a_proof_is_asked_for_once() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "cut 1/2", "submit 1 a", "run 0.3")
-    do(transcript, "crash 1", "crash 3", "damage 3 3", "mend", "start 3", "bond 2 3", "run 8")
+    do(transcript, "crash 1", "crash 3", "damage 3 3", "repair", "start 3", "bond 2 3", "run 8")
     assert core_of(transcript, 2).term == 2
 
 
@@ -212,7 +212,7 @@ def a_proof_is_asked_for_once() -> None:
 def a_mended_tail_is_forgotten() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "cut 1/2,3", "submit 1 a b c d e", "deliver persist=1", "crash 1", "drop all")
-    do(transcript, "mend", "run 6", "damage 1 3", "start 1", "bond all")
+    do(transcript, "repair", "run 6", "damage 1 3", "start 1", "bond all")
     assert said(do(transcript, "run 3"), "n1 reports: suspect tail")
     assert not core_of(transcript, 1).suspect
     do(transcript, "crash 1", "start 1")
@@ -263,7 +263,7 @@ def half_supplied(*numbers: int, behind: str) -> Transcript:
     transcript = group(*numbers, more="write=1")
     rest = ",".join(str(number) for number in numbers if str(number) not in behind)
     do(transcript, "submit 1 a b", "run 1", f"cut {behind}/{rest}", "submit 1 c d", "run 0.3")
-    do(transcript, "crash 1", "crash 2", "drop all", "mend", "damage 2 3", "start 1", "start 2")
+    do(transcript, "crash 1", "crash 2", "drop all", "repair", "damage 2 3", "start 1", "start 2")
     there, back = (
         " ".join(f"{one}>{other}" for one, other in pairs)
         for pairs in ([(1, other) for other in others], [(other, 1) for other in others])
@@ -294,7 +294,7 @@ def a_damaged_promotion_is_not_forgotten() -> None:
     do(transcript, "crash 1", f"damage 1 {store.hard_state.configs[-1]}", "start 1", "bond 1 3")
     tell(transcript, 3, 1, VoteRequest(9, core_of(transcript, 3).log.last_cursor))
     assert store.hard_state.term == 9
-    do(transcript, "crash 3", "crash 1", "mend", "start 1", "bond 1 2", "run 8")
+    do(transcript, "crash 3", "crash 1", "repair", "start 1", "bond 1 2", "run 8")
     assert not core_of(transcript, 2).is_leader
 
 
@@ -352,7 +352,7 @@ def a_damaged_command_is_not_given_up() -> None:
     do(transcript, "crash 1", "crash 2", "crash 3", "damage 1 3", "wipe 2", "wipe 3")
     do(transcript, "start 1", "start 2", "start 3", "bond all", "run 12")
     after = transcript._one("1").store.hard_state
-    assert (after.store, after.history) == (before.store, before.history)
+    assert (after.store, after.cluster_id) == (before.store, before.cluster_id)
 
 
 @rule(
@@ -419,7 +419,7 @@ def a_cut_tail_is_not_taken_for_a_rollback() -> None:
     do(transcript, "drop all", "cut 1/2,3,4", "crash 2", "damage 2 5", "run 3")
     do(transcript, "start 2", "bond 2 3 4", "drop all", "stand 3")
     do(transcript, "deliver 3>2 3>4 2>3 4>3", "crash 2", "run 0.2", "start 2", "bond 2 3 4")
-    do(transcript, "run 1.4", "mend", "unbond 1 2", "bond 1 2", "run 1")
+    do(transcript, "run 1.4", "repair", "unbond 1 2", "bond 1 2", "run 1")
     assert not core_of(transcript, 2).suspect
     assert not core_of(transcript, 2).quarantine
 
@@ -448,7 +448,7 @@ def an_only_member_forgets_what_it_cut() -> None:
     "a history whose founding is damaged was founded: a newcomer waits to be let in",
     bug(
         "it is taken for an attempt, and another history is founded beside it",
-        (status_module._phase, "and not core.marks.damaged.founded", ""),
+        (status_module._phase, "and not core.marks.damaged.bootstrapped", ""),
     ),
 )
 def a_damaged_founding_is_no_attempt() -> None:

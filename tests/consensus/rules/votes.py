@@ -262,7 +262,7 @@ def a_lost_bond_is_no_death() -> None:
 )
 def no_vote_in_the_past() -> None:
     transcript = group(1, 2, 3)
-    do(transcript, "transfer 1 2", "run 1", "cut 1/2,3", "cut 2/1,3", "tick 1", "mend")
+    do(transcript, "transfer 1 2", "run 1", "cut 1/2,3", "cut 2/1,3", "tick 1", "repair")
     core = core_of(transcript, 3)
     assert core.term == 2
     core.voted_for = None

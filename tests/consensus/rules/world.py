@@ -108,8 +108,8 @@ def tell(
     receiver: int,
     body: AnyBody,
     *,
-    history: bytes | None = None,
-    life: int | None = None,
+    cluster_id: bytes | None = None,
+    incarnation: int | None = None,
     store: bytes | None = None,
     persist: bool = True,
 ) -> list[AnyBody]:
@@ -122,9 +122,10 @@ def tell(
     """
     speaker, hearer = core_of(transcript, sender), core_of(transcript, receiver)
     target = Target(
-        hearer.me.store if store is None else store, hearer.me.life if life is None else life
+        hearer.me.store if store is None else store,
+        hearer.me.incarnation if incarnation is None else incarnation,
     )
-    about = speaker.history if history is None else history
+    about = speaker.cluster_id if cluster_id is None else cluster_id
     under_way = transcript._under_way
     before = len(under_way)
     said_to = Received(Envelope(about, speaker.me, target, body))
@@ -138,7 +139,7 @@ def status(
     phase: Phase = Phase.MEMBER,
     term: int = 1,
     last: tuple[int, int] = (1, 2),
-    founded: bool = True,
+    bootstrapped: bool = True,
     has_client: bool = False,
     leader: Replica | None = None,
     member: bool = True,
@@ -149,7 +150,7 @@ def status(
         phase=phase,
         term=term,
         last=Cursor(*last),
-        founded=founded,
+        bootstrapped=bootstrapped,
         has_client=has_client,
         leader=leader,
         observer=False,

@@ -178,7 +178,7 @@ class Faults:
         outside = set(self.simulation.nodes) - inside
         cut = network.isolate(inside, outside)
         self._notice(inside, outside)
-        self._while(low, high, lambda: network.mend(cut))
+        self._while(low, high, lambda: network.repair(cut))
 
     def _notice(self, inside: set[bytes], outside: set[bytes]) -> None:
         """Some partitions last long enough to be noticed, at each end at a time of its own."""
@@ -205,7 +205,7 @@ class Faults:
         others = [other for other in self.simulation.nodes if other != node.peer]
         cut = [(node.peer, other) if hears else (other, node.peer) for other in others]
         network.cut.update(cut)
-        self._while(0.3, 3.0, lambda: network.mend(cut))
+        self._while(0.3, 3.0, lambda: network.repair(cut))
 
     def _break_link(self) -> None:
         running = self._running()

@@ -57,7 +57,7 @@ class SimNetwork:
         self.cut.update(cut)
         return cut
 
-    def mend(self, cut: list[tuple[bytes, bytes]]) -> None:
+    def repair(self, cut: list[tuple[bytes, bytes]]) -> None:
         """Undoes cuts."""
         self.cut.difference_update(cut)
 

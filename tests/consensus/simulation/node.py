@@ -46,7 +46,7 @@ class SimNode(Watched):
         self.core = Consensus(self.parameters, recovered, random.Random(chance.random()), now)
         self.clock_ms = chance.randrange(10_000)
         self.wake_at = float("inf")
-        self.history, self.commit = self.store.hard_state.history, 0
+        self.cluster_id, self.commit = self.store.hard_state.cluster_id, 0
 
     def stop(self) -> Write | None:
         """Ends the process; answers the write that was in flight."""

@@ -88,7 +88,7 @@ class Scenario:
     max_voters: int = 5
     jitter: float = 0.5
     newcomers: int = 2
-    forget_lost_history: bool = False
+    reset_on_state_loss: bool = False
 
     def parameters(self, plan: NodePlan) -> Parameters:
         """The numbers that a node runs by: the usual ones, four times as fast."""
@@ -104,7 +104,7 @@ class Scenario:
             reluctance=plan.reluctance,
             observer=plan.observer,
             volatile=plan.volatile,
-            forget_lost_history=self.forget_lost_history,
+            reset_on_state_loss=self.reset_on_state_loss,
             window=self.window,
             message_bytes=self.message_bytes,
             write_bytes=self.write_bytes,
@@ -173,5 +173,5 @@ def draw(chance: random.Random) -> Scenario:
         tail_bytes=chance.choice((200, 16 * 1024 * 1024)),
         window=chance.choice((1, 4, 64)),
         max_voters=chance.choice((3, 5, 5)),
-        forget_lost_history=chance.random() < 0.5,
+        reset_on_state_loss=chance.random() < 0.5,
     )

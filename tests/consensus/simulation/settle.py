@@ -71,22 +71,22 @@ class Settling:
         members: dict[bytes, list[SimNode]] = defaultdict(list)
         for node in self.simulation.nodes.values():
             if node.core is not None:
-                members[node.core.view.history].append(node)
+                members[node.core.view.cluster_id].append(node)
         return members
 
     def _probe(self) -> None:
         """Asks every leader to take a command, once it can."""
-        for history, nodes in self._members().items():
+        for cluster_id, nodes in self._members().items():
             for node in nodes:
                 assert node.core is not None
                 view = node.core.view
-                if not (view.leading and view.founded) or not history:
+                if not (view.leading and view.bootstrapped) or not cluster_id:
                     continue
-                chain = self.simulation.ledger.history(history).chain
-                if len(chain) > self.probed.get(history, len(chain)):
+                chain = self.simulation.ledger.cluster_id(cluster_id).chain
+                if len(chain) > self.probed.get(cluster_id, len(chain)):
                     continue
                 if view.commit == view.last and view.commit == len(chain):
-                    self.probed.setdefault(history, len(chain))
+                    self.probed.setdefault(cluster_id, len(chain))
                     self.simulation.step(node, (self.simulation.workload.submit(node, 1),))
 
     def _unsettled(self) -> str:
@@ -94,17 +94,17 @@ class Settling:
         members = self._members()
         if not members:
             return "" if all(n.left for n in self.simulation.nodes.values()) else "nobody runs"
-        living = [history for history in members if history]
+        living = [cluster_id for cluster_id in members if cluster_id]
         if not living and self._too_few(members[b""]):
             self.simulation.ledger.counts["too few"] += 1
             return ""
         if b"" in members:
             names = " ".join(node.name for node in members[b""])
             return f"{names} belong to no history"
-        if len(living) > 1 and not all(self._has_command(history) for history in living):
+        if len(living) > 1 and not all(self._has_command(cluster_id) for cluster_id in living):
             return f"{len(living)} histories, and not all hold commands"
-        for history in living:
-            reason = self._unsettled_history(history, members[history])
+        for cluster_id in living:
+            reason = self._unsettled_history(cluster_id, members[cluster_id])
             if reason:
                 return reason
         if len(living) > 1:
@@ -116,12 +116,12 @@ class Settling:
         founders = [node for node in founders if not node.parameters.volatile] or founders
         return len(founders) < self.simulation.scenario.expect
 
-    def _has_command(self, history: bytes) -> bool:
-        chain = self.simulation.ledger.history(history).chain
+    def _has_command(self, cluster_id: bytes) -> bool:
+        chain = self.simulation.ledger.cluster_id(cluster_id).chain
         return any(entry.kind is EntryKind.COMMAND for entry in chain)
 
-    def _unsettled_history(self, history: bytes, nodes: list[SimNode]) -> str:
-        ledger = self.simulation.ledger.history(history)
+    def _unsettled_history(self, cluster_id: bytes, nodes: list[SimNode]) -> str:
+        ledger = self.simulation.ledger.cluster_id(cluster_id)
         views = [node.core.view for node in nodes if node.core is not None]
         leaders = [node for node in nodes if node.core is not None and node.core.view.leading]
         if len(leaders) != 1:
@@ -129,7 +129,7 @@ class Settling:
         leader = leaders[0]
         assert leader.core is not None
         view = leader.core.view
-        if history not in self.probed or len(ledger.chain) <= self.probed[history]:
+        if cluster_id not in self.probed or len(ledger.chain) <= self.probed[cluster_id]:
             return f"{ledger.name} has committed nothing new"
         if any(v.commit != len(ledger.chain) or v.last != v.commit for v in views):
             return f"{ledger.name}: logs differ: {[(v.last, v.commit) for v in views]}"
@@ -146,19 +146,25 @@ class Settling:
         """Whether what is stuck is lawfully stuck, and the rest is live."""
         members = self._members()
         stuck = {h for h, nodes in members.items() if h and self._quorum_is_gone(h, nodes)}
-        commands = [history for history in members if history and self._has_command(history)]
+        commands = [
+            cluster_id for cluster_id in members if cluster_id and self._has_command(cluster_id)
+        ]
         divergent = len(commands) > 1
         if not stuck and not divergent:
             return False
-        for history, nodes in members.items():
-            if history and history not in stuck and self._unsettled_history(history, nodes):
+        for cluster_id, nodes in members.items():
+            if (
+                cluster_id
+                and cluster_id not in stuck
+                and self._unsettled_history(cluster_id, nodes)
+            ):
                 return False
         if len([h for h in members if h and h not in stuck]) > 1 and not divergent:
             return False
         self.simulation.ledger.counts["lost quorum" if stuck else "divergent"] += 1
         return True
 
-    def _quorum_is_gone(self, history: bytes, nodes: list[SimNode]) -> bool:
+    def _quorum_is_gone(self, cluster_id: bytes, nodes: list[SimNode]) -> bool:
         # A store with a damaged tail neither votes nor counts until a leader mends it.
         present = {node.replica for node in nodes if not node.suspect}
 
@@ -173,7 +179,7 @@ class Settling:
         known = [view.configuration for view in views if view.configuration.members]
         # Those who only asked to join know no configuration yet: the last committed one tells.
         return any(gone(configuration) for configuration in known) or (
-            not known and history in self.simulation.ledger.histories
+            not known and cluster_id in self.simulation.ledger.histories
         )
 
     # -- is everything there? -----------------------------------------------------------------------
@@ -183,21 +189,21 @@ class Settling:
         simulation = self.simulation
         ledger = simulation.ledger
         for name, index, payload in simulation.workload.acknowledged:
-            entry = ledger.history(name).chain[index - 1]
+            entry = ledger.cluster_id(name).chain[index - 1]
             ledger.require(
                 entry.payload == payload, Property.ACKNOWLEDGED, f"{payload!r} became {entry}"
             )
-        for history in ledger.histories.values():
-            payloads = [e.payload for e in history.chain if e.kind is EntryKind.COMMAND]
+        for cluster_id in ledger.histories.values():
+            payloads = [e.payload for e in cluster_id.chain if e.kind is EntryKind.COMMAND]
             ledger.require(
                 len(payloads) == len(set(payloads)),
                 Property.ACKNOWLEDGED,
-                f"{history.name} holds a command twice",
+                f"{cluster_id.name} holds a command twice",
             )
         for node in simulation.nodes.values():
-            if not node.up or not node.history:
+            if not node.up or not node.cluster_id:
                 continue
-            chain = ledger.history(node.history).chain
+            chain = ledger.cluster_id(node.cluster_id).chain
             for entry in node.entries(1, node.commit):
                 if entry.sealed != chain[entry.index - 1].sealed:
                     ledger.broken(

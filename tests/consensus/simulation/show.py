@@ -23,10 +23,10 @@ class Names:
         self._stores: dict[bytes, list[bytes]] = {}
         self._histories: dict[bytes, str] = {}
 
-    def history(self, history: bytes) -> str:
-        if not history:
+    def cluster_id(self, cluster_id: bytes) -> str:
+        if not cluster_id:
             return "-"
-        return self._histories.setdefault(history, chr(ord("A") + len(self._histories) % 26))
+        return self._histories.setdefault(cluster_id, chr(ord("A") + len(self._histories) % 26))
 
     def replica(self, replica: Replica | None) -> str:
         if replica is None:
@@ -34,8 +34,8 @@ class Names:
         stores = self._stores.setdefault(replica.peer, [])
         if replica.store not in stores:
             stores.append(replica.store)
-        life = f".{replica.life}" if replica.life else ""
-        return f"{self.peers[replica.peer]}{life}" + "'" * stores.index(replica.store)
+        incarnation = f".{replica.incarnation}" if replica.incarnation else ""
+        return f"{self.peers[replica.peer]}{incarnation}" + "'" * stores.index(replica.store)
 
 
 class Show:
@@ -59,8 +59,8 @@ class Show:
             text += self.configuration(configuration_codec.decode(entry.payload))
         elif entry.kind is EntryKind.COMMAND:
             text += f"({entry.payload.decode(errors='replace')})"
-        elif entry.kind is EntryKind.DISSOLVE:
-            text += f"({self.names.history(entry.payload)})"
+        elif entry.kind is EntryKind.ABANDON:
+            text += f"({self.names.cluster_id(entry.payload)})"
         return f"{text}/t{entry.term}"
 
     def batch(self, batch: WriteBatch[Any]) -> str:
@@ -69,9 +69,11 @@ class Show:
         hard = batch.hard_state
         if hard is not None:
             vote = f" vote={self.names.replica(hard.voted_for)}" if hard.voted_for else ""
-            life = f" life={hard.life}" if hard.life else ""
+            incarnation = f" life={hard.incarnation}" if hard.incarnation else ""
             quarantine = " quarantine" if hard.quarantine else ""
-            parts.append(f"{self.names.history(hard.history)} t{hard.term}{vote}{life}{quarantine}")
+            parts.append(
+                f"{self.names.cluster_id(hard.cluster_id)} t{hard.term}{vote}{incarnation}{quarantine}"
+            )
         if batch.reset_to is not None:
             parts.append("reset")
         if batch.truncate_from is not None:
@@ -101,9 +103,9 @@ class Show:
 
 
 def _status(show: Show, body: m.Status) -> str:
-    founded = " founded" if body.founded else ""
+    bootstrapped = " founded" if body.bootstrapped else ""
     leader = f" leader={show.names.replica(body.leader)}" if body.leader else ""
-    return f" {body.phase.name.lower()} t{body.term} last={body.last.index}{founded}{leader}"
+    return f" {body.phase.name.lower()} t{body.term} last={body.last.index}{bootstrapped}{leader}"
 
 
 def _append(show: Show, body: m.AppendEntries) -> str:
@@ -134,16 +136,16 @@ def _vote_reply(show: Show, body: m.VoteReply) -> str:
 def _propose(show: Show, body: m.Propose) -> str:
     giving_up = " or give it up" if body.giving_up else ""
     founders = show.configuration(body.attempt.founders)
-    return f" {show.names.history(body.attempt.history)}{founders}{giving_up}"
+    return f" {show.names.cluster_id(body.attempt.cluster_id)}{founders}{giving_up}"
 
 
 def _propose_reply(show: Show, body: m.ProposeReply) -> str:
-    return f" {show.names.history(body.history)} {body.verdict.name.lower()}"
+    return f" {show.names.cluster_id(body.cluster_id)} {body.verdict.name.lower()}"
 
 
-def _info(show: Show, body: m.HistoryInfo) -> str:
+def _info(show: Show, body: m.ClusterInfo) -> str:
     confirmed = " confirmed" if body.confirmed else ""
-    return f" {show.names.history(body.history)} client={body.client.name.lower()}{confirmed}"
+    return f" {show.names.cluster_id(body.cluster_id)} client={body.client.name.lower()}{confirmed}"
 
 
 def _join_reply(show: Show, body: m.JoinReply) -> str:
@@ -161,11 +163,11 @@ def _leave_reply(show: Show, body: m.LeaveReply) -> str:
 
 def _rolled_back(show: Show, body: m.RolledBack) -> str:
     del show
-    return f" seen={body.seen.index}/t{body.seen.term} in life {body.life}"
+    return f" seen={body.seen.index}/t{body.seen.term} in life {body.incarnation}"
 
 
-def _dissolved(show: Show, body: m.DissolvedNotice) -> str:
-    return f" {show.names.history(body.history)} into {show.names.history(body.into)}"
+def _dissolved(show: Show, body: m.AbandonedNotice) -> str:
+    return f" {show.names.cluster_id(body.cluster_id)} into {show.names.cluster_id(body.into)}"
 
 
 _BODIES: Final[dict[type, Callable[[Show, Any], str]]] = {
@@ -176,11 +178,11 @@ _BODIES: Final[dict[type, Callable[[Show, Any], str]]] = {
     m.VoteReply: _vote_reply,
     m.Propose: _propose,
     m.ProposeReply: _propose_reply,
-    m.HistoryInfo: _info,
+    m.ClusterInfo: _info,
     m.JoinReply: _join_reply,
     m.LeaveRequest: _leave,
     m.LeaveReply: _leave_reply,
     m.RolledBack: _rolled_back,
-    m.DissolvedNotice: _dissolved,
+    m.AbandonedNotice: _dissolved,
     m.ReadIndexReply: lambda show, body: f" index={body.index}",
 }

@@ -109,7 +109,7 @@ class Simulation:
         hidden = [(peers[one], peers[other]) for one, other in self.scenario.hidden]
         both_ways = hidden + [(other, one) for one, other in hidden]
         self.network.cut.update(both_ways)
-        self.at(self.scenario.hidden_until, partial(self.network.mend, both_ways))
+        self.at(self.scenario.hidden_until, partial(self.network.repair, both_ways))
         self.at(0.01, self._dial)
         self.faults.begin()
 

@@ -36,7 +36,7 @@ class _Request:
 
     node: SimNode
     incarnation: int
-    history: bytes
+    cluster_id: bytes
     asked: float
     item: Input
     floor: int = 0
@@ -47,7 +47,7 @@ class Workload:
     """Every request that is under way, and every command that was acknowledged.
 
     Attributes:
-        acknowledged: ``(history, index, payload)`` of what a caller was told is done.
+        acknowledged: ``(cluster_id, index, payload)`` of what a caller was told is done.
     """
 
     def __init__(self, ledger: Ledger) -> None:
@@ -66,7 +66,7 @@ class Workload:
         return token
 
     def _ask(self, node: SimNode, token: int, item: Input, now: float) -> _Request:
-        request = _Request(node, node.incarnation, node.history, now, item)
+        request = _Request(node, node.incarnation, node.cluster_id, now, item)
         self._requests[node.name, node.incarnation, token] = request
         return request
 
@@ -84,7 +84,7 @@ class Workload:
         token = self._token(node)
         item = Read(token)
         request = self._ask(node, token, item, 0.0)
-        request.floor = len(self.ledger.history(node.history).chain) if node.history else 0
+        request.floor = len(self.ledger.cluster_id(node.cluster_id).chain) if node.cluster_id else 0
         return item
 
     def transfer(self, node: SimNode, peer: bytes | None = None) -> Transfer:
@@ -112,7 +112,7 @@ class Workload:
         )
         assert request is not None
         if isinstance(answer, Accepted):
-            request.accepted, request.history = answer, node.history
+            request.accepted, request.cluster_id = answer, node.cluster_id
             return
         del self._requests[key]
         if isinstance(answer, ReadReady):
@@ -123,7 +123,8 @@ class Workload:
     def _read_ready(self, node: SimNode, read: _Request, ready: ReadReady) -> None:
         self.ledger.counts["reads"] += 1
         self.ledger.require(
-            ready.index >= read.floor and (not read.history or read.history == node.history),
+            ready.index >= read.floor
+            and (not read.cluster_id or read.cluster_id == node.cluster_id),
             Property.READ_LINEARIZABLE,
             f"{node.name} reads at {ready.index}; {read.floor} was committed when it was asked",
         )
@@ -148,16 +149,18 @@ class Workload:
             accepted = request.accepted
             if request.node is not node or accepted is None:
                 continue
-            if request.incarnation != node.incarnation or request.history != node.history:
+            if request.incarnation != node.incarnation or request.cluster_id != node.cluster_id:
                 del self._requests[key]
                 continue
             if node.commit >= accepted.first + accepted.count - 1:
                 del self._requests[key]
                 assert isinstance(request.item, Submit)
-                self._conclude(node, request.history, request.item, accepted)
+                self._conclude(node, request.cluster_id, request.item, accepted)
 
-    def _conclude(self, node: SimNode, history: bytes, submit: Submit, accepted: Accepted) -> None:
-        chain = self.ledger.history(history).chain
+    def _conclude(
+        self, node: SimNode, cluster_id: bytes, submit: Submit, accepted: Accepted
+    ) -> None:
+        chain = self.ledger.cluster_id(cluster_id).chain
         for offset, payload in enumerate(submit.payloads):
             entry = chain[accepted.first + offset - 1]
             if entry.term != accepted.term:
@@ -168,5 +171,5 @@ class Workload:
                 Property.ACKNOWLEDGED,
                 f"{node.name} acknowledges {payload!r}; {entry} is committed",
             )
-            self.acknowledged.append((history, entry.index, payload))
+            self.acknowledged.append((cluster_id, entry.index, payload))
             self.ledger.counts["acknowledged"] += 1

@@ -10,7 +10,7 @@ import pytest
 
 from mosaik.consensus import step
 from mosaik.consensus.faults import corrupt_tail as suspect
-from mosaik.consensus.faults import rollback as floors
+from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import AppendEntries, RolledBack
 from mosaik.consensus.raft import election
@@ -244,6 +244,6 @@ def whoever_is_accused_quarantines_itself(patch: pytest.MonkeyPatch) -> None:
     """A late message says that a store was rolled back, and its owner is told to throw it away."""
 
     def believe(core: Core, sender: Replica, message: RolledBack) -> None:
-        floors.quarantine(core, f"{sender} saw it at {message.seen}")
+        acked_positions.quarantine(core, f"{sender} saw it at {message.seen}")
 
     patch.setitem(step._HANDLERS, RolledBack, believe)

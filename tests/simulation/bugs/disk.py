@@ -10,8 +10,8 @@ import pytest
 
 from mosaik.errors import CorruptEntry
 from mosaik.primitives import entry as entry_module
-from mosaik.primitives.entry import HEADER_SIZE, Damage, Entry, EntryKind, unseal
-from mosaik.primitives.hard_state import Anchor, HardState
+from mosaik.primitives.entry import HEADER_SIZE, Corruption, Entry, EntryKind, unseal
+from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
 from mosaik.storage.store import catalog, crash_recovery
@@ -70,7 +70,7 @@ def every_disk_is_empty_when_the_faults_end(patch: pytest.MonkeyPatch) -> None:
 @bug(
     Property.ONE_VOTE,
     Property.ONE_HISTORY,
-    Property.LIFE_FORWARD,
+    Property.INCARNATION_INCREASES,
     seeds=60,
     faults={"wipe": 4.0},
 )
@@ -130,7 +130,7 @@ def a_vote_that_an_engine_lost_is_not_missed(patch: pytest.MonkeyPatch) -> None:
 def a_whole_log_is_called_damaged(patch: pytest.MonkeyPatch) -> None:
     """Some logs are refused although nothing happened to them, and an operator gives them up."""
 
-    def check_end(mark: Anchor, tail: Anchor, *more: Any) -> None:
+    def check_end(mark: LogId, tail: LogId, *more: Any) -> None:
         before(mark, tail, *more)
         if tail.index > 20 and tail.index % 4 == 0:
             raise CorruptEntry(tail.index, "it is well")
@@ -188,7 +188,7 @@ def damage_is_not_looked_for(patch: pytest.MonkeyPatch) -> None:
     def trust(blob: bytes, offset: int = 0, **options: Any) -> Entry[Any]:
         try:
             return unseal(blob, offset, **options)
-        except Damage:
+        except Corruption:
             _, kind, _, size, index, term, time, previous, checksum = (
                 entry_module._HEADER.unpack_from(blob, offset)
             )

@@ -334,10 +334,10 @@ def a_session_that_goes_on_uses_numbers_again(patch: pytest.MonkeyPatch) -> None
 def nobody_gives_damaged_entries_back(patch: pytest.MonkeyPatch) -> None:
     """Each replica waits for a leader to supply what its disk has lost, and none can lead."""
 
-    def lend(loans: Loans, bond: Bond, first: int) -> None:
+    def read_for_repair(loans: Loans, bond: Bond, first: int) -> None:
         """Says nothing, like somebody who has not got it."""
 
-    patch.setattr(Loans, "_lend", lend)
+    patch.setattr(Loans, "_lend", read_for_repair)
 
 
 @bug(Property.ANSWERED, seeds=3)

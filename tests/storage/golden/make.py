@@ -15,10 +15,10 @@ from typing import Any, Final
 import msgspec
 
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import Anchor, HardState, SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.membership import (
-    Attempt,
+    BootstrapProposal,
     Configuration,
     Member,
     Replica,
@@ -26,7 +26,7 @@ from mosaik.primitives.membership import (
     configuration_codec,
 )
 from mosaik.primitives.position import Cursor
-from mosaik.storage import GroupLog, LogIdentity, StorageEnvironment, open_storage
+from mosaik.storage import GroupLog, LogIdentity, Store, open_storage
 
 __all__ = ["BACKENDS", "Expected", "fill", "place_of", "read_all"]
 
@@ -44,14 +44,14 @@ class Expected(msgspec.Struct, frozen=True):
 
     identity: LogIdentity
     hard_state: HardState
-    anchor: Anchor
-    tail: Anchor
+    last_pruned: LogId
+    tail: LogId
     term_starts: tuple[tuple[int, int], ...]
     snapshot: SnapshotRef | None
     entries: tuple[str, ...]
 
 
-def fill(environment: StorageEnvironment) -> None:
+def fill(environment: Store) -> None:
     """Writes everything that format 1 can hold: two logs, every kind of entry, every part of a batch."""
     replicas = [
         Replica(peer, store, 0) for peer, store in zip((PEER, *OTHERS), STORES, strict=True)
@@ -64,37 +64,35 @@ def fill(environment: StorageEnvironment) -> None:
     second.write(WriteBatch(truncate_from=3, entries=_sealed([(EntryKind.NOOP, 4, b"")], run[1])))
 
 
-def _fill_first(
-    environment: StorageEnvironment, replicas: Sequence[Replica], founders: Configuration
-) -> None:
+def _fill_first(environment: Store, replicas: Sequence[Replica], founders: Configuration) -> None:
     log = environment.log(_identity("first", {"election_timeout": "1.5", "machine": "ab" * 32}))
     configuration = configuration_codec.encode(founders)
-    parts = [(EntryKind.CONFIG, 1, configuration), (EntryKind.FOUNDED, 1, b"")]
+    parts = [(EntryKind.CONFIG, 1, configuration), (EntryKind.BOOTSTRAPPED, 1, b"")]
     parts += [(EntryKind.COMMAND, 1, f"command {n}".encode() * (n % 7)) for n in range(3, 60)]
     parts += [(EntryKind.NOOP, 3, b""), (EntryKind.CONFIG, 3, configuration)]
     parts += [(EntryKind.COMMAND, 3, bytes([n]) * n) for n in range(62, 100)]
-    parts += [(EntryKind.DISSOLVE, 7, HISTORY)]
+    parts += [(EntryKind.ABANDON, 7, HISTORY)]
     run = _sealed(parts)
-    attempt = Attempt(founders, replicas[1], b"n" * 16, run[0].sealed, HISTORY)
+    attempt = BootstrapProposal(founders, replicas[1], b"n" * 16, run[0].sealed, HISTORY)
     hard_state = HardState(
         term=8,
         voted_for=replicas[2],
         store=STORES[0],
-        life=2,
-        history=HISTORY,
+        incarnation=2,
+        cluster_id=HISTORY,
         attempt=attempt,
         configs=(1, 61),
-        founded=2,
+        bootstrapped=2,
         first_command=3,
-        dissolve=100,
-        dissolved=((b"d" * 32, b""), (b"e" * 32, HISTORY)),
+        abandon=100,
+        abandoned=((b"d" * 32, b""), (b"e" * 32, HISTORY)),
         quarantine=False,
-        floors=((replicas[1], Cursor(7, 90)), (replicas[2], Cursor(7, 100))),
+        acked_positions=((replicas[1], Cursor(7, 90)), (replicas[2], Cursor(7, 100))),
     )
-    log.write(WriteBatch(hard_state=hard_state, reset_to=Anchor(), entries=run[:50]))
+    log.write(WriteBatch(hard_state=hard_state, reset_to=LogId(), entries=run[:50]))
     log.append(run[50:])
     boundary = run[0]
-    anchor = Anchor(boundary.term, boundary.index, boundary.checksum)
+    anchor = LogId(boundary.term, boundary.index, boundary.checksum)
     log.write(WriteBatch(prune_to=1, snapshot=SnapshotRef(anchor, "snapshot-1", 4096, b"s" * 32)))
 
 
@@ -120,7 +118,7 @@ def read_all(log: GroupLog[Any], identity: LogIdentity) -> Expected:
     return Expected(
         identity=identity,
         hard_state=log.hard_state,
-        anchor=log.anchor,
+        last_pruned=log.last_pruned,
         tail=log.tail,
         term_starts=tuple(log.term_starts),
         snapshot=log.snapshot,

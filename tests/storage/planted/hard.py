@@ -61,7 +61,7 @@ def the_same_vote_again_is_refused(
     of(draft, new, **named)
 
 
-@found_by("HARD-05", "the term goes back", (planning, "_check_life"))
+@found_by("HARD-05", "the term goes back", (planning, "_check_incarnation"))
 def terms_go_on_in_a_new_life(of: Original, old: HardState, new: HardState) -> None:
     of(old, new)
     if new.term < old.term:
@@ -71,7 +71,7 @@ def terms_go_on_in_a_new_life(of: Original, old: HardState, new: HardState) -> N
 @found_by("HARD-06", "opened again the log says", (RecordCodec, "encode"))
 def floors_are_not_kept(of: Original, codec: Any, record: Any) -> Any:
     if isinstance(record, LogRecord):
-        record = replace(record, hard_state=replace(record.hard_state, floors=()))
+        record = replace(record, hard_state=replace(record.hard_state, acked_positions=()))
     return of(codec, record)
 
 

@@ -8,9 +8,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from mosaik.errors import InvalidBatch
-from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.storage import LogIdentity
-from mosaik.storage.engine import ROW_SIZE
+from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.store import batch as planning
 from mosaik.storage.store import store as environment
 from mosaik.storage.store.batch import _Draft
@@ -54,7 +54,7 @@ def ends_are_exclusive(
 def what_begins_too_early_is_nothing(
     of: Original, log: EngineLog[Any], first: int, last: int, **named: Any
 ) -> Any:
-    return of(log, first, last, **named) if first > log.anchor.index else []
+    return of(log, first, last, **named) if first > log.last_pruned.index else []
 
 
 @found_by("LOG-04", "with limit=0 the pages end at entry 0", GET_RANGE)
@@ -69,7 +69,7 @@ def a_page_is_one_entry(of: Original, *given: Any, limit: int | None = None) -> 
 
 @found_by("LOG-05", "it is missing", (planning, "pack"))
 def large_rows_are_dropped(of: Original, *run: Any) -> list[Row]:
-    return [row for row in of(*run) if len(row.blob) <= ROW_SIZE + 200]
+    return [row for row in of(*run) if len(row.blob) <= SEGMENT_SIZE + 200]
 
 
 @found_by("LOG-05", "it is too large", (planning, "pack"))
@@ -111,17 +111,17 @@ def one_more_is_pruned(of: Original, draft: _Draft, up_to: int) -> None:
 @found_by("LOG-09", "after all was pruned", (_Draft, "prune"))
 def pruning_all_forgets_the_end(of: Original, draft: _Draft, up_to: int) -> None:
     of(draft, up_to)
-    if draft.anchor == draft.tail:
-        draft.anchor = draft.tail = Anchor()
+    if draft.last_pruned == draft.tail:
+        draft.last_pruned = draft.tail = LogId()
 
 
 @found_by("LOG-10", "after reset_to(1099511627776)", (_Draft, "reset"))
-def indices_have_32_bits(of: Original, draft: _Draft, anchor: Anchor) -> None:
+def indices_have_32_bits(of: Original, draft: _Draft, anchor: LogId) -> None:
     of(draft, anchor._replace(index=anchor.index & 0xFFFFFFFF))
 
 
 @found_by("LOG-10", "after reset_to(100)", (_Draft, "reset"))
-def a_reset_keeps_the_terms(of: Original, draft: _Draft, anchor: Anchor) -> None:
+def a_reset_keeps_the_terms(of: Original, draft: _Draft, anchor: LogId) -> None:
     starts = draft.starts
     of(draft, anchor)
     draft.starts = starts

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from mosaik.storage import Capability, EnginePlugin, Layout, Place
+from mosaik.storage import Capability, EnginePlugin, Layout, Location
 from mosaik_storage_file.engine import FileEngine, FileOptions
 
 __all__ = ["FileEngine", "FileOptions", "plugin"]
 
 
-def _connect(place: Place, options: FileOptions) -> FileEngine:
+def _connect(place: Location, options: FileOptions) -> FileEngine:
     assert place.path is not None, "a store of this layout has one"
     return FileEngine(place.path, options, place.url.text())
 

@@ -119,7 +119,7 @@ class FileEngine:
             at += 1
         return found
 
-    def last_row(self, log: bytes) -> tuple[int, bytes] | None:
+    def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
         held = self._logs.get(log)
         return self._row(held, held.firsts[-1]) if held and held.firsts else None
 

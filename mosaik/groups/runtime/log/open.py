@@ -30,9 +30,9 @@ from mosaik.storage import (
     Description,
     GroupLog,
     LogIdentity,
-    Mendable,
+    Repairable,
     Storage,
-    StorageEnvironment,
+    Store,
     Writer,
 )
 from mosaik.storage.backends.user.plugin import instance_url
@@ -75,7 +75,7 @@ class StorageChoice:
 
     def __init__(
         self,
-        storage: str | Storage[Any] | StorageEnvironment | GroupLog[Any] | None = None,
+        storage: str | Storage[Any] | Store | GroupLog[Any] | None = None,
         *,
         allow_volatile: bool = False,
     ) -> None:
@@ -85,7 +85,7 @@ class StorageChoice:
     @classmethod
     def checked(
         cls,
-        storage: str | Storage[Any] | StorageEnvironment | GroupLog[Any],
+        storage: str | Storage[Any] | Store | GroupLog[Any],
         *,
         allow_volatile: bool,
     ) -> StorageChoice:
@@ -94,7 +94,7 @@ class StorageChoice:
         Raises:
             ConfigError: the argument is no store, or an incomplete one.
         """
-        if isinstance(storage, str | GroupLog | StorageEnvironment):
+        if isinstance(storage, str | GroupLog | Store):
             if storage == "":
                 raise ConfigError(
                     "with_log_storage got an empty name; name a backend, or leave the call out"
@@ -167,7 +167,7 @@ def recover(log: GroupLog[Any], peer: bytes) -> Recovered:
     Raises:
         CorruptEntry: a configuration entry that the hard state names is missing or damaged.
     """
-    hard, anchor, tail = log.hard_state, log.anchor, log.tail
+    hard, anchor, tail = log.hard_state, log.last_pruned, log.tail
     configurations: list[tuple[int, Any]] = []
     suspect = log.suspect
     for index in hard.configs:
@@ -180,7 +180,7 @@ def recover(log: GroupLog[Any], peer: bytes) -> Recovered:
     return Recovered(
         peer=peer,
         hard_state=hard,
-        anchor=anchor,
+        last_pruned=anchor,
         tail=tail,
         term_starts=log.term_starts,
         configurations=configurations,
@@ -193,7 +193,7 @@ def recover(log: GroupLog[Any], peer: bytes) -> Recovered:
 def _newest(log: GroupLog[Any]) -> list[Entry[Any]]:
     """Entries up to the last one, as many as fit. Halved until they do, since sizes are unknown."""
     last = log.tail.index
-    count = min(_NEWEST_ENTRIES, last - log.anchor.index)
+    count = min(_NEWEST_ENTRIES, last - log.last_pruned.index)
     while count > 0:
         entries = log.get_range(last - count + 1, last, limit=_NEWEST_BYTES)
         if entries and entries[-1].index == last:
@@ -271,7 +271,7 @@ class OpenedLog:
 
         self._writer.run(lambda: self._log.get_range(first, last, limit=limit), answered)
 
-    def lend(self, first: int, limit: int, found: Found) -> None:
+    def read_for_repair(self, first: int, limit: int, found: Found) -> None:
         """Reads for others what can be read, be it part of this log at the moment or not."""
         _lend(self._writer, self.identity, first, limit, found)
 
@@ -322,21 +322,21 @@ class DamagedLog:
         self._writer = writer
         self._identity = identity
 
-    async def first_damaged(self, index: int) -> int:
-        """From where on entries have to be given back; see `Mendable`."""
+    async def first_corrupt(self, index: int) -> int:
+        """From where on entries have to be given back; see `Repairable`."""
         environment, identity = self._writer.environment, self._identity
-        if not isinstance(environment, Mendable):
+        if not isinstance(environment, Repairable):
             return index
-        return await self._writer.call(lambda: environment.first_damaged(identity, index))
+        return await self._writer.call(lambda: environment.first_corrupt(identity, index))
 
-    async def mend(self, entries: Sequence[Entry[Any]]) -> bool:
-        """Whether these were missing, and are there again; see `Mendable`."""
+    async def repair(self, entries: Sequence[Entry[Any]]) -> bool:
+        """Whether these were missing, and are there again; see `Repairable`."""
         environment, identity = self._writer.environment, self._identity
         return await self._writer.call(
-            lambda: isinstance(environment, Mendable) and environment.mend(identity, entries)
+            lambda: isinstance(environment, Repairable) and environment.repair(identity, entries)
         )
 
-    def lend(self, first: int, limit: int, found: Found) -> None:
+    def read_for_repair(self, first: int, limit: int, found: Found) -> None:
         """Reads for others what can be read; of what cannot nothing is heard."""
         _lend(self._writer, self._identity, first, limit, found)
 
@@ -351,8 +351,8 @@ def _lend(writer: Writer, identity: LogIdentity, first: int, limit: int, found: 
             found(outcome)
 
     environment = writer.environment
-    if isinstance(environment, Mendable):
-        writer.run(partial(environment.lend, identity, first, limit), answered)
+    if isinstance(environment, Repairable):
+        writer.run(partial(environment.read_for_repair, identity, first, limit), answered)
 
 
 def _identity_of(config: GroupConfig, node: Node) -> LogIdentity:
@@ -369,7 +369,7 @@ async def _open_writer(choice: StorageChoice, node: Node, check: StoreCheck | No
     chosen = choice.storage
     if chosen is None:
         raise ConfigError("no storage was chosen; resolve() the choice first")
-    if not isinstance(chosen, GroupLog | StorageEnvironment):
+    if not isinstance(chosen, GroupLog | Store):
         return await Writer.open(
             partial(check.open, chosen)
             if check
@@ -456,9 +456,9 @@ async def open_log(
         raise
 
 
-def _is_there(environment: StorageEnvironment, identity: LogIdentity, index: int) -> bool:
+def _is_there(environment: Store, identity: LogIdentity, index: int) -> bool:
     """Whether an entry that was damaged can be read again: it may be given back after all."""
-    if not index or not isinstance(environment, Mendable):
+    if not index or not isinstance(environment, Repairable):
         return False
     try:
         return environment.log(identity).get(index) is not None
@@ -466,16 +466,14 @@ def _is_there(environment: StorageEnvironment, identity: LogIdentity, index: int
         return False
 
 
-def _distrust(
-    environment: StorageEnvironment, identity: LogIdentity, damaged: CorruptEntry
-) -> bool:
+def _distrust(environment: Store, identity: LogIdentity, damaged: CorruptEntry) -> bool:
     """Whether the log can be opened without a damaged entry and what follows: peers supply these."""
-    if not damaged.index or not isinstance(environment, Mendable):
+    if not damaged.index or not isinstance(environment, Repairable):
         return False  # entry 0 is none: what is damaged is the log's record, and a vote may be lost
-    return environment.distrust(identity, damaged.index)
+    return environment.mark_faulty(identity, damaged.index)
 
 
-def _require_fitness(choice: StorageChoice, node: Node, environment: StorageEnvironment) -> None:
+def _require_fitness(choice: StorageChoice, node: Node, environment: Store) -> None:
     described = environment.describe()
     if Capability.KILL_SAFE in described.capabilities:
         _require_identity(node, described.url)

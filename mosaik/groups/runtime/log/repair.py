@@ -14,12 +14,12 @@ from mosaik.groups.runtime.log.repair_fetch import LONGEST, Loans
 if TYPE_CHECKING:
     from mosaik.groups.runtime.lifecycle import RunningGroup
 
-__all__ = ["mend"]
+__all__ = ["repair"]
 
 log = logging.getLogger("mosaik.groups")
 
 
-async def mend(running: RunningGroup, index: int) -> bool:
+async def repair(running: RunningGroup, index: int) -> bool:
     """Whether somebody gave a damaged entry back, and what else is missing beside it."""
     what = "%s: entry %d is damaged; asking the others for it, for up to %g s"
     log.warning(what, running.config, index, LONGEST)
@@ -28,7 +28,7 @@ async def mend(running: RunningGroup, index: int) -> bool:
     except StorageError:
         return False  # whoever opens the log next hears of it
     loans = running.replica.loans
-    loans.lend = opened.lend
+    loans.read_for_repair = opened.read_for_repair
     mending = asyncio.create_task(_borrow(loans, opened, index))
     ends = [mending, *map(asyncio.create_task, (running.stopping.wait(), loans.in_vain()))]
     try:
@@ -42,13 +42,13 @@ async def mend(running: RunningGroup, index: int) -> bool:
         for task in ends:
             task.cancel()
         await asyncio.gather(*ends, return_exceptions=True)
-        loans.lend = None
+        loans.read_for_repair = None
         await opened.close()
 
 
 async def _borrow(loans: Loans, opened: DamagedLog, index: int) -> None:
-    first = await opened.first_damaged(index)
+    first = await opened.first_corrupt(index)
     async with contextlib.aclosing(loans.borrow(first)) as lent:
         async for entries in lent:
-            if await opened.mend(entries):
+            if await opened.repair(entries):
                 return

@@ -1,7 +1,7 @@
 """Entries that a disk has lost, and that peers give back.
 
 A replica that cannot read an acknowledged entry takes no part until it has tried this: it asks whoever it is
-bonded with, and puts back what fits (`mosaik.storage.Mendable.mend`). So a group whose replicas each lost
+bonded with, and puts back what fits (`mosaik.storage.Repairable.mend`). So a group whose replicas each lost
 another entry is whole again as long as one of them can read each, whoever of them could lead.
 
 What nobody gives back it has to do without, so that the others can count on its vote. But who lacks something
@@ -20,7 +20,7 @@ from weakref import WeakKeyDictionary
 from mosaik.groups.bonds.bond import Bond, Bonds
 from mosaik.groups.bonds.wire import Lack, Lent
 from mosaik.primitives.entry import Entry, join_sealed, split_sealed
-from mosaik.storage import ROW_SIZE
+from mosaik.storage import SEGMENT_SIZE
 
 __all__ = ["LONGEST", "PATIENCE", "Loans", "Found"]
 
@@ -31,7 +31,7 @@ LONGEST: Final = 60.0
 _AGAIN: Final = 0.25
 _QUIET: Final = 4
 #: Bytes that are lent at once: a gap is a row, the rows of one large entry, or some that lay side by side.
-_LIMIT: Final = 16 * ROW_SIZE
+_LIMIT: Final = 16 * SEGMENT_SIZE
 
 Found = Callable[[list[Entry[Any]]], None]
 #: Reads entries of this node's log: first, limit in bytes, and what to call with them.
@@ -56,7 +56,7 @@ class Loans:
         #: When somebody last said that he takes part.
         self._there: WeakKeyDictionary[Bond, float] = WeakKeyDictionary()
         self._given: asyncio.Queue[Sequence[Entry[Any]]] = asyncio.Queue(maxsize=16)
-        self.lend: Lend | None = None
+        self.read_for_repair: Lend | None = None
 
     def received(self, bond: Bond, message: Lack | Lent) -> None:
         """A member lacks something, or gives something.
@@ -78,8 +78,8 @@ class Loans:
             if entries and entries[0].index == first and not bond.is_terminated:
                 bond.send(Lent(first, join_sealed(entries)))
 
-        if self.lend is not None:
-            self.lend(first, _LIMIT, found)
+        if self.read_for_repair is not None:
+            self.read_for_repair(first, _LIMIT, found)
 
     async def borrow(self, first: int) -> AsyncGenerator[Sequence[Entry[Any]]]:
         """What members give from that entry on, one after the other. Those who have not got it say nothing.

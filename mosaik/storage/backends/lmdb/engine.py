@@ -43,7 +43,7 @@ from mosaik.errors import ConfigError, CorruptEntry, StorageFull, StorageUnavail
 from mosaik.storage.backends.lmdb.preflight import LMDB_CURE, check_metas
 from mosaik.storage.contract import Capability, Description, SyncMode
 from mosaik.storage.engine import Change
-from mosaik.storage.plugin import EnginePlugin, Place
+from mosaik.storage.plugin import EnginePlugin, Location
 from mosaik.storage.url import Size
 
 if TYPE_CHECKING:
@@ -202,7 +202,7 @@ class LmdbEngine:
                 here = cursor.next()
         return found
 
-    def last_row(self, log: bytes) -> tuple[int, bytes] | None:
+    def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
         with self._mapped(), self._environment.begin(db=self._rows) as transaction:
             cursor = transaction.cursor()
             here = cursor.set_range(_key(log, (1 << 64) - 1))
@@ -325,13 +325,13 @@ def _index(key: bytes) -> int:
     return int.from_bytes(key[-8:], "big")
 
 
-def _connect(place: Place, options: LmdbOptions) -> LmdbEngine:
+def _connect(place: Location, options: LmdbOptions) -> LmdbEngine:
     if place.path is None:
         raise ConfigError("an LMDB store needs a directory")
     return LmdbEngine(place.path, options, place.url.text())
 
 
-def _inspect(place: Place) -> None:
+def _inspect(place: Location) -> None:
     walker = import_module("lmdb.verify")
     try:
         found: list[str] = walker.verify(str(place.path))

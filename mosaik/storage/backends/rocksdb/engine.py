@@ -47,7 +47,7 @@ from mosaik.storage.backends.rocksdb.wal import (
 )
 from mosaik.storage.contract import Capability, Description, SyncMode
 from mosaik.storage.engine import Change
-from mosaik.storage.plugin import EnginePlugin, Place
+from mosaik.storage.plugin import EnginePlugin, Location
 from mosaik.storage.url import Size
 
 __all__ = ["RocksdbEngine", "RocksdbOptions", "classify", "plugin"]
@@ -239,7 +239,7 @@ class RocksdbEngine:
     def rows(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         return self._reading(lambda at: _rows(at, log, first, last, limit))
 
-    def last_row(self, log: bytes) -> tuple[int, bytes] | None:
+    def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
         return self._reading(lambda at: _last_row(at, log))
 
     def _reading(self, read: Callable[[Any], T]) -> T:
@@ -404,7 +404,7 @@ def _index(key: bytes) -> int:
     return int.from_bytes(key[-8:], "big")
 
 
-def _connect(place: Place, options: RocksdbOptions) -> RocksdbEngine:
+def _connect(place: Location, options: RocksdbOptions) -> RocksdbEngine:
     if place.path is None:
         raise ConfigError("a RocksDB store needs a directory")
     if _users and os.getpid() not in _users:
@@ -424,7 +424,7 @@ def _connect(place: Place, options: RocksdbOptions) -> RocksdbEngine:
     return RocksdbEngine(place.path, options, place.url.text())
 
 
-def _inspect(place: Place) -> None:
+def _inspect(place: Location) -> None:
     if place.path is not None:
         Aside(place.path).put_back()
         check_records(place.path, place.url.text())

@@ -11,7 +11,7 @@ from mosaik.errors import StorageUnavailable
 from mosaik.primitives.entry import MAX_ENTRY_SIZE
 from mosaik.storage.backends.sql.dialect import ServerOptions, Settings
 from mosaik.storage.backends.sql.server import ServerPlugin
-from mosaik.storage.engine import ROW_SIZE
+from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.url import StorageURL
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ _SHOWN: Final = (
     "max_allowed_packet",
 )
 #: Bytes of the longest statement: the largest row, which the driver may have to escape byte for byte.
-_PACKET: Final = 2 * MAX_ENTRY_SIZE + 16 * ROW_SIZE
+_PACKET: Final = 2 * MAX_ENTRY_SIZE + 16 * SEGMENT_SIZE
 #: The disk is full, the table is full.
 _FULL: Final = {1021, 1114}
 #: What an engine says; then the kernel's number stands in the text.

@@ -47,7 +47,7 @@ from mosaik._util.fs import sync_directory
 from mosaik.errors import CorruptEntry, InternalError, StorageError
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import SyncMode
-from mosaik.storage.engine import CountsOpenings, Engine
+from mosaik.storage.engine import Engine, Fenced
 from mosaik.storage.store.batch import STORE_ID_SIZE
 from mosaik.storage.store.crash_recovery import is_whole
 from mosaik.storage.store.format.metadata import STORE_KEY, StoreRecord, log_record, store_record
@@ -58,7 +58,7 @@ __all__ = ["claim_elsewhere", "logs_of", "succeeded"]
 
 
 def claim_elsewhere(
-    engine: Engine, counts: CountsOpenings, peer: bytes, url: str, path: Path
+    engine: Engine, counts: Fenced, peer: bytes, url: str, path: Path
 ) -> tuple[StoreRecord, Watermark]:
     """See `mosaik.storage.store.ownership.claim`.
 
@@ -84,7 +84,7 @@ def claim_elsewhere(
     return record, watermark
 
 
-def _find_by_store(engine: Engine, counts: CountsOpenings, url: str, path: Path) -> None:
+def _find_by_store(engine: Engine, counts: Fenced, url: str, path: Path) -> None:
     """Puts the newest marks of the engine's store in this place, if they lie under another name.
 
     They are copied: a tool may look at a copy of a database while the node runs on the original.
@@ -184,7 +184,7 @@ def _header_of(path: Path) -> Header | None:
     return None
 
 
-def _compare(engine: Engine, counts: CountsOpenings, url: str, path: Path) -> None:
+def _compare(engine: Engine, counts: Fenced, url: str, path: Path) -> None:
     """Makes the watermark one that `claim` may rely on."""
     blob = engine.meta(STORE_KEY)
     store = store_record.decode(blob, url=url).store if blob is not None else None

@@ -46,9 +46,9 @@ from mosaik.errors import (
 )
 from mosaik.primitives.ids import short
 from mosaik.storage.backends.sql.dialect import Server, ServerOptions
-from mosaik.storage.contract import Capability, Description, StorageEnvironment, SyncMode
-from mosaik.storage.engine import ROW_SIZE, Change
-from mosaik.storage.plugin import EnginePlugin, Layout, Place, Probe, Schema
+from mosaik.storage.contract import Capability, Description, Store, SyncMode
+from mosaik.storage.engine import SEGMENT_SIZE, Change
+from mosaik.storage.plugin import EnginePlugin, Layout, Location, Probe, Schema
 from mosaik.storage.url import StorageURL
 
 __all__ = ["ServerEngine", "ServerPlugin", "refusal"]
@@ -110,7 +110,7 @@ class _Statements:
             .where(of_log, rows.c.first.between(first, last))
             .order_by(rows.c.first)
         )
-        self.last_row = (
+        self.last_segment = (
             select(rows.c.first, rows.c.entries)
             .where(of_log)
             .order_by(rows.c.first.desc())
@@ -279,9 +279,11 @@ class ServerEngine:
             found = self._connection.execute(self._say.rows, values)
             return [(start, bytes(blob)) for start, blob in found]
 
-    def last_row(self, log: bytes) -> tuple[int, bytes] | None:
+    def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
         with self._mapped():
-            row = self._connection.execute(self._say.last_row, {"log_": self._prefix + log}).first()
+            row = self._connection.execute(
+                self._say.last_segment, {"log_": self._prefix + log}
+            ).first()
         return None if row is None else (row[0], bytes(row[1]))
 
     # -- writing ------------------------------------------------------------------------------------
@@ -420,7 +422,7 @@ def _batches(rows: Sequence[tuple[int, bytes]]) -> Generator[Sequence[tuple[int,
     batch: list[tuple[int, bytes]] = []
     size = 0
     for row in rows:
-        if batch and size + len(row[1]) > 16 * ROW_SIZE:
+        if batch and size + len(row[1]) > 16 * SEGMENT_SIZE:
             yield batch
             batch, size = [], 0
         batch.append(row)
@@ -501,7 +503,7 @@ class ServerPlugin(EnginePlugin[Any]):
         drivers: Sequence[str],
         install: str,
     ) -> None:
-        def connect(place: Place, chosen: ServerOptions) -> ServerEngine:
+        def connect(place: Location, chosen: ServerOptions) -> ServerEngine:
             return ServerEngine(server(), place.url, chosen)
 
         super().__init__(
@@ -516,9 +518,7 @@ class ServerPlugin(EnginePlugin[Any]):
         )
         self._server = server
 
-    def open(
-        self, url: StorageURL, options: Any, *, data_dir: Path | None, peer: bytes
-    ) -> StorageEnvironment:
+    def open(self, url: StorageURL, options: Any, *, data_dir: Path | None, peer: bytes) -> Store:
         """See `EnginePlugin.open`; the store is named after the node unless the URL names it."""
         url, options = self._named(url, options, short(peer))
         return super().open(url, options, data_dir=data_dir, peer=peer)

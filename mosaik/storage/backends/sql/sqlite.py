@@ -41,7 +41,7 @@ from mosaik.errors import (
 from mosaik.storage.backends.sql.sqlite_wal import Aside, require_database
 from mosaik.storage.contract import Capability, Description, SyncMode
 from mosaik.storage.engine import Change
-from mosaik.storage.plugin import EnginePlugin, Layout, Place, Schema
+from mosaik.storage.plugin import EnginePlugin, Layout, Location, Schema
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection
@@ -125,7 +125,7 @@ class _Statements:
             .where(of_log, rows.c.first >= floor)
             .order_by(rows.c.first)
         )
-        self.last_row = compiled(
+        self.last_segment = compiled(
             select(rows.c.first, rows.c.entries)
             .where(of_log)
             .order_by(rows.c.first.desc())
@@ -266,9 +266,9 @@ class SqliteEngine:
                 cursor.close()
         return found
 
-    def last_row(self, log: bytes) -> tuple[int, bytes] | None:
+    def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
         with self._mapped():
-            row = self._statements.last_row.run(self._cursor, {"log_": log}).fetchone()
+            row = self._statements.last_segment.run(self._cursor, {"log_": log}).fetchone()
         return (row[0], row[1]) if row is not None else None
 
     def commit(self, changes: Sequence[Change]) -> None:
@@ -395,13 +395,13 @@ def _create(path: Path, url: str) -> None:
         ) from error
 
 
-def _connect(place: Place, options: SqliteOptions) -> SqliteEngine:
+def _connect(place: Location, options: SqliteOptions) -> SqliteEngine:
     if place.path is None:
         raise ConfigError("an SQLite store needs a file")
     return SqliteEngine(place.path, options, place.url.text())
 
 
-def _schema(place: Place, _: SqliteOptions) -> Schema:
+def _schema(place: Location, _: SqliteOptions) -> Schema:
     """Whatever lies there is read without the engine, whose opening would migrate it."""
     from mosaik.storage.backends.sql import schema
 

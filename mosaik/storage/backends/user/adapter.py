@@ -86,7 +86,7 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         name: random; names the sidecar files of a store without a path.
-        epoch: see `CountsOpenings.written`.
+        epoch: see `Fenced.written`.
         revision: counts the batches. A database may skip a write, and its sync, that changes no byte.
     """
 
@@ -164,7 +164,7 @@ class StorageEngine:
             step = min(8 * step, _MAX_READ, (limit - size) * len(found) // size + 1)
         return found
 
-    def last_row(self, log: bytes) -> tuple[int, bytes] | None:
+    def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
         last = self._logs.get(log, _Log(log)).last
         return next(iter(self.rows(log, last, last, 1)), None)
 
@@ -211,7 +211,7 @@ class StorageEngine:
 
 
 class RemoteStorageEngine(StorageEngine):
-    """Implements `Engine` and `CountsOpenings` for a durable store without a ``path``.
+    """Implements `Engine` and `Fenced` for a durable store without a ``path``.
 
     No local lock keeps another machine out of such a store.
     """

@@ -27,7 +27,7 @@ from mosaik._util.fs import make_directory
 from mosaik.errors import ConfigError, MosaikError, StorageUnavailable
 from mosaik.storage.backends.user.adapter import RemoteStorageEngine, StorageEngine
 from mosaik.storage.backends.user.thread import StoreMethodError
-from mosaik.storage.contract import Capability, StorageEnvironment
+from mosaik.storage.contract import Capability, Store
 from mosaik.storage.log_stores import LogStore, native_url
 from mosaik.storage.plugin import API_VERSION, Layout, Probe, Schema
 from mosaik.storage.protocol import Storage, capabilities_of, path_of, require_storage
@@ -97,7 +97,7 @@ def opens_by_url(url: StorageURL) -> bool:
     return bool(url.host) or (location is not None and location.name == "path")
 
 
-def open_instance(store: Storage[Any], *, peer: bytes, data_dir: Path | None) -> StorageEnvironment:
+def open_instance(store: Storage[Any], *, peer: bytes, data_dir: Path | None) -> Store:
     """Opens a store, or shares the opening if this instance is open. See `open_storage`."""
     require_storage(store)
     if native_url(store) is not None:
@@ -160,7 +160,7 @@ class ClassPlugin:
 
     def open(
         self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None, peer: bytes
-    ) -> StorageEnvironment:
+    ) -> Store:
         """See `Plugin.open`."""
         store = self._construct(url, options, data_dir)
         if native_url(store) is not None:
@@ -285,12 +285,10 @@ def _beside(store: Storage[Any]) -> Beside | None:
     return Beside.of(path.with_name(f"{path.name}.mosaik"), Layout.FILE)
 
 
-def _open(
-    store: Storage[Any], key: str, url: str, peer: bytes, data_dir: Path | None
-) -> StorageEnvironment:
+def _open(store: Storage[Any], key: str, url: str, peer: bytes, data_dir: Path | None) -> Store:
     def environment(
         connect: Callable[[], StorageEngine], beside: Beside | None, notes: Path | None = None
-    ) -> StorageEnvironment:
+    ) -> Store:
         if beside is not None:
             make_directory(beside.lock.parent)
         return engine_environment(

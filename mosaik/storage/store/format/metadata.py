@@ -16,7 +16,7 @@ import msgspec
 
 from mosaik.errors import CodecError, CorruptEntry, StorageFormatTooNew
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.hard_state import Anchor, HardState, SnapshotRef
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.storage.contract import LogIdentity
 
 __all__ = [
@@ -72,7 +72,7 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
     store: bytes
     identity: LogIdentity
     hard_state: HardState
-    anchor: Anchor = Anchor()
+    last_pruned: LogId = LogId()
     term_starts: tuple[tuple[int, int], ...] = ()
     snapshot: SnapshotRef | None = None
     suspect: int = 0

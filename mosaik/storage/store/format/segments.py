@@ -19,12 +19,12 @@ from zlib import crc32
 
 from mosaik.primitives.entry import (
     HEADER_SIZE,
-    Damage,
+    Corruption,
     Entry,
     split_sealed,
     unseal,
 )
-from mosaik.storage.engine import ROW_SIZE
+from mosaik.storage.engine import SEGMENT_SIZE
 
 __all__ = [
     "HEAD_SIZE",
@@ -50,7 +50,7 @@ _HEAD: Final = struct.Struct(">QI")
 #: Bytes of it.
 HEAD_SIZE: Final = _HEAD.size
 #: Entries of a row, at most.
-_MOST: Final = (ROW_SIZE - _HEAD.size) // HEADER_SIZE
+_MOST: Final = (SEGMENT_SIZE - _HEAD.size) // HEADER_SIZE
 _ENDS: Final = struct.Struct(">QQ")
 #: Payload length and index of a sealed header.
 _WALK: Final = struct.Struct(">4xIQ")
@@ -110,7 +110,7 @@ def _last_of(first: int, blob: bytes) -> int:
         last, checksum = _HEAD.unpack_from(blob)
         if checksum == crc32(_ENDS.pack(first, last)):
             return int(last)
-    raise Damage(first, "the head of its row is damaged")
+    raise Corruption(first, "the head of its row is damaged")
 
 
 def rest_of(row: int, blob: bytes, offset: int, index: int) -> Row | None:
@@ -124,7 +124,7 @@ def rest_of(row: int, blob: bytes, offset: int, index: int) -> Row | None:
     """
     try:
         last = _last_of(row, blob)
-    except Damage:
+    except Corruption:
         return None
     rest = blob[offset:]
     return Row(index, last, _head(index, last) + rest) if last >= index and rest else None
@@ -138,7 +138,7 @@ def pack(entries: Sequence[Entry[Any]], sealed: list[bytes]) -> list[Row]:
     """
     first = entries[0].index
     ends = list(accumulate(map(len, sealed)))
-    room = ROW_SIZE - HEAD_SIZE
+    room = SEGMENT_SIZE - HEAD_SIZE
     if ends[-1] <= room:
         return [_packed(first, sealed)]
     rows: list[Row] = []
@@ -189,7 +189,7 @@ def _offset(blob: bytes, first: int, index: int) -> int:
         offset += HEADER_SIZE + length
         at += 1
     split_sealed(blob[HEAD_SIZE:], first=first)  # raises at the entry that is to blame
-    raise Damage(at, "it is missing")
+    raise Corruption(at, "it is missing")
 
 
 def find(rows: ReadRows, index: int) -> Found:
@@ -203,7 +203,7 @@ def find(rows: ReadRows, index: int) -> Found:
             start = _offset(blob, first, index)
             entry: Entry[Any] = unseal(blob, start, expected=index)
             return Found(first, blob, start + len(entry.sealed), entry)
-    raise Damage(index, "it is missing")
+    raise Corruption(index, "it is missing")
 
 
 def read(
@@ -224,12 +224,12 @@ def read(
     before: Entry[Any] | None = None
     while expected <= last:
         # The first row may begin well before `expected`, hence one row more than is wanted.
-        found = rows(expected, last, min(limit - given, _READ_SIZE) + ROW_SIZE)
+        found = rows(expected, last, min(limit - given, _READ_SIZE) + SEGMENT_SIZE)
         if not found or found[0][0] > expected:
-            raise Damage(expected, "it is missing")
+            raise Corruption(expected, "it is missing")
         for row_first, blob in found:
             if row_first > expected:
-                raise Damage(expected, "it is missing")
+                raise Corruption(expected, "it is missing")
             offset, end = _offset(blob, row_first, expected), min(last, _last_of(row_first, blob))
             while expected <= end:
                 entry = unseal(blob, offset, expected=expected, decode=decode)
@@ -251,7 +251,7 @@ def read_good(rows: ReadRows, first: int, last: int) -> Iterator[Entry[Any]]:
             for entry in read(rows, first, last, sys.maxsize, None):
                 first = entry.index + 1
                 yield entry
-        except Damage:
+        except Corruption:
             first += 1
 
 
@@ -259,9 +259,9 @@ def _check_link(before: Entry[Any] | None, entry: Entry[Any]) -> None:
     if before is None:
         return
     if entry.previous != before.checksum:
-        raise Damage(entry.index, "it does not continue the entry before it")
+        raise Corruption(entry.index, "it does not continue the entry before it")
     if entry.term < before.term or entry.time_ms < before.time_ms:
-        raise Damage(entry.index, "its term or time goes back")
+        raise Corruption(entry.index, "its term or time goes back")
 
 
 def all_rows(rows: ReadRows) -> Iterator[list[tuple[int, bytes]]]:
@@ -287,7 +287,7 @@ def good_prefix(first: int, blob: bytes, pruned: int = 0) -> tuple[Entry[Any] | 
     """
     try:
         last = _last_of(first, blob)
-    except Damage:
+    except Corruption:
         return None, first - 1 + _MOST
     good: Entry[Any] | None = None
     offset, index = HEAD_SIZE, first
@@ -295,13 +295,13 @@ def good_prefix(first: int, blob: bytes, pruned: int = 0) -> tuple[Entry[Any] | 
         index = pruned + 1
         try:
             offset = _offset(blob, first, index)
-        except Damage:
+        except Corruption:
             return None, last
     while index <= last:
         try:
             entry: Entry[Any] = unseal(blob, offset, expected=index)
             _check_link(good, entry)
-        except Damage:
+        except Corruption:
             break
         good = entry
         index += 1

@@ -37,7 +37,7 @@ from mosaik.errors import (
     StorageFull,
     StorageUnavailable,
 )
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 from mosaik.storage.contract import SyncMode
 from mosaik.storage.store.format.metadata import FORMAT
 
@@ -92,7 +92,7 @@ class Mark(NamedTuple):
         revision: of its record.
     """
 
-    tail: Anchor = Anchor()
+    tail: LogId = LogId()
     revision: int = 0
 
 
@@ -149,7 +149,7 @@ class Watermark:
             return
         log, term, index, checksum, revision = _LOG_BODY.unpack_from(pair.body)
         self._logs[log] = pair
-        self._marks[log] = Mark(Anchor(term, index, checksum), revision)
+        self._marks[log] = Mark(LogId(term, index, checksum), revision)
 
     @classmethod
     def create(cls, path: Path, header: Header) -> Self:

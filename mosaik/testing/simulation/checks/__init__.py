@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from mosaik.testing.simulation.checks.ledger import HistoryLedger, Leadership, Ledger
+from mosaik.testing.simulation.checks.ledger import ClusterLedger, Leadership, Ledger
 from mosaik.testing.simulation.checks.monitored import Watched
 from mosaik.testing.simulation.checks.store import PlainStore
 from mosaik.testing.simulation.checks.violation import Property, Violation
 
 __all__ = [
-    "HistoryLedger",
+    "ClusterLedger",
     "Leadership",
     "Ledger",
     "PlainStore",

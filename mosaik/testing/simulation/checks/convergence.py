@@ -8,7 +8,7 @@ from itertools import product
 from typing import TYPE_CHECKING, Any, Final
 
 from mosaik.consensus.membership import durability
-from mosaik.errors import GroupTerminated, HistoryLost
+from mosaik.errors import ClusterLost, GroupTerminated
 from mosaik.machines import Map
 from mosaik.primitives.membership import Configuration, Member, Role
 from mosaik.testing.simulation.checks import Property
@@ -169,10 +169,10 @@ def _why_not(simulation: Simulation, probes: dict[SimNode, int]) -> str:
             _probe(simulation, node, probes)
         if not probes[node]:
             return f"{node.name} gets no command through"
-    histories = {node.history for node in staying}
+    histories = {node.cluster_id for node in staying}
     if len(histories) > 1:
         return f"{len(histories)} histories"
-    chain = simulation.ledger.history(staying[0].history).chain
+    chain = simulation.ledger.cluster_id(staying[0].cluster_id).chain
     for node in staying:
         assert node.group is not None
         if node.group.committed != len(chain) or node.log.last_index != len(chain):
@@ -223,7 +223,7 @@ def _probe(simulation: Simulation, node: SimNode, probes: dict[SimNode, int]) ->
     with loop.running():
         try:
             group.execute(Map.Insert(_PROBE, len(probes))).add_done_callback(answered)
-        except (GroupTerminated, HistoryLost):
+        except (GroupTerminated, ClusterLost):
             again()  # it is just leaving; or its disk was rolled back, and the operator has not looked yet
 
 

@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.membership import Attempt, Replica
+from mosaik.primitives.membership import BootstrapProposal, Replica
 from mosaik.testing.simulation.checks.violation import Property, Violation
 
-__all__ = ["HistoryLedger", "Leadership", "Ledger"]
+__all__ = ["ClusterLedger", "Leadership", "Ledger"]
 
 
 @dataclass
@@ -32,19 +32,19 @@ class Leadership:
     incarnation: int
     log: list[tuple[int, int]]
     elected_with: int
-    founded: int = 0
-    dissolve: int = 0
+    bootstrapped: int = 0
+    abandon: int = 0
 
     def note(self, entry: Entry[Any]) -> None:
         """Sees an entry of the log."""
-        if entry.kind is EntryKind.FOUNDED:
-            self.founded = entry.index
-        elif entry.kind is EntryKind.DISSOLVE:
-            self.dissolve = entry.index
+        if entry.kind is EntryKind.BOOTSTRAPPED:
+            self.bootstrapped = entry.index
+        elif entry.kind is EntryKind.ABANDON:
+            self.abandon = entry.index
 
 
 @dataclass
-class HistoryLedger:
+class ClusterLedger:
     """One history.
 
     Attributes:
@@ -56,7 +56,7 @@ class HistoryLedger:
         acked: by term, up to where each replica said that it durably agrees with the leader.
         accepted: founders that durably accepted.
         dead: somebody said that it will never be founded.
-        dissolved_into: where it went, once its ``DISSOLVE`` is committed.
+        abandoned_for: where it went, once its ``ABANDON`` is committed.
     """
 
     id: bytes
@@ -69,11 +69,11 @@ class HistoryLedger:
     )
     acked: dict[int, dict[Replica, int]] = field(default_factory=dict[int, dict[Replica, int]])
     accepted: set[Replica] = field(default_factory=set[Replica])
-    attempt: Attempt | None = None
-    founded: bool = False
+    attempt: BootstrapProposal | None = None
+    bootstrapped: bool = False
     has_command: bool = False
     dead: bool = False
-    dissolved_into: bytes | None = None
+    abandoned_for: bytes | None = None
 
     @property
     def name(self) -> str:
@@ -90,18 +90,18 @@ class Ledger:
 
     def __init__(self, ignored: frozenset[Property] = frozenset()) -> None:
         self.ignored = ignored
-        self.histories: dict[bytes, HistoryLedger] = {}
+        self.histories: dict[bytes, ClusterLedger] = {}
         #: The life of every store, and the history of every life.
-        self.lives: dict[tuple[bytes, bytes], int] = {}
+        self.incarnations: dict[tuple[bytes, bytes], int] = {}
         self.bound: dict[Replica, bytes] = {}
         #: Whose disk was put back to an earlier state: they forgot what they had said since then.
         self.rolled_back: set[Replica] = set()
         self.counts: Counter[str] = Counter()
 
-    def history(self, history: bytes) -> HistoryLedger:
-        found = self.histories.get(history)
+    def cluster_id(self, cluster_id: bytes) -> ClusterLedger:
+        found = self.histories.get(cluster_id)
         if found is None:
-            found = self.histories[history] = HistoryLedger(history)
+            found = self.histories[cluster_id] = ClusterLedger(cluster_id)
         return found
 
     def require(self, condition: bool, which: Property, detail: str) -> None:

@@ -6,8 +6,8 @@ from itertools import combinations
 from typing import Any
 
 from mosaik.consensus.messages import (
+    ClusterInfo,
     Envelope,
-    HistoryInfo,
     Propose,
     ProposeReply,
     ProposeVerdict,
@@ -16,7 +16,7 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.membership import Configuration, Replica, Role
 from mosaik.testing.simulation.checks import properties
-from mosaik.testing.simulation.checks.ledger import HistoryLedger, Ledger
+from mosaik.testing.simulation.checks.ledger import ClusterLedger, Ledger
 from mosaik.testing.simulation.checks.monitored import Watched
 from mosaik.testing.simulation.checks.violation import Property
 
@@ -34,32 +34,34 @@ __all__ = [
 def written(ledger: Ledger, node: Watched, hard: HardState) -> None:
     """Rules for a hard state that became durable."""
     place = (node.peer, hard.store)
-    life = ledger.lives.setdefault(place, hard.life)
+    incarnation = ledger.incarnations.setdefault(place, hard.incarnation)
     ledger.require(
-        hard.life >= life, Property.LIFE_FORWARD, f"{node.name}: life {hard.life} after {life}"
+        hard.incarnation >= incarnation,
+        Property.INCARNATION_INCREASES,
+        f"{node.name}: life {hard.incarnation} after {incarnation}",
     )
-    if hard.life > life:
-        _lawful_end(ledger, node, Replica(node.peer, hard.store, life))
-    ledger.lives[place] = max(life, hard.life)
-    if not hard.history:
+    if hard.incarnation > incarnation:
+        _lawful_end(ledger, node, Replica(node.peer, hard.store, incarnation))
+    ledger.incarnations[place] = max(incarnation, hard.incarnation)
+    if not hard.cluster_id:
         ledger.require(
             node.replica not in ledger.bound,
             Property.ONE_HISTORY,
             f"{node.name} forgets its history and keeps its life",
         )
         return
-    bound = ledger.bound.setdefault(node.replica, hard.history)
+    bound = ledger.bound.setdefault(node.replica, hard.cluster_id)
     ledger.require(
-        bound == hard.history,
+        bound == hard.cluster_id,
         Property.ONE_HISTORY,
-        f"{node.replica} serves {bound[:3].hex()} and {hard.history[:3].hex()}",
+        f"{node.replica} serves {bound[:3].hex()} and {hard.cluster_id[:3].hex()}",
     )
-    if hard.attempt is not None and hard.attempt.history == hard.history:
-        history = ledger.history(hard.history)
-        history.attempt = hard.attempt
-        durable_voters(ledger, history, node, hard.attempt.founders)
+    if hard.attempt is not None and hard.attempt.cluster_id == hard.cluster_id:
+        cluster_id = ledger.cluster_id(hard.cluster_id)
+        cluster_id.attempt = hard.attempt
+        durable_voters(ledger, cluster_id, node, hard.attempt.founders)
         if node.store.last:
-            history.accepted.add(node.replica)
+            cluster_id.accepted.add(node.replica)
 
 
 def _lawful_end(ledger: Ledger, node: Watched, ended: Replica) -> None:
@@ -67,15 +69,16 @@ def _lawful_end(ledger: Ledger, node: Watched, ended: Replica) -> None:
     bound = ledger.bound.get(ended)
     if bound is None:
         return
-    history = ledger.history(bound)
-    vouched = ended in history.accepted or (
+    cluster_id = ledger.cluster_id(bound)
+    vouched = ended in cluster_id.accepted or (
         # One that was put back to before its first entry cannot know that there ever was one.
-        ended not in ledger.rolled_back and any(ended in acked for acked in history.acked.values())
+        ended not in ledger.rolled_back
+        and any(ended in acked for acked in cluster_id.acked.values())
     )
     ledger.require(
-        history.dead or history.dissolved_into is not None or not vouched,
+        cluster_id.dead or cluster_id.abandoned_for is not None or not vouched,
         Property.LAWFUL_END,
-        f"{node.name} leaves {history.name}, which is neither dead nor dissolved",
+        f"{node.name} leaves {cluster_id.name}, which is neither dead nor dissolved",
     )
 
 
@@ -83,16 +86,20 @@ def identity_is_durable(ledger: Ledger, node: Watched, envelope: Envelope) -> No
     """A replica speaks as a life, of a history and in a term, that its disk knows of."""
     hard = node.store.hard_state
     sender = envelope.sender
-    durable = (sender.store, sender.life, envelope.history) == (hard.store, hard.life, hard.history)
+    durable = (sender.store, sender.incarnation, envelope.cluster_id) == (
+        hard.store,
+        hard.incarnation,
+        hard.cluster_id,
+    )
     body = envelope.body
     # A pre-vote speaks of a term to come, and what is passed on of another history's.
-    other = getattr(body, "pre", False) or isinstance(body, HistoryInfo)
+    other = getattr(body, "pre", False) or isinstance(body, ClusterInfo)
     term = 0 if other else getattr(body, "term", 0)
     if not durable or term > hard.term:
         ledger.broken(
             Property.DURABLE_TERM,
-            f"{node.name} speaks as life {sender.life} of {envelope.history[:3].hex()} in term "
-            f"{term}; its disk says {hard.life}, {hard.history[:3].hex()}, {hard.term}",
+            f"{node.name} speaks as life {sender.incarnation} of {envelope.cluster_id[:3].hex()} in term "
+            f"{term}; its disk says {hard.incarnation}, {hard.cluster_id[:3].hex()}, {hard.term}",
         )
 
 
@@ -100,18 +107,18 @@ def on_propose(ledger: Ledger, node: Watched, envelope: Envelope, _: bytes) -> N
     """A founder that proposes has accepted, durably."""
     body = envelope.body
     assert isinstance(body, Propose)
-    _accepted(ledger, node, body.attempt.history)
+    _accepted(ledger, node, body.attempt.cluster_id)
 
 
 def _accepted(ledger: Ledger, node: Watched, attempt: bytes) -> None:
-    history = ledger.history(attempt)
+    cluster_id = ledger.cluster_id(attempt)
     ledger.require(
-        node.replica in history.accepted and node.store.hard_state.history == attempt,
+        node.replica in cluster_id.accepted and node.store.hard_state.cluster_id == attempt,
         Property.DURABLE_ACCEPT,
-        f"{node.name} says that it accepted {history.name}; its disk does not",
+        f"{node.name} says that it accepted {cluster_id.name}; its disk does not",
     )
-    if history.attempt is not None:
-        properties.one_vote(ledger, history, 1, node.replica, history.attempt.proposer)
+    if cluster_id.attempt is not None:
+        properties.one_vote(ledger, cluster_id, 1, node.replica, cluster_id.attempt.proposer)
 
 
 def on_propose_reply(ledger: Ledger, node: Watched, envelope: Envelope, _: bytes) -> None:
@@ -119,98 +126,102 @@ def on_propose_reply(ledger: Ledger, node: Watched, envelope: Envelope, _: bytes
     body = envelope.body
     assert isinstance(body, ProposeReply)
     if body.verdict is ProposeVerdict.ACCEPTED:
-        _accepted(ledger, node, body.history)
+        _accepted(ledger, node, body.cluster_id)
     elif body.verdict is ProposeVerdict.DEAD:
-        history = ledger.history(body.history)
+        cluster_id = ledger.cluster_id(body.cluster_id)
         hard = node.store.hard_state
         cited = [
-            founder.life
-            for founder in (history.attempt.founders.voters if history.attempt else ())
+            founder.incarnation
+            for founder in (cluster_id.attempt.founders.voters if cluster_id.attempt else ())
             if (founder.peer, founder.store) == (node.peer, hard.store)
         ]
-        never = bool(cited) and (hard.life > cited[0] or bool(hard.history))
+        never = bool(cited) and (hard.incarnation > cited[0] or bool(hard.cluster_id))
         ledger.require(
             never,
             Property.DURABLE_ACCEPT,
-            f"{node.name} calls {history.name} dead, and its disk could still accept it",
+            f"{node.name} calls {cluster_id.name} dead, and its disk could still accept it",
         )
-        if history.dissolved_into is None and not history.dead:
-            history.dead = True
+        if cluster_id.abandoned_for is None and not cluster_id.dead:
+            cluster_id.dead = True
             ledger.counts["attempts proved dead"] += 1
-        dead_is_never_founded(ledger, history)
+        dead_is_never_founded(ledger, cluster_id)
 
 
-def dead_is_never_founded(ledger: Ledger, history: HistoryLedger) -> None:
+def dead_is_never_founded(ledger: Ledger, cluster_id: ClusterLedger) -> None:
     """The lemma of the genesis proof."""
-    living = history.founded and history.dissolved_into is None
+    living = cluster_id.bootstrapped and cluster_id.abandoned_for is None
     ledger.require(
-        not (history.dead and living),
+        not (cluster_id.dead and living),
         Property.DEAD_STAYS_DEAD,
-        f"{history.name} was declared dead and is founded",
+        f"{cluster_id.name} was declared dead and is founded",
     )
 
 
-def founded_by_all(ledger: Ledger, history: HistoryLedger, node: Watched) -> None:
-    """``FOUNDED`` is appended only when every founder has accepted."""
-    founders: set[Replica] = set(history.attempt.founders.voters) if history.attempt else set()
-    missing = founders - history.accepted
+def founded_by_all(ledger: Ledger, cluster_id: ClusterLedger, node: Watched) -> None:
+    """``BOOTSTRAPPED`` is appended only when every founder has accepted."""
+    founders: set[Replica] = (
+        set(cluster_id.attempt.founders.voters) if cluster_id.attempt else set()
+    )
+    missing = founders - cluster_id.accepted
     ledger.require(
         bool(founders) and not missing,
         Property.FOUNDED_BY_ALL,
-        f"{node.name} founds {history.name} without {len(missing)} of its founders",
+        f"{node.name} founds {cluster_id.name} without {len(missing)} of its founders",
     )
 
 
 def durable_voters(
-    ledger: Ledger, history: HistoryLedger, node: Watched, configuration: Configuration
+    ledger: Ledger, cluster_id: ClusterLedger, node: Watched, configuration: Configuration
 ) -> None:
     """A group with a durable initial voter has only durable voters, and no group changes its kind."""
-    if history.attempt is None:
+    if cluster_id.attempt is None:
         return
-    durable = any(not member.volatile for member in history.attempt.founders.members)
+    durable = any(not member.volatile for member in cluster_id.attempt.founders.members)
     voters = [member for member in configuration.members if member.role is Role.VOTER]
     ledger.require(
         not (durable and any(voter.volatile for voter in voters)),
         Property.DURABLE_VOTERS,
-        f"{node.name} gives a volatile replica a vote in the durable group {history.name}",
+        f"{node.name} gives a volatile replica a vote in the durable group {cluster_id.name}",
     )
     ledger.require(
         configuration.durable == durable,
         Property.DURABLE_VOTERS,
-        f"{node.name} changes the kind that {history.name} had at bootstrap",
+        f"{node.name} changes the kind that {cluster_id.name} had at bootstrap",
     )
 
 
-def entry_committed(ledger: Ledger, history: HistoryLedger, entry: Entry[Any]) -> None:
+def entry_committed(ledger: Ledger, cluster_id: ClusterLedger, entry: Entry[Any]) -> None:
     """Rules for an entry that is committed for the first time."""
     kind = entry.kind
     if kind is EntryKind.COMMAND:
-        history.has_command = True
+        cluster_id.has_command = True
         ledger.counts["commands"] += 1
-    elif kind is EntryKind.FOUNDED:
-        history.founded = True
+    elif kind is EntryKind.BOOTSTRAPPED:
+        cluster_id.bootstrapped = True
         ledger.counts["geneses"] += 1
         no_shared_store(ledger)
-        dead_is_never_founded(ledger, history)
-    elif kind is EntryKind.DISSOLVE:
-        history.dissolved_into = entry.payload
+        dead_is_never_founded(ledger, cluster_id)
+    elif kind is EntryKind.ABANDON:
+        cluster_id.abandoned_for = entry.payload
         ledger.counts["dissolves" if entry.payload else "attempts given up"] += 1
-        no_cycle(ledger, history)
+        no_cycle(ledger, cluster_id)
     elif kind is EntryKind.CONFIG and entry.index > 1:
         ledger.counts["changes"] += 1
     ledger.require(
-        history.dissolved_into is None or not history.has_command,
+        cluster_id.abandoned_for is None or not cluster_id.has_command,
         Property.S4_DISSOLVED,
-        f"{history.name} is dissolved and has committed a command",
+        f"{cluster_id.name} is dissolved and has committed a command",
     )
 
 
 def no_shared_store(ledger: Ledger) -> None:
     """Two histories that are founded and not dissolved have no founder in common (S3)."""
     living = [
-        (history, {founder[:2] for founder in history.attempt.founders.voters})
-        for history in ledger.histories.values()
-        if history.founded and history.dissolved_into is None and history.attempt is not None
+        (cluster_id, {founder[:2] for founder in cluster_id.attempt.founders.voters})
+        for cluster_id in ledger.histories.values()
+        if cluster_id.bootstrapped
+        and cluster_id.abandoned_for is None
+        and cluster_id.attempt is not None
     ]
     for (one, stores), (other, others) in combinations(living, 2):
         shared = stores & others
@@ -221,14 +232,14 @@ def no_shared_store(ledger: Ledger) -> None:
         )
 
 
-def no_cycle(ledger: Ledger, history: HistoryLedger) -> None:
+def no_cycle(ledger: Ledger, cluster_id: ClusterLedger) -> None:
     """Following where dissolved histories went never leads back (S4)."""
-    seen, at = {history.id}, history
-    while at.dissolved_into:
+    seen, at = {cluster_id.id}, cluster_id
+    while at.abandoned_for:
         ledger.require(
-            at.dissolved_into not in seen, Property.S4_CYCLE, f"{at.name} is dissolved in a circle"
+            at.abandoned_for not in seen, Property.S4_CYCLE, f"{at.name} is dissolved in a circle"
         )
-        if at.dissolved_into in seen:
+        if at.abandoned_for in seen:
             return
-        seen.add(at.dissolved_into)
-        at = ledger.history(at.dissolved_into)
+        seen.add(at.abandoned_for)
+        at = ledger.cluster_id(at.abandoned_for)

@@ -22,7 +22,7 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import Configuration, configuration_codec
 from mosaik.testing.simulation.checks import membership, properties
-from mosaik.testing.simulation.checks.ledger import HistoryLedger, Leadership, Ledger
+from mosaik.testing.simulation.checks.ledger import ClusterLedger, Leadership, Ledger
 from mosaik.testing.simulation.checks.monitored import Watched
 from mosaik.testing.simulation.checks.violation import Property
 
@@ -40,8 +40,8 @@ _SPOKEN: Final[dict[type, Callable[[Ledger, Watched, Envelope, bytes], None]]] =
 def before_write(ledger: Ledger, node: Watched, batch: WriteBatch[Any]) -> None:
     """A batch is about to become durable."""
     if batch.truncate_from is not None and batch.reset_to is None:
-        history = ledger.history(node.store.hard_state.history)
-        properties.committed_entries_stay(ledger, history, node, batch)
+        cluster_id = ledger.cluster_id(node.store.hard_state.cluster_id)
+        properties.committed_entries_stay(ledger, cluster_id, node, batch)
         if batch.truncate_from <= node.store.last:
             ledger.counts["truncations"] += 1
 
@@ -53,7 +53,7 @@ def after_write(ledger: Ledger, node: Watched, batch: WriteBatch[Any]) -> None:
         membership.written(ledger, node, hard)
         properties.written_vote(ledger, node, hard)
     if batch.entries:
-        properties.log_matching(ledger, ledger.history(hard.history), batch.entries)
+        properties.log_matching(ledger, ledger.cluster_id(hard.cluster_id), batch.entries)
 
 
 def after_step(ledger: Ledger, node: Watched, effects: Effects, before: View) -> View:
@@ -67,8 +67,8 @@ def after_step(ledger: Ledger, node: Watched, effects: Effects, before: View) ->
     view = core.view
     if effects.restart and before.leading:
         _committed_and_gone(ledger, node, before)
-    if view.history != node.history or effects.restart:
-        node.history, node.commit = view.history, 0
+    if view.cluster_id != node.cluster_id or effects.restart:
+        node.cluster_id, node.commit = view.cluster_id, 0
     leadership = _leadership(ledger, node, view) if view.leading else None
     if view.commit > node.commit:
         in_force = (before.configuration, view.configuration)
@@ -94,16 +94,16 @@ def _leadership(ledger: Ledger, node: Watched, view: View) -> Leadership | None:
     """It leads, in its own eyes. It counts as a leader once that is durable: until then it says
     nothing, and a crash undoes it."""
     hard = node.store.hard_state
-    if (hard.history, hard.term, hard.voted_for) != (view.history, view.term, node.replica):
+    if (hard.cluster_id, hard.term, hard.voted_for) != (view.cluster_id, view.term, node.replica):
         return None
-    history = ledger.history(view.history)
-    known = history.leaders.get(view.term)
+    cluster_id = ledger.cluster_id(view.cluster_id)
+    known = cluster_id.leaders.get(view.term)
     if known is None:
-        return _take_office(ledger, history, node, view)
+        return _take_office(ledger, cluster_id, node, view)
     ledger.require(
         (known.replica, known.incarnation) == (node.replica, node.incarnation),
         Property.ELECTION_SAFETY,
-        f"{node.name} and {known.replica} lead term {view.term} of {history.name}",
+        f"{node.name} and {known.replica} lead term {view.term} of {cluster_id.name}",
     )
     if known.replica != node.replica:
         return None
@@ -111,18 +111,22 @@ def _leadership(ledger: Ledger, node: Watched, view: View) -> Leadership | None:
     return known
 
 
-def _take_office(ledger: Ledger, history: HistoryLedger, node: Watched, view: View) -> Leadership:
+def _take_office(
+    ledger: Ledger, cluster_id: ClusterLedger, node: Watched, view: View
+) -> Leadership:
     log = [(entry.term, entry.checksum) for entry in node.entries(1, view.last)]
     inherited = sum(1 for term, _ in log if term < view.term) if view.term > 1 else 1
     leadership = Leadership(node.replica, node.incarnation, log[:inherited], inherited)
     for entry in node.entries(1, inherited):
         leadership.note(entry)
-    history.leaders[view.term] = leadership
-    if len(history.leaders) > 1:  # the first leader is the founder, and nobody was asked for a vote
+    cluster_id.leaders[view.term] = leadership
+    if (
+        len(cluster_id.leaders) > 1
+    ):  # the first leader is the founder, and nobody was asked for a vote
         ledger.counts["elections"] += 1
-    properties.leader_is_complete(ledger, history, node, view.term, leadership.log)
+    properties.leader_is_complete(ledger, cluster_id, node, view.term, leadership.log)
     electors = _configuration_at(node, inherited)[1]
-    properties.election_quorum(ledger, history, node, view.term, electors)
+    properties.election_quorum(ledger, cluster_id, node, view.term, electors)
     return leadership
 
 
@@ -136,10 +140,10 @@ def _configuration_at(node: Watched, index: int) -> tuple[int, Configuration]:
 
 def _grow(ledger: Ledger, node: Watched, leadership: Leadership) -> None:
     """A leader's log has new entries."""
-    history = ledger.history(node.history)
+    cluster_id = ledger.cluster_id(node.cluster_id)
     entries = node.entries(len(leadership.log) + 1, node.log.last_index)
-    properties.log_matching(ledger, history, entries)
-    # A step that commits FOUNDED may take what waited for it: the commit of now counts.
+    properties.log_matching(ledger, cluster_id, entries)
+    # A step that commits BOOTSTRAPPED may take what waited for it: the commit of now counts.
     assert node.core is not None
     commit = node.core.view.commit
     for entry in entries:
@@ -147,13 +151,17 @@ def _grow(ledger: Ledger, node: Watched, leadership: Leadership) -> None:
         properties.founded_first(ledger, node, commit, leadership, entry)
         properties.fenced(ledger, node, leadership, entry)
         leadership.note(entry)
-        if entry.kind is EntryKind.FOUNDED:
-            membership.founded_by_all(ledger, history, node)
+        if entry.kind is EntryKind.BOOTSTRAPPED:
+            membership.founded_by_all(ledger, cluster_id, node)
         elif entry.kind is EntryKind.CONFIG:
             new = configuration_codec.decode(entry.payload)
-            membership.durable_voters(ledger, history, node, new)
+            membership.durable_voters(ledger, cluster_id, node, new)
             properties.one_change(
-                ledger, history, node, (entry.index, new), _configuration_at(node, entry.index - 1)
+                ledger,
+                cluster_id,
+                node,
+                (entry.index, new),
+                _configuration_at(node, entry.index - 1),
             )
 
 
@@ -165,11 +173,11 @@ def _commit(
     in_force: tuple[Configuration, ...],
 ) -> None:
     """Its commit index rose over these entries."""
-    history = ledger.history(view.history)
+    cluster_id = ledger.cluster_id(view.cluster_id)
     new: list[Entry[Any]] = []
     for entry in entries:
-        if entry.index <= len(history.chain):
-            properties.state_machine_safety(ledger, history, node, entry)
+        if entry.index <= len(cluster_id.chain):
+            properties.state_machine_safety(ledger, cluster_id, node, entry)
         else:
             new.append(entry)
     node.commit = entries[-1].index
@@ -181,25 +189,25 @@ def _commit(
         f"{node.name} commits {new[-1]}, which no leader has committed",
     )
     properties.commit_rule(ledger, node, view.term, new[-1])
-    properties.commit_quorum(ledger, history, node, view.term, new[-1], in_force)
-    history.chain.extend(new)
-    history.committed_in.extend([view.term] * len(new))
+    properties.commit_quorum(ledger, cluster_id, node, view.term, new[-1], in_force)
+    cluster_id.chain.extend(new)
+    cluster_id.committed_in.extend([view.term] * len(new))
     for entry in new:
-        membership.entry_committed(ledger, history, entry)
-    properties.later_leaders_are_complete(ledger, history, view.term, new[-1])
+        membership.entry_committed(ledger, cluster_id, entry)
+    properties.later_leaders_are_complete(ledger, cluster_id, view.term, new[-1])
 
 
 def _committed_and_gone(ledger: Ledger, node: Watched, before: View) -> None:
-    """A leader that commits ``DISSOLVE`` ends its life in the same step; its disk still shows what it
+    """A leader that commits ``ABANDON`` ends its life in the same step; its disk still shows what it
     held. Without a majority for it, it ended for another reason."""
     voters = before.configuration.voters
-    acked = ledger.history(before.history).acked.get(before.term, {})
+    acked = ledger.cluster_id(before.cluster_id).acked.get(before.term, {})
     held = node.store.range(node.commit + 1, node.store.last)
     while held and held[-1].term == before.term:
         end = held[-1].index
         agreeing = sum(1 for v in voters if v == node.replica or acked.get(v, 0) >= end)
         if agreeing > len(voters) // 2:
-            if any(entry.kind is EntryKind.DISSOLVE for entry in held):
+            if any(entry.kind is EntryKind.ABANDON for entry in held):
                 _commit(ledger, node, before, held, (before.configuration,))
             return
         held.pop()

@@ -32,14 +32,14 @@ class Watched:
         self.store = store
         self.core: Consensus | None = None
         self.incarnation: int = 0
-        self.history = b""
+        self.cluster_id = b""
         self.commit = 0
 
     @property
     def replica(self) -> Replica:
         """Who its disk says it is."""
         hard = self.store.hard_state
-        return Replica(self.peer, hard.store, hard.life)
+        return Replica(self.peer, hard.store, hard.incarnation)
 
     @property
     def log(self) -> Log:

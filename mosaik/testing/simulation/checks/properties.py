@@ -12,7 +12,7 @@ from mosaik.consensus.messages import AppendReply, Envelope, Vote, VoteReply, Vo
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.primitives.membership import Configuration, Replica
-from mosaik.testing.simulation.checks.ledger import HistoryLedger, Leadership, Ledger
+from mosaik.testing.simulation.checks.ledger import ClusterLedger, Leadership, Ledger
 from mosaik.testing.simulation.checks.monitored import Watched
 from mosaik.testing.simulation.checks.violation import Property
 
@@ -42,16 +42,16 @@ __all__ = [
 
 
 def one_vote(
-    ledger: Ledger, history: HistoryLedger, term: int, voter: Replica, candidate: Replica
+    ledger: Ledger, cluster_id: ClusterLedger, term: int, voter: Replica, candidate: Replica
 ) -> None:
     """A store votes for one candidate in a term, on disk and in words, whatever life it is in."""
-    votes = history.votes.setdefault(term, {})
+    votes = cluster_id.votes.setdefault(term, {})
     votes.setdefault(voter, candidate)
     for other, chosen in votes.items():
         ledger.require(
             chosen == candidate or (other.peer, other.store) != (voter.peer, voter.store),
             Property.ONE_VOTE,
-            f"{voter} votes for {candidate} and for {chosen} in term {term} of {history.name}",
+            f"{voter} votes for {candidate} and for {chosen} in term {term} of {cluster_id.name}",
         )
 
 
@@ -61,7 +61,7 @@ def vote_is_durable(ledger: Ledger, node: Watched, envelope: Envelope, candidate
     body = envelope.body
     assert isinstance(body, VoteRequest | VoteReply)
     ledger.require(
-        (hard.history, hard.term, hard.voted_for) == (envelope.history, body.term, candidate),
+        (hard.cluster_id, hard.term, hard.voted_for) == (envelope.cluster_id, body.term, candidate),
         Property.DURABLE_VOTE,
         f"{node.name} votes for {candidate} in term {body.term}; its disk says term {hard.term}, "
         f"{hard.voted_for}",
@@ -74,9 +74,9 @@ def on_vote_reply(ledger: Ledger, node: Watched, envelope: Envelope, peer: bytes
     assert isinstance(body, VoteReply)
     if body.pre or body.vote is not Vote.GRANTED:
         return
-    candidate = Replica(peer, envelope.target.store, envelope.target.life)
+    candidate = Replica(peer, envelope.target.store, envelope.target.incarnation)
     vote_is_durable(ledger, node, envelope, candidate)
-    one_vote(ledger, ledger.history(envelope.history), body.term, envelope.sender, candidate)
+    one_vote(ledger, ledger.cluster_id(envelope.cluster_id), body.term, envelope.sender, candidate)
 
 
 def on_vote_request(ledger: Ledger, node: Watched, envelope: Envelope, _: bytes) -> None:
@@ -86,16 +86,24 @@ def on_vote_request(ledger: Ledger, node: Watched, envelope: Envelope, _: bytes)
     if not body.pre:
         vote_is_durable(ledger, node, envelope, envelope.sender)
         one_vote(
-            ledger, ledger.history(envelope.history), body.term, envelope.sender, envelope.sender
+            ledger,
+            ledger.cluster_id(envelope.cluster_id),
+            body.term,
+            envelope.sender,
+            envelope.sender,
         )
 
 
 def election_quorum(
-    ledger: Ledger, history: HistoryLedger, node: Watched, term: int, configuration: Configuration
+    ledger: Ledger,
+    cluster_id: ClusterLedger,
+    node: Watched,
+    term: int,
+    configuration: Configuration,
 ) -> None:
     """A leader has the votes of a majority of its own log's configuration."""
     me = node.replica
-    votes = history.votes.get(term, {})
+    votes = cluster_id.votes.get(term, {})
     granted = [voter for voter in configuration.voters if votes.get(voter) == me]
     ledger.require(
         len(granted) > len(configuration.voters) // 2,
@@ -105,13 +113,13 @@ def election_quorum(
 
 
 def leader_is_complete(
-    ledger: Ledger, history: HistoryLedger, node: Watched, term: int, log: list[tuple[int, int]]
+    ledger: Ledger, cluster_id: ClusterLedger, node: Watched, term: int, log: list[tuple[int, int]]
 ) -> None:
     """A new leader holds everything that was committed in earlier terms."""
-    needed = sum(1 for committed_in in history.committed_in if committed_in < term)
+    needed = sum(1 for committed_in in cluster_id.committed_in if committed_in < term)
     if not needed:
         return
-    entry = history.chain[needed - 1]
+    entry = cluster_id.chain[needed - 1]
     ledger.require(
         len(log) >= needed and log[needed - 1][1] == entry.checksum,
         Property.LEADER_COMPLETENESS,
@@ -120,10 +128,10 @@ def leader_is_complete(
 
 
 def later_leaders_are_complete(
-    ledger: Ledger, history: HistoryLedger, term: int, committed: Entry[Any]
+    ledger: Ledger, cluster_id: ClusterLedger, term: int, committed: Entry[Any]
 ) -> None:
     """What is committed now is held by every leader of a later term that is known already."""
-    for later, leadership in history.leaders.items():
+    for later, leadership in cluster_id.leaders.items():
         if later <= term:
             continue
         held = leadership.elected_with >= committed.index
@@ -139,9 +147,9 @@ def later_leaders_are_complete(
 # -- logs -------------------------------------------------------------------------------------------
 
 
-def log_matching(ledger: Ledger, history: HistoryLedger, entries: Iterable[Entry[Any]]) -> None:
+def log_matching(ledger: Ledger, cluster_id: ClusterLedger, entries: Iterable[Entry[Any]]) -> None:
     """Equal index and term mean equal content and, as checksums are chained, equal prefixes."""
-    known = history.known
+    known = cluster_id.known
     for entry in entries:
         first = known.setdefault((entry.index, entry.term), entry.checksum)
         if first != entry.checksum:
@@ -160,15 +168,15 @@ def leader_append_only(ledger: Ledger, node: Watched, leadership: Leadership) ->
 
 
 def committed_entries_stay(
-    ledger: Ledger, history: HistoryLedger, node: Watched, batch: WriteBatch[Any]
+    ledger: Ledger, cluster_id: ClusterLedger, node: Watched, batch: WriteBatch[Any]
 ) -> None:
     """No disk drops an entry that is committed."""
     at = batch.truncate_from
-    if at is None or at > len(history.chain):
+    if at is None or at > len(cluster_id.chain):
         return
     held = node.store.entry(at)
     ledger.require(
-        held is None or held.checksum != history.chain[at - 1].checksum,
+        held is None or held.checksum != cluster_id.chain[at - 1].checksum,
         Property.COMMITS_STAY,
         f"{node.name} truncates at {at}; {held} is committed",
     )
@@ -182,8 +190,8 @@ def acknowledgement_is_durable(
     assert isinstance(body, AppendReply)
     if not body.success or not body.match:
         return
-    history = ledger.history(envelope.history)
-    leadership = history.leaders.get(body.term)
+    cluster_id = ledger.cluster_id(envelope.cluster_id)
+    leadership = cluster_id.leaders.get(body.term)
     held = node.store.entry(body.match)
     same = (
         leadership is not None
@@ -199,7 +207,7 @@ def acknowledgement_is_durable(
             f"its disk ends at {node.store.last} and holds {held}",
         )
     if body.counted:
-        acked = history.acked.setdefault(body.term, {})
+        acked = cluster_id.acked.setdefault(body.term, {})
         acked[envelope.sender] = max(acked.get(envelope.sender, 0), body.match)
 
 
@@ -207,14 +215,14 @@ def acknowledgement_is_durable(
 
 
 def state_machine_safety(
-    ledger: Ledger, history: HistoryLedger, node: Watched, entry: Entry[Any]
+    ledger: Ledger, cluster_id: ClusterLedger, node: Watched, entry: Entry[Any]
 ) -> None:
     """No two replicas commit different entries at one index."""
-    committed = history.chain[entry.index - 1]
+    committed = cluster_id.chain[entry.index - 1]
     if committed.checksum != entry.checksum:
         ledger.broken(
             Property.STATE_MACHINE_SAFETY,
-            f"{node.name} commits {entry}; {committed} is committed there in {history.name}",
+            f"{node.name} commits {entry}; {committed} is committed there in {cluster_id.name}",
         )
 
 
@@ -229,7 +237,7 @@ def commit_rule(ledger: Ledger, node: Watched, term: int, newest: Entry[Any]) ->
 
 def commit_quorum(
     ledger: Ledger,
-    history: HistoryLedger,
+    cluster_id: ClusterLedger,
     node: Watched,
     term: int,
     newest: Entry[Any],
@@ -241,7 +249,7 @@ def commit_quorum(
     Args:
         in_force: the configurations that were in force during the step in which it was committed.
     """
-    acked = history.acked.get(term, {})
+    acked = cluster_id.acked.get(term, {})
     me = node.replica
     own = node.store.entry(newest.index)
 
@@ -259,7 +267,7 @@ def commit_quorum(
 
 def one_change(
     ledger: Ledger,
-    history: HistoryLedger,
+    cluster_id: ClusterLedger,
     node: Watched,
     change: tuple[int, Configuration],
     replaced: tuple[int, Configuration],
@@ -272,22 +280,24 @@ def one_change(
     commit = core.view.commit
     different = set(new.voters) ^ set(before.voters)
     peers = {m.replica.peer for m in new.members} ^ {m.replica.peer for m in before.members}
-    own_term = commit > 0 and history.chain[commit - 1].term == core.view.term
+    own_term = commit > 0 and cluster_id.chain[commit - 1].term == core.view.term
     for condition, detail in (
         (len(different) <= 1, f"{len(different)} voters differ"),
         (len(peers) <= 1, f"{len(peers)} members differ"),
         (before_index <= commit, f"the configuration at {before_index} is not committed"),
         (own_term, "the leader has committed nothing in its own term"),
-        (history.founded, "the history is not founded"),
-        (history.dissolved_into is None, "the history is dissolved"),
+        (cluster_id.bootstrapped, "the history is not founded"),
+        (cluster_id.abandoned_for is None, "the history is dissolved"),
     ):
         ledger.require(condition, Property.ONE_CHANGE, f"{node.name} at {index}: {detail}")
 
 
 def written_vote(ledger: Ledger, node: Watched, hard: HardState) -> None:
     """A written vote is the only one of its term."""
-    if hard.voted_for is not None and hard.history:
-        one_vote(ledger, ledger.history(hard.history), hard.term, node.replica, hard.voted_for)
+    if hard.voted_for is not None and hard.cluster_id:
+        one_vote(
+            ledger, ledger.cluster_id(hard.cluster_id), hard.term, node.replica, hard.voted_for
+        )
 
 
 # -- what may follow what ---------------------------------------------------------------------------
@@ -296,20 +306,20 @@ def written_vote(ledger: Ledger, node: Watched, hard: HardState) -> None:
 def founded_first(
     ledger: Ledger, node: Watched, commit: int, leadership: Leadership, entry: Entry[Any]
 ) -> None:
-    """A leader takes commands and changes once ``FOUNDED`` is committed; an attempt may still die."""
+    """A leader takes commands and changes once ``BOOTSTRAPPED`` is committed; an attempt may still die."""
     if entry.index == 1 or entry.kind not in (EntryKind.COMMAND, EntryKind.CONFIG):
         return
     ledger.require(
-        0 < leadership.founded <= commit,
+        0 < leadership.bootstrapped <= commit,
         Property.FOUNDED_FIRST,
-        f"{node.name} appends {entry}; FOUNDED is at {leadership.founded}, its commit at {commit}",
+        f"{node.name} appends {entry}; BOOTSTRAPPED is at {leadership.bootstrapped}, its commit at {commit}",
     )
 
 
 def fenced(ledger: Ledger, node: Watched, leadership: Leadership, entry: Entry[Any]) -> None:
-    """Only no-ops may follow ``DISSOLVE``: a command there would be lost."""
+    """Only no-ops may follow ``ABANDON``: a command there would be lost."""
     ledger.require(
-        entry.kind is EntryKind.NOOP or not leadership.dissolve,
+        entry.kind is EntryKind.NOOP or not leadership.abandon,
         Property.FENCED,
-        f"{node.name} appends {entry} after the DISSOLVE at {leadership.dissolve}",
+        f"{node.name} appends {entry} after the ABANDON at {leadership.abandon}",
     )

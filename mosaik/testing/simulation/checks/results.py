@@ -48,7 +48,7 @@ class _Acknowledged(NamedTuple):
 
     handle: tuple[str, int]
     order: int
-    history: bytes
+    cluster_id: bytes
     at: int
     payload: bytes
     result: Any
@@ -58,7 +58,7 @@ class _Weak(NamedTuple):
     """A weak read, and between which applied entries its node stood."""
 
     node: str
-    history: bytes
+    cluster_id: bytes
     low: int
     high: int
     key: str
@@ -98,14 +98,14 @@ class Answers:
             # A session gives a command again when it has to, and so not in the order of asking.
             (f"session {errand.order}" if once else node.name, node.starts),
             errand.order,
-            node.history,
+            node.cluster_id,
             int(applied),
             self._encode(errand.input),
             applied.result,
         )
         self._require_committed(told)
         # Of equal commands only the index tells whether each was done.
-        first = self._at.setdefault((told.history, told.at), told.order)
+        first = self._at.setdefault((told.cluster_id, told.at), told.order)
         self.simulation.ledger.require(
             first == told.order,
             Property.ACKNOWLEDGED,
@@ -114,16 +114,16 @@ class Answers:
         self.simulation.ledger.counts["acknowledged"] += 1
         self.acknowledged.append(told)
         if not isinstance(errand.input, Map.Remove):
-            self._unique[told.history].append(told.payload)
+            self._unique[told.cluster_id].append(told.payload)
 
     def read_weakly(self, node: SimNode, low: int, key: str, value: int | None) -> None:
         """A node answers a weak read; low: up to where it had applied when it was asked."""
         high = applied_by(node.group)
-        self._weak.append(_Weak(node.name, node.history, low, high, key, value))
+        self._weak.append(_Weak(node.name, node.cluster_id, low, high, key, value))
 
     def _require_committed(self, told: _Acknowledged) -> None:
         ledger = self.simulation.ledger
-        chain = ledger.history(told.history).chain
+        chain = ledger.cluster_id(told.cluster_id).chain
         entry = chain[told.at - 1] if told.at <= len(chain) else None
         ledger.require(
             entry is not None
@@ -145,22 +145,22 @@ class Answers:
             self._require_committed(told)
         replayed: dict[bytes, Replay] = {}
 
-        def replay(history: bytes) -> Replay:
-            if history not in replayed:
-                replayed[history] = Replay(self.simulation.ledger.history(history).chain)
-            return replayed[history]
+        def replay(cluster_id: bytes) -> Replay:
+            if cluster_id not in replayed:
+                replayed[cluster_id] = Replay(self.simulation.ledger.cluster_id(cluster_id).chain)
+            return replayed[cluster_id]
 
         ledger = self.simulation.ledger
         for told in self.acknowledged:
             # What a session gave again was not done where it was given again.
-            expected = replay(told.history).results.get(told.at, "not to be done")
+            expected = replay(told.cluster_id).results.get(told.at, "not to be done")
             ledger.require(
                 expected == told.result,
                 Property.ACKNOWLEDGED,
                 f"{told.handle[0]} answered {told.result!r} for index {told.at}; it is {expected!r}",
             )
         for weak in self._weak:
-            possible = replay(weak.history).between(weak.key, weak.low, weak.high)
+            possible = replay(weak.cluster_id).between(weak.key, weak.low, weak.high)
             ledger.require(
                 weak.value in possible,
                 Property.WEAK_READ,
@@ -168,8 +168,8 @@ class Answers:
                 f"it was one of {possible}",
             )
         for node in self.simulation.nodes:
-            if node.machine is not None and node.group is not None and node.history:
-                self._require_equal(node, node.machine, node.group, replay(node.history))
+            if node.machine is not None and node.group is not None and node.cluster_id:
+                self._require_equal(node, node.machine, node.group, replay(node.cluster_id))
         failures = check_linearizable(operations, MapEntry())
         ledger.require(
             not failures,
@@ -204,9 +204,9 @@ class Answers:
     def _committed_once(self) -> None:
         """An acknowledged command is in the log once, however often its node had to send it."""
         ledger = self.simulation.ledger
-        for history, payloads in self._unique.items():
+        for cluster_id, payloads in self._unique.items():
             # A session's commands have a header, so their retries are not counted.
-            copies = Counter(entry.payload for entry in ledger.history(history).chain)
+            copies = Counter(entry.payload for entry in ledger.cluster_id(cluster_id).chain)
             for payload in payloads:
                 ledger.require(
                     copies[payload] <= 1,
@@ -223,7 +223,7 @@ class Answers:
             by_order = sorted(all_told, key=lambda told: told.order)
             for before, after in pairwise(by_order):
                 self.simulation.ledger.require(
-                    before.history != after.history or before.at < after.at,
+                    before.cluster_id != after.cluster_id or before.at < after.at,
                     Property.ACKNOWLEDGED,
                     f"{handle[0]} applied {after.payload!r} at {after.at}, and {before.payload!r}, "
                     f"which was given before it, at {before.at}",

@@ -6,7 +6,7 @@ from typing import Any
 
 from mosaik.consensus import Recovered
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.membership import Configuration, configuration_codec
 from mosaik.storage.contract import GroupLog
 from mosaik.testing.simulation.checks.violation import Property, Violation
@@ -24,7 +24,7 @@ class PlainStore:
 
     def __init__(self, store_id: bytes) -> None:
         self.hard_state = HardState(store=store_id)
-        self.anchor = Anchor()
+        self.last_pruned = LogId()
         self.entries: list[Entry[Any]] = []
         #: The last index of a damaged tail; 0 without one.
         self.suspect = 0
@@ -36,8 +36,8 @@ class PlainStore:
     def read(cls, log: GroupLog[Any]) -> PlainStore:
         """All that a real log holds."""
         store = cls(log.hard_state.store)
-        store.hard_state, store.anchor = log.hard_state, log.anchor
-        first, last = log.anchor.index + 1, log.tail.index
+        store.hard_state, store.last_pruned = log.hard_state, log.last_pruned
+        first, last = log.last_pruned.index + 1, log.tail.index
         while first <= last:
             found = log.get_range(first, last)
             _require(bool(found) and found[0].index == first, f"no entry at {first} of {last}")
@@ -56,7 +56,7 @@ class PlainStore:
         """Whether both hold the same."""
         return (
             self.hard_state == other.hard_state
-            and self.anchor == other.anchor
+            and self.last_pruned == other.last_pruned
             and [entry.sealed for entry in self.entries]
             == [entry.sealed for entry in other.entries]
         )
@@ -66,20 +66,20 @@ class PlainStore:
         vote = f", vote {hard.voted_for.peer[:3].hex()}" if hard.voted_for is not None else ""
         suspect = f", suspect up to {self.suspect}" if self.suspect else ""
         return (
-            f"{hard.store[:3].hex()}.{hard.life} {hard.history[:3].hex()} term {hard.term}{vote}, "
-            f"{self.anchor.index}..{self.last} #{self.tail.checksum:08x}{suspect}"
+            f"{hard.store[:3].hex()}.{hard.incarnation} {hard.cluster_id[:3].hex()} term {hard.term}{vote}, "
+            f"{self.last_pruned.index}..{self.last} #{self.tail.checksum:08x}{suspect}"
         )
 
     def damage(self, from_index: int) -> None:
         """What stands from here on can be read no more, and its like was acknowledged perhaps."""
         self.suspect = max(self.suspect, self.last)
         self.suspect_term = max(self.suspect_term, self.tail.term)
-        self.entries = self.entries[: from_index - self.anchor.index - 1]
+        self.entries = self.entries[: from_index - self.last_pruned.index - 1]
 
     def seen_by(self, log: GroupLog[Any]) -> PlainStore:
         """This, as far as the log of a damaged disk reaches: not every entry of it can be read."""
         seen = self.copy()
-        held, count = [*self.entries, *self.behind], max(0, log.tail.index - self.anchor.index)
+        held, count = [*self.entries, *self.behind], max(0, log.tail.index - self.last_pruned.index)
         seen.entries, seen.behind = held[:count], held[count:]
         seen.suspect = log.suspect.end if log.suspect is not None else 0
         seen.suspect_term = log.suspect_term
@@ -88,29 +88,33 @@ class PlainStore:
     def copy(self) -> PlainStore:
         """The same disk, as it is now; for rolling it back later."""
         twin = PlainStore(self.hard_state.store)
-        twin.hard_state, twin.anchor, twin.entries = self.hard_state, self.anchor, [*self.entries]
+        twin.hard_state, twin.last_pruned, twin.entries = (
+            self.hard_state,
+            self.last_pruned,
+            [*self.entries],
+        )
         twin.suspect, twin.suspect_term = self.suspect, self.suspect_term
         twin.behind = [*self.behind]
         return twin
 
     @property
-    def tail(self) -> Anchor:
+    def tail(self) -> LogId:
         if not self.entries:
-            return self.anchor
+            return self.last_pruned
         last = self.entries[-1]
-        return Anchor(last.term, last.index, last.checksum)
+        return LogId(last.term, last.index, last.checksum)
 
     @property
     def last(self) -> int:
-        return self.entries[-1].index if self.entries else self.anchor.index
+        return self.entries[-1].index if self.entries else self.last_pruned.index
 
     def entry(self, index: int) -> Entry[Any] | None:
-        at = index - self.anchor.index - 1
+        at = index - self.last_pruned.index - 1
         return self.entries[at] if 0 <= at < len(self.entries) else None
 
     def range(self, first: int, last: int) -> list[Entry[Any]]:
         """Entries from ``first`` to ``last``, clamped."""
-        base = self.anchor.index + 1
+        base = self.last_pruned.index + 1
         return self.entries[max(0, first - base) : max(0, last - base + 1)]
 
     def fetch(self, first: int, last: int, limit: int) -> list[Entry[Any]]:
@@ -133,7 +137,7 @@ class PlainStore:
         Raises:
             Violation: it does not fit the log.
         """
-        anchor, entries = self.anchor, self.entries
+        anchor, entries = self.last_pruned, self.entries
         if batch.reset_to is not None:
             anchor, entries = batch.reset_to, []
         if batch.truncate_from is not None:
@@ -153,7 +157,7 @@ class PlainStore:
         if batch.hard_state is not None or cut or self.suspect:
             _check_names(hard, anchor, entries, suspect)
         _require(not entries or entries[-1].term <= hard.term, "an entry is of a term not reached")
-        self.hard_state, self.anchor, self.entries = hard, anchor, entries
+        self.hard_state, self.last_pruned, self.entries = hard, anchor, entries
         self.suspect = suspect
         if cut or batch.entries:
             self.behind = []
@@ -172,7 +176,7 @@ class PlainStore:
         return Recovered(
             peer=peer,
             hard_state=self.hard_state,
-            anchor=self.anchor,
+            last_pruned=self.last_pruned,
             tail=self.tail,
             term_starts=starts,
             configurations=[
@@ -186,7 +190,7 @@ class PlainStore:
         )
 
 
-def _fitting(anchor: Anchor, entries: list[Entry[Any]], batch: WriteBatch[Any]) -> list[Entry[Any]]:
+def _fitting(anchor: LogId, entries: list[Entry[Any]], batch: WriteBatch[Any]) -> list[Entry[Any]]:
     term, index, checksum = anchor
     time_ms = 0
     if entries:
@@ -206,22 +210,22 @@ def _fitting(anchor: Anchor, entries: list[Entry[Any]], batch: WriteBatch[Any]) 
 def _check_successor(old: HardState, new: HardState) -> None:
     if old.store != new.store:
         return
-    _require(new.life >= old.life, f"life {new.life} after {old.life}")
-    if (old.life, old.history) != (new.life, new.history):
+    _require(new.incarnation >= old.incarnation, f"life {new.incarnation} after {old.incarnation}")
+    if (old.incarnation, old.cluster_id) != (new.incarnation, new.cluster_id):
         return
     _require(new.term >= old.term, f"term {new.term} after {old.term}")
     if new.term == old.term and old.voted_for is not None:
         _require(new.voted_for == old.voted_for, f"a second vote in term {new.term}")
 
 
-def _check_names(hard: HardState, anchor: Anchor, entries: list[Entry[Any]], suspect: int) -> None:
+def _check_names(hard: HardState, anchor: LogId, entries: list[Entry[Any]], suspect: int) -> None:
     """The indices in the hard state name entries of the kind that they claim, or damaged ones."""
     last = entries[-1].index if entries else anchor.index
     named = [(index, EntryKind.CONFIG) for index in hard.configs]
     named += [
-        (hard.founded, EntryKind.FOUNDED),
+        (hard.bootstrapped, EntryKind.BOOTSTRAPPED),
         (hard.first_command, EntryKind.COMMAND),
-        (hard.dissolve, EntryKind.DISSOLVE),
+        (hard.abandon, EntryKind.ABANDON),
     ]
     for index, kind in named:
         if index <= anchor.index or last < index <= suspect:

@@ -40,7 +40,7 @@ class Property(StrEnum):
     FENCED = "Nothing Follows a Dissolve"
     FOUNDED_BY_ALL = "Founded by All"
     ONE_HISTORY = "One History per Life"
-    LIFE_FORWARD = "Life Never Goes Back"
+    INCARNATION_INCREASES = "Life Never Goes Back"
     LAWFUL_END = "A Life Ends Lawfully"
     S3_SHARED_STORE = "S3: Two Histories Share no Store"
     DEAD_STAYS_DEAD = "Lemma: Dead is Never Founded"

@@ -39,7 +39,7 @@ def forget_change(
     simulation.operator.leaves(gone, 2 * _AWAY)
     peers = [node.peer for node in few]
     others = [node.peer for node in simulation.nodes if node not in few]
-    mend = simulation.wires.sever(peers, others, one_way=False)
+    repair = simulation.wires.sever(peers, others, one_way=False)
     simulation.operator.removes(leader, gone, _remove)
     yield from _until(lambda: _committed_without(leader, gone))
     forgetful = few[-1]
@@ -56,10 +56,10 @@ def forget_change(
         _crash(few)
         for node in few:
             simulation.operator.leaves(node, _AWAY)
-        mend()
+        repair()
         forgetful.start()
         yield _AWAY
-    mend()
+    repair()
     for node in few:
         node.start()
 

@@ -397,10 +397,10 @@ class Faults:
         if not node.up or image.contents is None or node.disk.contents is None:
             return False
         then, now = image.contents.hard_state, node.disk.contents.hard_state
-        same = (then.store, then.life, then.history, then.term, then.voted_for) == (
+        same = (then.store, then.incarnation, then.cluster_id, then.term, then.voted_for) == (
             now.store,
-            now.life,
-            now.history,
+            now.incarnation,
+            now.cluster_id,
             now.term,
             now.voted_for,
         )

@@ -50,7 +50,7 @@ def do_without_some(simulation: Simulation, probe: Probe) -> None:
     staying = [node for node in others if node not in gone]
     how = simulation.chance.choice([_killed, _without_power, _cut_off, _hanging])
     simulation.note(f"{how.__name__}: {[node.name for node in gone]}")
-    mend = how(simulation, gone)
+    repair = how(simulation, gone)
     probes: dict[SimNode, int] = {}
     deadline = simulation.scheduler.now + _AT_ONCE
     while not all(map(probes.get, staying)) and simulation.scheduler.now < deadline:
@@ -70,7 +70,7 @@ def do_without_some(simulation: Simulation, probe: Probe) -> None:
             Property.LIVENESS,
             f"{leader.name} goes on leading, and the others go on without it: {how.__name__}",
         )
-    mend()
+    repair()
 
 
 def _killed(_: Simulation, nodes: Sequence[SimNode]) -> Mend:
@@ -105,11 +105,11 @@ def _hanging(_: Simulation, nodes: Sequence[SimNode]) -> Mend:
     for node in nodes:
         node.disk_seconds = (_HANGS, _HANGS)
 
-    def mend() -> None:
+    def repair() -> None:
         for node in nodes:
             node.disk_seconds = ordinary
 
-    return mend
+    return repair
 
 
 #: Where a leader's process lives on: virtual seconds that it may lead after the others serve again.

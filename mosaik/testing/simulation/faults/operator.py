@@ -114,11 +114,14 @@ class Operator:
         leader = self.simulation.any_leader()
         if leader is None or leader.core is None:
             return
-        history, term = self.simulation.ledger.history(leader.history), leader.core.view.term
+        cluster_id, term = (
+            self.simulation.ledger.cluster_id(leader.cluster_id),
+            leader.core.view.term,
+        )
         if self._ask(
             leader,
             lambda group: group.transfer_leadership(),
-            lambda: any(led > term for led in history.leaders),
+            lambda: any(led > term for led in cluster_id.leaders),
             "somebody else leads",
         ):
             happened()
@@ -134,11 +137,11 @@ class Operator:
         assert group is not None
 
         async def leave() -> None:
-            replica, history = node.replica, node.history
+            replica, cluster_id = node.replica, node.cluster_id
             while True:
                 self.leaves(node)
-                if node.history:
-                    replica, history = node.replica, node.history
+                if node.cluster_id:
+                    replica, cluster_id = node.replica, node.cluster_id
                 try:
                     with self.simulation.waiting.asking(node, "leaving"):
                         await group.leave()
@@ -152,14 +155,14 @@ class Operator:
                     return
                 else:
                     break
-            self._require_out(node, replica, history)
+            self._require_out(node, replica, cluster_id)
             self.simulation.scheduler.soon(partial(self._gone, node))
 
         loop.call_soon(lambda: loop.create_task(leave()))
 
-    def _require_out(self, node: SimNode, replica: Replica, history: bytes) -> None:
+    def _require_out(self, node: SimNode, replica: Replica, cluster_id: bytes) -> None:
         """Who is told that it has left is no member by the newest committed configuration."""
-        chain = self.simulation.ledger.history(history).chain
+        chain = self.simulation.ledger.cluster_id(cluster_id).chain
         newest = next((each for each in reversed(chain) if each.kind is EntryKind.CONFIG), None)
         with self.simulation.judging():
             self.simulation.ledger.require(
@@ -196,16 +199,16 @@ class Operator:
         remove: Callable[[Group[Any, Any, Any], PeerId], Awaitable[None]],
     ) -> bool:
         """Whether a node could be asked to remove another one."""
-        history, gone = node.history, other.replica
-        chain = self.simulation.ledger.history(history).chain
+        cluster_id, gone = node.cluster_id, other.replica
+        chain = self.simulation.ledger.cluster_id(cluster_id).chain
         changes = [number for number, each in enumerate(chain) if each.kind is EntryKind.CONFIG]
         # From the one in force on: who was no member yet needs not be removed, and may join a moment later.
         began = changes[-1] if changes else 0
 
         def is_gone() -> bool:
             # A newcomer is asked before it has joined, and learns only then of which group.
-            chain = self.simulation.ledger.history(node.history).chain
-            since = chain[began if node.history == history else 0 :]
+            chain = self.simulation.ledger.cluster_id(node.cluster_id).chain
+            since = chain[began if node.cluster_id == cluster_id else 0 :]
             changes = (each for each in since if each.kind is EntryKind.CONFIG)
             return any(
                 configuration_codec.decode(each.payload).find(gone) is None for each in changes

@@ -75,7 +75,7 @@ class Beyond:
         """One voter hears nothing for a while, and then the others lose what they committed without it."""
         one, wires = self._chance.choice(voters), self.simulation.wires
         others = [node.peer for node in self.simulation.nodes if node is not one]
-        mend = wires.sever([one.peer], others, one_way=False)
+        repair = wires.sever([one.peer], others, one_way=False)
 
         def rot() -> None:
             for node in voters:
@@ -83,7 +83,7 @@ class Beyond:
                     node.crash(lands=True)
                     self.simulation.faults.rot(node)
                     self._return_soon(node)
-            mend()
+            repair()
             self._destroyed("the newest entries of a majority rot")
 
         self.simulation.scheduler.after(_LAG, rot)
@@ -140,4 +140,4 @@ def _replica_on(node: SimNode) -> Replica | None:
     if node.disk.contents is None:
         return None
     hard = node.disk.contents.hard_state
-    return Replica(node.peer, hard.store, hard.life)
+    return Replica(node.peer, hard.store, hard.incarnation)

@@ -43,31 +43,33 @@ def found_apart(simulation: Simulation) -> None:
         served = _serve_one(simulation, served)
     wires.heal()
     while not _are_one(simulation):
-        shown = {node.name: node.history[:3].hex() for node in simulation.nodes}
+        shown = {node.name: node.cluster_id[:3].hex() for node in simulation.nodes}
         in_time = scheduler.now < _APART + _LIMIT
         simulation.ledger.require(in_time, Property.LIVENESS, f"these never became one: {shown}")
         simulation.run_for(0.5)
     simulation.apart = False
 
 
-def _serve_one(simulation: Simulation, history: bytes) -> bytes:
+def _serve_one(simulation: Simulation, cluster_id: bytes) -> bytes:
     """Gives a command in a history, or in another one if that is no more; answers in which."""
     chance, known = simulation.chance, simulation.ledger.histories
 
-    def lives(history: bytes) -> bool:
-        ledger = known.get(history)
-        return ledger is not None and ledger.founded and not (ledger.dissolved_into or ledger.dead)
+    def incarnations(cluster_id: bytes) -> bool:
+        ledger = known.get(cluster_id)
+        return (
+            ledger is not None and ledger.bootstrapped and not (ledger.abandoned_for or ledger.dead)
+        )
 
     serving = [node for node in simulation.nodes if node.serving]
-    if not lives(history):
-        living = sorted({node.history for node in serving if lives(node.history)})
-        history = chance.choice(living) if living else b""
-    inside = [node for node in serving if history and node.history == history]
+    if not incarnations(cluster_id):
+        living = sorted({node.cluster_id for node in serving if incarnations(node.cluster_id)})
+        cluster_id = chance.choice(living) if living else b""
+    inside = [node for node in serving if cluster_id and node.cluster_id == cluster_id]
     if inside:
         simulation.ledger.counts["asked while apart"] += 1
         command = Map.Insert("apart", chance.getrandbits(30))
         simulation.clients.ask(PASSING, chance.choice(inside), command)
-    return history
+    return cluster_id
 
 
 def _are_one(simulation: Simulation) -> bool:
@@ -76,6 +78,6 @@ def _are_one(simulation: Simulation) -> bool:
     Whoever only asked to be let in, and holds nothing yet, may still give that up and found one alone.
     """
     # As the disks have it: a core that has just changed its history still has the old entries there.
-    histories = {node.store.hard_state.history for node in simulation.nodes}
+    histories = {node.store.hard_state.cluster_id for node in simulation.nodes}
     everybody = all(node.serving and node.store.last for node in simulation.nodes)
     return everybody and len(histories) == 1

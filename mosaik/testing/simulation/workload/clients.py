@@ -54,7 +54,7 @@ class _Asked(NamedTuple):
     client: int
     node: SimNode
     errands: Sequence[Errand]
-    history: bytes
+    cluster_id: bytes
     low: int
     weak: bool = False
     once: bool = False
@@ -150,7 +150,7 @@ class Clients:
         recorded = None if weak else self.recorded.begin(asked.key, asked, client=client)
         self._order += 1
         errand = Errand(asked, self._order, recorded)
-        committed = len(self.simulation.ledger.history(node.history).chain)
+        committed = len(self.simulation.ledger.cluster_id(node.cluster_id).chain)
         low = committed if isinstance(asked, Map.Get) and not weak else applied_by(node.group)
 
         def call(group: Any) -> asyncio.Future[Any]:
@@ -163,13 +163,13 @@ class Clients:
                 pending = group.execute(asked)
             return pending
 
-        self._begin(_Asked(client, node, [errand], node.history, low, weak, once), call)
+        self._begin(_Asked(client, node, [errand], node.cluster_id, low, weak, once), call)
 
     def _ask_together(self, client: int, node: SimNode) -> None:
         """Several commands in one call, which are done one after the other and answered together."""
         errands = [self.errand() for _ in range(self._chance.randint(2, _MOST_TOGETHER))]
         commands = [errand.input for errand in errands]
-        asked = _Asked(client, node, errands, node.history, applied_by(node.group))
+        asked = _Asked(client, node, errands, node.cluster_id, applied_by(node.group))
         self._begin(asked, lambda group: group.execute_many(commands))
 
     def _begin(self, asked: _Asked, call: Callable[[Any], asyncio.Future[Any]]) -> None:
@@ -245,7 +245,7 @@ class Clients:
         # The history of all clients shows a stale read only if somebody wrote in between and was told so.
         applied = applied_by(asked.node.group)
         ledger.require(
-            asked.node.history != asked.history or applied >= asked.low,
+            asked.node.cluster_id != asked.cluster_id or applied >= asked.low,
             Property.READ_LINEARIZABLE,
             f"{asked.node.name} answers a read after {applied} entries; when it was asked {asked.low} were "
             "committed",

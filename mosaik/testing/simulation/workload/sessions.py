@@ -17,7 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
-from mosaik.errors import GroupTerminated, HistoryLost, OutcomeUnknown, SessionExpired
+from mosaik.errors import ClusterLost, GroupTerminated, OutcomeUnknown, SessionExpired
 from mosaik.machines import Map
 from mosaik.testing.simulation.checks import Property
 from mosaik.testing.simulation.checks.results import Errand
@@ -67,7 +67,7 @@ class Applications:
         clients = self._simulation.clients
         while not clients.began:  # noqa: ASYNC110 - they begin on no loop, so that none could await it
             await asyncio.sleep(1.0)  # virtual time
-        with suppress(GroupTerminated, HistoryLost):  # the next process goes on
+        with suppress(GroupTerminated, ClusterLost):  # the next process goes on
             while clients.active and node.serving:
                 notes = self._notes.get(node.name)
                 if notes is None:
@@ -117,7 +117,7 @@ class _Process:
 
     def _given(self, task: asyncio.Task[None]) -> None:
         error = task.exception()
-        if error is not None and not isinstance(error, GroupTerminated | HistoryLost):
+        if error is not None and not isinstance(error, GroupTerminated | ClusterLost):
             self._simulation.failed(error, f"an application at {self._node.name}")
 
     async def _give(self, number: int | None) -> None:

@@ -193,8 +193,8 @@ class SimEngine:
     def rows(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         return self._alive().rows(log, first, last, limit)
 
-    def last_row(self, log: bytes) -> tuple[int, bytes] | None:
-        return self._alive().last_row(log)
+    def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
+        return self._alive().last_segment(log)
 
     def commit(self, changes: Sequence[Change]) -> None:
         rows, disk = self._alive(), self._disk
@@ -277,10 +277,10 @@ class SimEnvironment(EngineEnvironment):
                 for _, batch in batches:
                     self.node.written(batch)
 
-    def first_damaged(self, identity: LogIdentity, index: int) -> int:
+    def first_corrupt(self, identity: LogIdentity, index: int) -> int:
         """Asked by whoever met damage: there has to be some."""
         self.node.called_damaged(CorruptEntry(index, "it is asked of others"), since_empty=True)
-        return super().first_damaged(identity, index)
+        return super().first_corrupt(identity, index)
 
     def retire(self, slot: LogSlot) -> None:
         landed = self.disk.rows.commits

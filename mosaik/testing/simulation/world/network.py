@@ -94,11 +94,11 @@ class Wires:
         self._cuts[number] = ways
         self.cut |= ways
 
-        def mend() -> None:
+        def repair() -> None:
             if self._cuts.pop(number, None) is not None:
                 self._let_pass()
 
-        return mend
+        return repair
 
     def heal(self) -> None:
         """Everything passes again; what was held back arrives."""

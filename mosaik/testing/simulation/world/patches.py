@@ -18,7 +18,7 @@ from mosaik.consensus import Consensus
 from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.log import open
 from mosaik.storage import writer
-from mosaik.storage.contract import StorageEnvironment
+from mosaik.storage.contract import Store
 from mosaik.testing.simulation.world.scheduler import Scheduler
 from mosaik.testing.simulation.world.writer import SimWorker
 
@@ -53,7 +53,7 @@ class Surroundings(Protocol):
         """What a file holds is durable from now on."""
         ...
 
-    def open_storage(self, url: str, **_: Any) -> StorageEnvironment:
+    def open_storage(self, url: str, **_: Any) -> Store:
         """Opens the store of a node."""
         ...
 

@@ -6,7 +6,7 @@ from functools import partial
 from queue import Empty
 from typing import Final
 
-from mosaik.storage.contract import StorageEnvironment
+from mosaik.storage.contract import Store
 from mosaik.storage.writer import IDLE, Job, Stop, Worker, Write
 from mosaik.testing.simulation.world.disk import SimEnvironment
 from mosaik.testing.simulation.world.scheduler import Scheduler
@@ -25,7 +25,7 @@ class SimWorker(Worker):
         writing: the transaction that is under way.
     """
 
-    def __init__(self, environment: StorageEnvironment) -> None:
+    def __init__(self, environment: Store) -> None:
         assert isinstance(environment, SimEnvironment)
         super().__init__(environment)
         self.writing: list[Write] | None = None

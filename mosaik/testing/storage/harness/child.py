@@ -29,7 +29,7 @@ import msgspec
 
 from mosaik.errors import StorageError
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.storage import GroupLog, StorageEnvironment, examine_storage, open_storage
+from mosaik.storage import GroupLog, Store, examine_storage, open_storage
 from mosaik.storage.registry import load_plugin
 from mosaik.testing.storage.context import entries, identity
 from mosaik.testing.storage.subject import PEER, data_dir
@@ -62,7 +62,7 @@ class Worker:
 
     def __init__(self, channel: socket.socket) -> None:
         self._channel = channel
-        self._environment: StorageEnvironment | None = None
+        self._environment: Store | None = None
         self._logs: list[GroupLog[Any]] = []
         self._history = History(0)
         self._child: tuple[int, socket.socket] | None = None
@@ -83,7 +83,7 @@ class Worker:
 
     # -- the store ----------------------------------------------------------------------------------
 
-    def _open(self, url: str, place: str) -> StorageEnvironment:
+    def _open(self, url: str, place: str) -> Store:
         self._environment = open_storage(url, peer=PEER, data_dir=data_dir(url, place))
         return self._environment
 

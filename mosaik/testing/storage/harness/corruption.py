@@ -22,7 +22,7 @@ __all__ = [
     "HEAD",
     "LAST",
     "SEED",
-    "Damage",
+    "Corruption",
     "Image",
     "Outcome",
     "Stored",
@@ -83,7 +83,7 @@ class Image(NamedTuple):
         return [at for at in range(len(new)) if old[at : at + 1] != new[at : at + 1]]
 
 
-class Damage(NamedTuple):
+class Corruption(NamedTuple):
     """What is done to one file.
 
     Attributes:
@@ -176,7 +176,7 @@ def store(ground: Ground) -> Stored:
     )
 
 
-def sites(image: Image, rng: random.Random) -> Iterator[Damage]:
+def sites(image: Image, rng: random.Random) -> Iterator[Corruption]:
     """Damage without end: in turn at the beginning of a file, in the last batch, and anywhere; of every
     file that there is as often as of any other."""
     contents = image.contents
@@ -189,9 +189,11 @@ def sites(image: Image, rng: random.Random) -> Iterator[Damage]:
             yield _damage(path, rng.randrange(len(content)), rng)
 
 
-def _damage(path: str, at: int, rng: random.Random) -> Damage:
+def _damage(path: str, at: int, rng: random.Random) -> Corruption:
     kind = rng.choice(["flip", "flip", "flip", "zero", "cut"])
-    return Damage(path, at, kind, rng.randrange(8) if kind == "flip" else rng.randint(1, SECTOR))
+    return Corruption(
+        path, at, kind, rng.randrange(8) if kind == "flip" else rng.randint(1, SECTOR)
+    )
 
 
 def try_damage(ground: Ground, place: Path, image: Image, tree: Tree) -> tuple[Outcome, Reading]:

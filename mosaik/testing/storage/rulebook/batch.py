@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from mosaik.errors import InvalidBatch
-from mosaik.primitives.hard_state import Anchor, SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.storage import Capability, GroupLog
 from mosaik.testing.storage.context import Ground, entries, hard_state, identity
 from mosaik.testing.storage.harness.strace import SYNCS, traced
@@ -41,7 +41,7 @@ def in_order(ground: Ground) -> None:
     require(log, more[2:], "pruned into the same batch", end_of(more[:2]))
     log.write(WriteBatch(truncate_from=more[3].index, prune_to=more[2].index))
     require(log, [], "cut and pruned at once", end_of(more[:3]))
-    anchor = Anchor(5, 50, 1)
+    anchor = LogId(5, 50, 1)
     run = entries(3, anchor, term=5)
     log.write(WriteBatch(reset_to=anchor, entries=run, prune_to=51))
     require(log, run[1:], "reset, appended and pruned at once", end_of(run[:1]))

@@ -16,7 +16,7 @@ from mosaik.testing.storage.context import Ground
 from mosaik.testing.storage.harness.corruption import (
     LAST,
     SEED,
-    Damage,
+    Corruption,
     Image,
     Outcome,
     sites,
@@ -51,7 +51,7 @@ def damaged(ground: Ground) -> None:
             try_one(ground, stored.place, image, damage)
 
 
-def try_one(ground: Ground, place: Path, image: Image, damage: Damage) -> Outcome:
+def try_one(ground: Ground, place: Path, image: Image, damage: Corruption) -> Outcome:
     """Opens the damaged store.
 
     Raises:
@@ -78,12 +78,12 @@ def damaged_end(ground: Ground) -> None:
     fresh = [(path, at) for path in image.contents for at in image.fresh(path)]
     for _ in range(_TAIL_TRIALS):
         path, at = rng.choice(fresh)
-        damage = Damage(path, at, "flip", rng.randrange(8))
+        damage = Corruption(path, at, "flip", rng.randrange(8))
         if try_one(ground, stored.place, image, damage) is Outcome.SUSPECT:
             _suspected(ground, stored.place, image, damage)
 
 
-def _suspected(ground: Ground, place: Path, image: Image, damage: Damage) -> None:
+def _suspected(ground: Ground, place: Path, image: Image, damage: Corruption) -> None:
     """A suspicion outlives an opening, and ends with what is written over it."""
     url = ground.subject.url(place)
     survey = Survey(ground, place, SEED, LAST, alone=True)
@@ -93,7 +93,7 @@ def _suspected(ground: Ground, place: Path, image: Image, damage: Damage) -> Non
         raise Broken(f"{damage}: opened once it gives {first}, opened again {second}")
     worker = ground.fork()
     worker.do("open", url, str(place))
-    worker.do("mend", SEED, LAST)
+    worker.do("repair", SEED, LAST)
     mended = worker.read(SEED, LAST, url, place)
     worker.do("close")
     for found in (mended, survey.reread()):
@@ -151,10 +151,10 @@ def damage_undone(ground: Ground) -> None:
     stored = store(ground)
     for image in (stored.killed, stored.closed):
         for path, content in image.contents.items():
-            _undo(ground, stored.place, image, Damage(path, len(content) // 2, "flip"))
+            _undo(ground, stored.place, image, Corruption(path, len(content) // 2, "flip"))
 
 
-def _undo(ground: Ground, place: Path, image: Image, damage: Damage) -> None:
+def _undo(ground: Ground, place: Path, image: Image, damage: Corruption) -> None:
     """Opens the damaged store, verifies it, closes it both times, and undoes the damage."""
     url, right = ground.subject.url(place), (image.tree[damage.path] or b"")[damage.at]
     lay_out(damage.applied(image.tree), place)
@@ -194,5 +194,5 @@ def damaged_record(ground: Ground) -> None:
         fresh = {path: found for path in image.contents if (found := image.fresh(path))}
         for _ in range(_END_TRIALS):
             path = rng.choice(sorted(fresh))
-            damage = Damage(path, rng.choice(fresh[path]), "flip", rng.randrange(8))
+            damage = Corruption(path, rng.choice(fresh[path]), "flip", rng.randrange(8))
             try_one(ground, stored.place, image, damage)

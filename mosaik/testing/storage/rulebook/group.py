@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from mosaik.errors import StorageClosed
-from mosaik.primitives.hard_state import Anchor, WriteBatch
+from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.testing.storage.context import Ground, entries, hard_state, identity
 from mosaik.testing.storage.rule import Broken, Mark, rule
 from mosaik.testing.storage.rulebook.shown import must_raise, require
@@ -23,11 +23,11 @@ def apart(ground: Ground) -> None:
     require(a, held, "another log was overwritten, and")
     b.prune_prefix(31)
     a.truncate(30)
-    c.reset_to(Anchor(4, 9, 9))
+    c.reset_to(LogId(4, 9, 9))
     a.write(WriteBatch(hard_state=hard_state(a, term=9)))
     require(a, held[:29], "others were pruned and reset, and")
-    require(b, others[31:], "others were cut and reset, and", Anchor(1, 31, others[30].checksum))
-    require(c, [], "others were cut and pruned, and", Anchor(4, 9, 9))
+    require(b, others[31:], "others were cut and reset, and", LogId(1, 31, others[30].checksum))
+    require(c, [], "others were cut and pruned, and", LogId(4, 9, 9))
     if (b.hard_state.term, c.hard_state.term) != (0, 0):
         raise Broken("one log's term has become another's")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from mosaik.primitives.hard_state import Anchor, HardState, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
 from mosaik.storage import GroupLog
@@ -25,15 +25,15 @@ def _full(log: GroupLog[Any]) -> HardState:
         log,
         term=7,
         voted_for=_replica("a"),
-        life=1,
+        incarnation=1,
         history=b"h" * 32,
         configs=(1, 3),
-        founded=2,
+        bootstrapped=2,
         first_command=4,
-        dissolve=5,
-        dissolved=((b"d" * 32, b"e" * 32), (b"f" * 32, b"")),
+        abandon=5,
+        abandoned=((b"d" * 32, b"e" * 32), (b"f" * 32, b"")),
         quarantine=True,
-        floors=((_replica("b"), Cursor(3, 12)),),
+        acked_positions=((_replica("b"), Cursor(3, 12)),),
     )
 
 
@@ -41,10 +41,10 @@ def _full(log: GroupLog[Any]) -> HardState:
 def replaced(ground: Ground) -> None:
     log = ground.log()
     state = _full(log)
-    log.write(WriteBatch(hard_state=state, reset_to=Anchor()))
+    log.write(WriteBatch(hard_state=state, reset_to=LogId()))
     if log.hard_state != state:
         raise Broken(f"wrote {state}, and the log says {log.hard_state}")
-    later = hard_state(log, term=8, voted_for=None, quarantine=False, floors=())
+    later = hard_state(log, term=8, voted_for=None, quarantine=False, acked_positions=())
     log.write(WriteBatch(hard_state=later))
     if log.hard_state != later:
         raise Broken(f"wrote {later}, and the log says {log.hard_state}")
@@ -54,7 +54,7 @@ def replaced(ground: Ground) -> None:
 def left_alone(ground: Ground) -> None:
     log = ground.log()
     state = _full(log)
-    log.write(WriteBatch(hard_state=state, reset_to=Anchor()))
+    log.write(WriteBatch(hard_state=state, reset_to=LogId()))
     log.append(entries(3, term=7))
     log.truncate(2)
     log.prune_prefix(1)
@@ -75,12 +75,12 @@ def one_vote(ground: Ground) -> None:
 @rule("HARD-04", "Terms, lives and histories do not go back, and a store id does not get lost.")
 def monotone(ground: Ground) -> None:
     log = ground.log()
-    state = hard_state(log, term=3, life=1, history=b"h" * 32)
-    log.write(WriteBatch(hard_state=state, reset_to=Anchor(), entries=entries(2, term=3)))
+    state = hard_state(log, term=3, incarnation=1, history=b"h" * 32)
+    log.write(WriteBatch(hard_state=state, reset_to=LogId(), entries=entries(2, term=3)))
     changes: dict[str, dict[str, Any]] = {
         "an earlier term": {"term": 2},
-        "an earlier life": {"life": 0, "term": 9},
-        "a new life over old entries": {"life": 2},
+        "an earlier life": {"incarnation": 0, "term": 9},
+        "a new life over old entries": {"incarnation": 2},
         "a second history in a life": {"history": b"x" * 32},
         "no store id": {"store": b""},
     }
@@ -89,19 +89,19 @@ def monotone(ground: Ground) -> None:
 
 
 @rule("HARD-05", "A new life, or a new store id, begins with an empty log and its terms anew.")
-def new_life(ground: Ground) -> None:
+def new_incarnation(ground: Ground) -> None:
     log = ground.log()
     state = hard_state(log, term=5, voted_for=_replica("a"), history=b"h" * 32)
     log.write(WriteBatch(hard_state=state, entries=entries(3, term=5)))
-    reborn = hard_state(log, life=1, term=0, voted_for=None, history=b"")
-    log.write(WriteBatch(hard_state=reborn, reset_to=Anchor()))
+    reborn = hard_state(log, incarnation=1, term=0, voted_for=None, history=b"")
+    log.write(WriteBatch(hard_state=reborn, reset_to=LogId()))
     require(log, [], "in a new life")
     if log.hard_state != reborn:
         raise Broken(f"wrote {reborn}, and the log says {log.hard_state}")
     log.append(entries(2))
-    renewed = hard_state(log, store=b"n" * 16, life=0)
+    renewed = hard_state(log, store=b"n" * 16, incarnation=0)
     must_refuse(log, WriteBatch(hard_state=renewed), "a new store id over old entries")
-    log.write(WriteBatch(hard_state=renewed, reset_to=Anchor()))
+    log.write(WriteBatch(hard_state=renewed, reset_to=LogId()))
     require(log, [], "under a new store id")
     if log.hard_state != renewed:
         raise Broken(f"wrote {renewed}, and the log says {log.hard_state}")
@@ -114,7 +114,7 @@ def reopened(ground: Ground) -> None:
     log = ground.reopened()
     if log.hard_state.store != store:
         raise Broken("a log that was never written to has another store id when it is opened again")
-    log.write(WriteBatch(hard_state=state, reset_to=Anchor()))
+    log.write(WriteBatch(hard_state=state, reset_to=LogId()))
     for _ in range(2):
         log = ground.reopened()
         if log.hard_state != state:

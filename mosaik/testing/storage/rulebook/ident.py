@@ -17,7 +17,7 @@ from mosaik.errors import (
     StorageFormatTooNew,
     StorageMismatch,
 )
-from mosaik.storage import StorageEnvironment
+from mosaik.storage import Store
 from mosaik.storage.store import ownership as boots
 from mosaik.storage.store.format import metadata
 from mosaik.storage.store.pool import SharedEnvironment
@@ -224,5 +224,5 @@ def _patched(where: object, name: str, value: object) -> Generator[None]:
         setattr(where, name, before)
 
 
-def _innermost(environment: StorageEnvironment) -> StorageEnvironment:
+def _innermost(environment: Store) -> Store:
     return environment.shared if isinstance(environment, SharedEnvironment) else environment

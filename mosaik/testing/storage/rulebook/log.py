@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, Entry, EntryKind, seal
-from mosaik.primitives.hard_state import Anchor, SnapshotRef, WriteBatch
-from mosaik.storage.engine import ROW_SIZE
+from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
+from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.testing.storage.context import Ground, entries, hard_state, identity
 from mosaik.testing.storage.rule import Broken, Mark, rule
 from mosaik.testing.storage.rulebook.shown import end_of, must_refuse, require, shown
@@ -94,7 +94,7 @@ def paged(ground: Ground) -> None:
 def sizes(ground: Ground) -> None:
     log = ground.log()
     held: list[Entry[Any]] = []
-    for size in (0, 1, ROW_SIZE - 100, ROW_SIZE, ROW_SIZE + 1, 0, _LARGEST, 3, 3):
+    for size in (0, 1, SEGMENT_SIZE - 100, SEGMENT_SIZE, SEGMENT_SIZE + 1, 0, _LARGEST, 3, 3):
         run = entries(2, end_of(held), size=size)
         log.append(run)
         held += run
@@ -190,7 +190,7 @@ def pruned(ground: Ground) -> None:
 @rule("LOG-10", "A reset drops everything, and the log continues after the anchor, however far up.")
 def reset(ground: Ground) -> None:
     log = ground.log()
-    for anchor in (Anchor(7, 100, 1234), Anchor(9, _FAR, (1 << 32) - 1), Anchor(3, 5, 0), Anchor()):
+    for anchor in (LogId(7, 100, 1234), LogId(9, _FAR, (1 << 32) - 1), LogId(3, 5, 0), LogId()):
         log.append(entries(20, log.tail, term=max(1, log.tail.term), size=5_000))
         log.reset_to(anchor)
         require(log, [], f"after reset_to({anchor.index})", anchor)
@@ -207,7 +207,7 @@ def continuity(ground: Ground) -> None:
     log.append(entries(4, term=3))
     tail = log.tail
     good = entries(3, tail, term=3)
-    torn = Anchor(tail.term, tail.index, tail.checksum ^ 1)
+    torn = LogId(tail.term, tail.index, tail.checksum ^ 1)
     past: Entry[Any] = seal(EntryKind.COMMAND, tail.index + 1, 3, 0, b"", tail.checksum)
     for what, run in {
         "a gap": good[1:],
@@ -224,7 +224,7 @@ def continuity(ground: Ground) -> None:
     for what, batch in {
         "a negative truncation": WriteBatch[Any](truncate_from=-1),
         "a negative pruning": WriteBatch[Any](prune_to=-1),
-        "a negative reset": WriteBatch[Any](reset_to=Anchor(0, -1, 0)),
+        "a negative reset": WriteBatch[Any](reset_to=LogId(0, -1, 0)),
         "a good term and a bad entry": WriteBatch[Any](
             hard_state=hard_state(log, term=9), entries=good[1:]
         ),
@@ -263,13 +263,13 @@ def reopened(ground: Ground) -> None:
             snapshot=ref,
         )
     )
-    before = (shown(log), log.hard_state, log.snapshot, log.tail, log.anchor)
+    before = (shown(log), log.hard_state, log.snapshot, log.tail, log.last_pruned)
     for time in ("once", "twice"):
         log = ground.reopened()
         require(log, held[20:], f"opened again {time}", end_of(held[:20]))
-        if (shown(log), log.hard_state, log.snapshot, log.tail, log.anchor) != before:
+        if (shown(log), log.hard_state, log.snapshot, log.tail, log.last_pruned) != before:
             raise Broken(f"opened again {time}: {log.hard_state}, {log.snapshot}")
-    run = entries(2, Anchor(8, _FAR, 7), term=8)
-    log.write(WriteBatch(reset_to=Anchor(8, _FAR, 7), entries=run))
+    run = entries(2, LogId(8, _FAR, 7), term=8)
+    log.write(WriteBatch(reset_to=LogId(8, _FAR, 7), entries=run))
     log = ground.reopened()
-    require(log, run, "opened again after a reset", Anchor(8, _FAR, 7))
+    require(log, run, "opened again after a reset", LogId(8, _FAR, 7))

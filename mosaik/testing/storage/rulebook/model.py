@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from mosaik.primitives.hard_state import Anchor
+from mosaik.primitives.hard_state import LogId
 from mosaik.testing.storage.context import Ground, entries
 from mosaik.testing.storage.rule import Broken, Mark, NotAttested, rule
 from mosaik.testing.storage.workload import LOGS, LogView, Part, encode_part, fingerprint
@@ -138,7 +138,7 @@ def _machine(ground: Ground, survives: bool) -> type[RuleBasedStateMachine]:
         )
 
     def at(view: LogView, share: float) -> int:
-        return view.anchor.index + round(share * (view.tail.index - view.anchor.index))
+        return view.last_pruned.index + round(share * (view.tail.index - view.last_pruned.index))
 
     class Machine(RuleBasedStateMachine):
         def __init__(self) -> None:
@@ -173,7 +173,7 @@ def _machine(ground: Ground, survives: bool) -> type[RuleBasedStateMachine]:
         @step(log=logs, index=st.integers(0, 1 << 40), count=counts)
         def reset(self, log: int, index: int, count: int) -> None:
             def make(view: LogView, tag: str) -> Part:
-                anchor = Anchor(view.tail.term if index else 0, index, index & 0xFFFF)
+                anchor = LogId(view.tail.term if index else 0, index, index & 0xFFFF)
                 part = Part(reset_to=anchor)
                 return part._replace(entries=run(part.applied(view), tag, count, 50))
 

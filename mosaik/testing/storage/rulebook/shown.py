@@ -8,19 +8,19 @@ from typing import Any
 
 from mosaik.errors import InvalidBatch
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import Anchor, WriteBatch
+from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import GroupLog
 from mosaik.testing.storage.rule import Broken
 from mosaik.testing.storage.workload import Contradiction, LogView, look
 
 __all__ = ["end_of", "must_raise", "must_refuse", "require", "runs_of", "shown"]
 
-ORIGIN = Anchor()
+ORIGIN = LogId()
 
 
-def end_of(run: Sequence[Entry[Any]], otherwise: Anchor = ORIGIN) -> Anchor:
+def end_of(run: Sequence[Entry[Any]], otherwise: LogId = ORIGIN) -> LogId:
     """Where a log ends whose last entries these are."""
-    return Anchor(run[-1].term, run[-1].index, run[-1].checksum) if run else otherwise
+    return LogId(run[-1].term, run[-1].index, run[-1].checksum) if run else otherwise
 
 
 def runs_of(held: Sequence[Entry[Any]]) -> list[tuple[int, int]]:
@@ -45,7 +45,7 @@ def shown(log: GroupLog[Any]) -> LogView:
 
 
 def require(
-    log: GroupLog[Any], held: Sequence[Entry[Any]], when: str, anchor: Anchor = ORIGIN
+    log: GroupLog[Any], held: Sequence[Entry[Any]], when: str, anchor: LogId = ORIGIN
 ) -> None:
     """The log holds these entries after this anchor, and says so in every way it can be asked.
 
@@ -53,7 +53,7 @@ def require(
         Broken: it does not.
     """
     view = shown(log)
-    if (view.anchor, [e.sealed for e in view.entries]) != (anchor, [e.sealed for e in held]):
+    if (view.last_pruned, [e.sealed for e in view.entries]) != (anchor, [e.sealed for e in held]):
         wanted = LogView(view.term, view.voted_for, anchor, tuple(held))
         raise Broken(f"{when} the log should hold {wanted}, and shows {view}")
     if list(log.term_starts) != runs_of(held):

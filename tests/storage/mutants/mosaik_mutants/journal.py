@@ -17,7 +17,7 @@ from zlib import crc32
 import msgspec
 
 from mosaik.errors import CorruptEntry, StorageFull
-from mosaik.storage import Capability, Change, Description, EnginePlugin, Place, SyncMode
+from mosaik.storage import Capability, Change, Description, EnginePlugin, Location, SyncMode
 from mosaik.storage.backends.memory import MemoryEngine
 
 __all__ = ["JournalEngine", "Options", "frame", "made_of", "plugin"]
@@ -151,7 +151,7 @@ class JournalEngine(MemoryEngine):
 def made_of(scheme: str, engine: type[JournalEngine]) -> EnginePlugin[Options]:
     """The plugin of an engine."""
 
-    def connect(place: Place, _options: Options) -> JournalEngine:
+    def connect(place: Location, _options: Options) -> JournalEngine:
         assert place.path is not None
         return engine(place.path)
 

@@ -21,11 +21,11 @@ from mosaik.storage import (
     EnginePlugin,
     GroupLog,
     LogIdentity,
-    StorageEnvironment,
     StorageURL,
+    Store,
     SyncMode,
 )
-from mosaik.storage.plugin import Place
+from mosaik.storage.plugin import Location
 from mosaik.storage.store.format.segments import HEAD_SIZE, all_rows
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.open import Beside, engine_environment
@@ -58,7 +58,7 @@ class Environment:
 
     log_type: type[Log] = Log
 
-    def __init__(self, inner: StorageEnvironment) -> None:
+    def __init__(self, inner: Store) -> None:
         self.inner = inner
 
     def __getattr__(self, name: str) -> Any:
@@ -86,7 +86,7 @@ class Plugin(EnginePlugin[Options]):
         lock: bool = True,
         watermark: bool = True,
     ) -> None:
-        def connect(place: Place, _options: Options) -> JournalEngine:
+        def connect(place: Location, _options: Options) -> JournalEngine:
             assert place.path is not None
             return engine(place.path)
 
@@ -102,7 +102,7 @@ class Plugin(EnginePlugin[Options]):
         path.mkdir(parents=True, exist_ok=True)
         beside = Beside(path / f"lock.{os.getpid()}", path / "mosaik.watermark")
         return engine_environment(
-            lambda: self.connect(Place(url=url, path=path), options),
+            lambda: self.connect(Location(url=url, path=path), options),
             key=f"{self.scheme}:{path}",
             url=str(url),
             peer=peer,
@@ -156,7 +156,7 @@ class Unpaged(Environment):
 class HoldsBack(Environment):
     """Lets the second half of a batch be seen when the next one comes."""
 
-    def __init__(self, inner: StorageEnvironment) -> None:
+    def __init__(self, inner: Store) -> None:
         super().__init__(inner)
         self.held: dict[bytes, tuple[Any, Sequence[Entry[Any]]]] = {}
 
@@ -240,7 +240,7 @@ class SyncOptions(Struct, frozen=True):
 class MarksEnds(Environment):
     """Remembers where logs ended, and nothing else that was acknowledged."""
 
-    def __init__(self, inner: StorageEnvironment) -> None:
+    def __init__(self, inner: Store) -> None:
         super().__init__(inner)
         marks = engine_of(inner)._watermark
         assert marks is not None
@@ -248,7 +248,7 @@ class MarksEnds(Environment):
         marks.acknowledge = lambda log, mark: acknowledge(log, mark._replace(revision=0))  # type: ignore[method-assign]  # the planted bug
 
 
-def _connect_unsynced(place: Place, options: SyncOptions) -> JournalEngine:
+def _connect_unsynced(place: Location, options: SyncOptions) -> JournalEngine:
     """Without syncs, a commit waits for the next one."""
     assert place.path is not None
     return (Buffers if options.sync is SyncMode.OS else JournalEngine)(place.path)

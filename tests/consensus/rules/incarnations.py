@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from mosaik.consensus import step
-from mosaik.consensus.membership import incarnation as lives
+from mosaik.consensus.membership import incarnation as incarnations
 from mosaik.consensus.membership import leave as leaving
 from mosaik.consensus.raft import leader as replication
 from tests.consensus.rules.changes import about_to_be_promoted
@@ -87,7 +87,7 @@ def a_history_that_was_given_up_owes_no_answer() -> None:
     "a removal that was asked of a leader is answered when the history dissolves into another one",
     bug(
         "it is forgotten with the rest",
-        (lives._erase, "core.joiners = {}", "core.joiners = core.removing = {}"),
+        (incarnations._erase, "core.joiners = {}", "core.joiners = core.removing = {}"),
     ),
 )
 def a_history_that_dissolves_owes_no_answer() -> None:
@@ -102,8 +102,8 @@ def a_history_that_dissolves_owes_no_answer() -> None:
         "bond 2 4",
         "run 8",
     )
-    yields, stays = sorted((1, 2), key=lambda n: core_of(transcript, n).history, reverse=True)
-    do(transcript, "mend", "bond 1 2")
+    yields, stays = sorted((1, 2), key=lambda n: core_of(transcript, n).cluster_id, reverse=True)
+    do(transcript, "repair", "bond 1 2")
     while not core_of(transcript, yields).fenced:
         do(
             transcript,
