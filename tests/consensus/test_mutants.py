@@ -31,7 +31,7 @@ def test_a_planted_bug_is_found(mutant: Mutant) -> None:
     Simulation(seed, mutant.scenario).storm()
 
 
-#: Seen broken in `test_simulation`, where groups are run to their end, and in ``tests/simulation``, where
+#: Seen broken in `test_simulation`, where groups are run to their end, and in ``tests/testing/simulation``, where
 #: machines and clients are there, too.
 ELSEWHERE = {
     Property.LIVENESS,

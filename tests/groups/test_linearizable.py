@@ -22,8 +22,8 @@ from mosaik.testing.linearizability import (
     require_telling,
 )
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
-from tests.linearizability.kinds import is_exchange, is_read
-from tests.linearizability.stale import assert_linearizable_until_a_read_is_stale
+from tests.testing.linearizability.kinds import is_exchange, is_read
+from tests.testing.linearizability.stale import assert_linearizable_until_a_read_is_stale
 from tests.waiting import until
 
 KEYS = ("a", "b", "c")

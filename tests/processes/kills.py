@@ -25,9 +25,9 @@ from mosaik.testing import Cluster, ClusterNode, Recorder, assert_nothing_lost
 from mosaik.testing.linearizability import (
     require_telling,
 )
-from tests.linearizability.kinds import is_exchange, is_read
-from tests.linearizability.stale import assert_linearizable_until_a_read_is_stale
 from tests.storage.servers import KINDS, ServerSubject, find
+from tests.testing.linearizability.kinds import is_exchange, is_read
+from tests.testing.linearizability.stale import assert_linearizable_until_a_read_is_stale
 
 __all__ = ["Kills", "run"]
 

@@ -9,8 +9,8 @@ import pytest
 from mosaik.errors import MosaikError
 from mosaik.testing.simulation import Property, Scenario, Simulation, Violation
 from mosaik.testing.simulation.runner import scenario_of
-from tests.simulation.bugs import BUGS, COMMANDS, Bug
-from tests.simulation.test_seeds import PARTS, SEEDS
+from tests.testing.simulation.bugs import BUGS, COMMANDS, Bug
+from tests.testing.simulation.test_seeds import PARTS, SEEDS
 
 
 def scenario(bug: Bug, seed: int) -> Scenario:

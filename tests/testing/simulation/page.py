@@ -1,4 +1,4 @@
-"""The tables of ``docs/simulation.md``; ``python -m tests.simulation.page`` prints them."""
+"""The tables of ``docs/simulation.md``; ``python -m tests.testing.simulation.page`` prints them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Iterator
 
 from mosaik.testing.simulation import FAULTS
-from tests.simulation.bugs import BUGS, Bug
+from tests.testing.simulation.bugs import BUGS, Bug
 
 __all__ = ["bugs", "faults"]
 

@@ -6,7 +6,7 @@ breaks nothing; the test asks for that too.
 
 from __future__ import annotations
 
-from tests.simulation.bugs import core, disk, driver
-from tests.simulation.bugs.registry import BUGS, COMMANDS, Bug
+from tests.testing.simulation.bugs import core, disk, driver
+from tests.testing.simulation.bugs.registry import BUGS, COMMANDS, Bug
 
 __all__ = ["BUGS", "COMMANDS", "Bug", "core", "disk", "driver"]

@@ -18,7 +18,7 @@ from mosaik.testing.simulation import (
 )
 from mosaik.testing.simulation.runner import REQUIRED, replay_command, run_beyond
 from mosaik.testing.simulation.seeds import ENOUGH
-from tests.simulation.telling import Watched, busier
+from tests.testing.simulation.telling import Watched, busier
 
 PARTS, SEEDS = 6, 50
 BEYOND = 12

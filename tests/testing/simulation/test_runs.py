@@ -38,10 +38,10 @@ from mosaik.testing.simulation.seeds import ENOUGH
 from mosaik.testing.simulation.workload.clients import PASSING
 from mosaik.testing.simulation.world.node import SimNode
 from mosaik.testing.simulation.world.scheduler import Scheduler
-from tests.simulation.bugs import BUGS
-from tests.simulation.telling import Watched, asked_under_load, busier
+from tests.testing.simulation.bugs import BUGS
+from tests.testing.simulation.telling import Watched, asked_under_load, busier
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 
 @pytest.mark.slow

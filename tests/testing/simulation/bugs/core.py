@@ -23,7 +23,7 @@ from mosaik.primitives.membership import Replica
 from mosaik.testing.simulation import Property
 from mosaik.testing.simulation.faults.over_budget import Beyond
 from tests.consensus.mutants import membership, raft, service
-from tests.simulation.bugs.registry import bug
+from tests.testing.simulation.bugs.registry import bug
 
 __all__: list[str] = []
 

@@ -7,7 +7,7 @@ import os
 import pytest
 
 from mosaik.testing.linearizability import Operation, Register, check_linearizable
-from tests.linearizability.recorded import data, read_jepsen, read_kv, verdicts
+from tests.testing.linearizability.recorded import data, read_jepsen, read_kv, verdicts
 
 VERDICTS = verdicts()
 

@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 
 from mosaik.testing.simulation import Property
-from tests.simulation import page
+from tests.testing.simulation import page
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "simulation.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "simulation.md"
 
 
 @pytest.mark.parametrize("table", [page.bugs, page.faults])
 def test_a_table_is_made_from_the_code(table: Callable[[], Iterator[str]]) -> None:
-    told = "run python -m tests.simulation.page and put its tables in"
+    told = "run python -m tests.testing.simulation.page and put its tables in"
     assert "\n".join(table()) in PAGE.read_text(), told
 
 

@@ -10,7 +10,7 @@ from mosaik.testing.linearizability import (
     check_linearizable,
     with_stale_read,
 )
-from tests.linearizability.kinds import inserted, is_read
+from tests.testing.linearizability.kinds import inserted, is_read
 
 __all__ = ["assert_linearizable_until_a_read_is_stale"]
 

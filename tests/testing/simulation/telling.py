@@ -8,8 +8,8 @@ from typing import TextIO
 from mosaik.testing.linearizability import Operation, require_telling
 from mosaik.testing.simulation import Scenario, Simulation
 from mosaik.testing.simulation.world.node import SimNode
-from tests.linearizability.kinds import is_exchange, is_read
-from tests.linearizability.stale import assert_linearizable_until_a_read_is_stale
+from tests.testing.linearizability.kinds import is_exchange, is_read
+from tests.testing.linearizability.stale import assert_linearizable_until_a_read_is_stale
 
 __all__ = ["Watched", "asked_under_load", "busier"]
 

@@ -30,7 +30,7 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionHeader
 from mosaik.testing.simulation import Property
-from tests.simulation.bugs.registry import bug
+from tests.testing.simulation.bugs.registry import bug
 
 __all__: list[str] = []
 

@@ -23,7 +23,7 @@ from mosaik.storage.store.state import LogState
 from mosaik.testing.simulation import Property
 from mosaik.testing.simulation.faults.injector import Faults
 from mosaik.testing.simulation.world.disk import Rows, SimEngine, SimEnvironment, groups_on
-from tests.simulation.bugs.registry import bug
+from tests.testing.simulation.bugs.registry import bug
 
 __all__: list[str] = []
 
