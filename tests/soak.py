@@ -24,7 +24,7 @@ import msgspec
 
 from tests.docs.follow import follow
 from tests.storage.million import around
-from tests.storage.soak import (
+from tests.testing.storage.soak import (
     DAMAGE_ROUNDS,
     MODEL_ROUNDS,
     POWER_ROUNDS,

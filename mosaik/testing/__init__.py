@@ -7,8 +7,8 @@ from mosaik.testing.checks.durability import AcknowledgedLost, assert_nothing_lo
 from mosaik.testing.offline import read_log
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.container import Container, containers
-from mosaik.testing.processes.hosts import Host, Hosts
-from mosaik.testing.processes.instruments import NodeDisk
+from mosaik.testing.processes.fault_injection import NodeDisk
+from mosaik.testing.processes.namespaces import Host, Hosts
 from mosaik.testing.processes.node import ClusterNode
 from mosaik.testing.processes.ports import free_ports
 from mosaik.testing.processes.process import Event, NotRunning, Process, ProcessEnded, RequestFailed

@@ -17,7 +17,7 @@ import pytest
 from mosaik import Network
 from mosaik.errors import ConfigError
 from mosaik.testing import Hosts
-from mosaik.testing.processes.hosts import Host
+from mosaik.testing.processes.namespaces import Host
 from mosaik.transport import lookup
 from tests.waiting import until
 

@@ -19,7 +19,7 @@ from testcontainers.core.docker_client import DockerClient
 from mosaik.errors import ConfigError
 from mosaik.machines import Counter, Map
 from mosaik.testing import Cluster, Container, Recorder, assert_nothing_lost, containers
-from mosaik.testing.processes.hosts import tool
+from mosaik.testing.processes.namespaces import tool
 from tests.processes.engine import stand_in
 from tests.processes.kills import FAST
 
@@ -197,6 +197,6 @@ def test_whatever_is_missing_is_named(tmp_path: Path, monkeypatch: pytest.Monkey
 
 
 def test_a_command_that_hangs_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mosaik.testing.processes.hosts._HANGS_AFTER", 0.1)
+    monkeypatch.setattr("mosaik.testing.processes.namespaces._HANGS_AFTER", 0.1)
     with pytest.raises(ConfigError, match=r"timed out.*an engine"):
         tool("sleep", "5", needs="an engine")  # as `docker` does when its engine is stuck

@@ -14,7 +14,7 @@ from mosaik.errors import ConfigError
 from mosaik.machines import Map
 from mosaik.storage import list_backends
 from mosaik.testing import Cluster, Hosts, Recorder, RequestFailed, assert_nothing_lost
-from mosaik.testing.processes import hosts as hosts_module
+from mosaik.testing.processes import namespaces as hosts_module
 
 FAST = {
     "bootstrap_delay": 0.3,

@@ -18,7 +18,7 @@ from mosaik.storage.backends.sql import mariadb
 from mosaik.storage.backends.sql.mariadb import MariaDB
 from mosaik.storage.backends.sql.postgres import Postgres
 from mosaik.testing.storage import Outcome, rules, try_rule
-from mosaik.testing.storage.subject import PEER
+from mosaik.testing.storage.backend import PEER
 from tests.storage.support import entries, identity
 
 pytest.importorskip("sqlalchemy")

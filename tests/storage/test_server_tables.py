@@ -9,7 +9,7 @@ import pytest
 
 from mosaik.errors import StorageLocked, StorageUnavailable
 from mosaik.storage import open_storage
-from mosaik.testing.storage.subject import PEER
+from mosaik.testing.storage.backend import PEER
 from tests.storage.support import OTHER, entries, identity
 
 pytest.importorskip("sqlalchemy")

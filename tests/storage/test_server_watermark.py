@@ -19,7 +19,7 @@ from mosaik.storage.backends.sql.mariadb import mariadb
 from mosaik.storage.contract import SyncMode
 from mosaik.storage.store.format.watermark import Header, Watermark
 from mosaik.storage.url import StorageURL
-from mosaik.testing.storage.subject import PEER
+from mosaik.testing.storage.backend import PEER
 from tests.storage.support import entries, identity
 
 pytest.importorskip("sqlalchemy")

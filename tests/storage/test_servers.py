@@ -23,7 +23,7 @@ from mosaik.primitives.entry import EntryKind, seal
 from mosaik.storage import Capability, StorageURL, open_existing, open_storage
 from mosaik.storage.registry import storage_format
 from mosaik.testing.storage import Outcome, Rule, rules, try_rule
-from mosaik.testing.storage.subject import PEER
+from mosaik.testing.storage.backend import PEER
 from tests.storage.support import OTHER, entries, identity
 
 pytest.importorskip("sqlalchemy")

@@ -126,7 +126,7 @@ def _quiet() -> Generator[None]:
 
 def _lines(card: Card, verbose: bool) -> Generator[str]:
     from mosaik.testing.storage import Mark, Outcome
-    from mosaik.testing.storage.card import NOT_ASKED
+    from mosaik.testing.storage.report_card import NOT_ASKED
 
     yield f"{card.url} · {card.engine}"
     yield ""

@@ -26,7 +26,7 @@ from mosaik.testing.faults.switched import (
     switched,
 )
 from mosaik.testing.faults.tee import Difference, TeeEnvironment, TeeOptions, tee
-from mosaik.testing.faults.wrapped import WrappedEnvironment, WrappedStorage, Wrapper
+from mosaik.testing.faults.wrapper import WrappedEnvironment, WrappedStorage, Wrapper
 
 __all__ = [
     "Difference",

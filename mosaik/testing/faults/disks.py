@@ -20,7 +20,7 @@ import msgspec
 from mosaik.errors import CorruptEntry, InvalidBatch, StorageFull
 from mosaik.storage import Store
 from mosaik.storage.url import Seconds, Size
-from mosaik.testing.faults.wrapped import Batches, WrappedEnvironment, Wrapper
+from mosaik.testing.faults.wrapper import Batches, WrappedEnvironment, Wrapper
 
 __all__ = [
     "FaultyEnvironment",

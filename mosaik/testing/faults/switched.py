@@ -19,7 +19,7 @@ import msgspec
 
 from mosaik.errors import ConfigError, StorageFull
 from mosaik.storage import Store
-from mosaik.testing.faults.wrapped import Batches, WrappedEnvironment, Wrapper
+from mosaik.testing.faults.wrapper import Batches, WrappedEnvironment, Wrapper
 
 __all__ = [
     "FAILED",

@@ -37,7 +37,7 @@ from mosaik.storage import (
     SyncMode,
 )
 from mosaik.storage.registry import open_storage
-from mosaik.testing.faults.wrapped import Batches, WrappedEnvironment, WrappedStorage, Wrapper
+from mosaik.testing.faults.wrapper import Batches, WrappedEnvironment, WrappedStorage, Wrapper
 
 __all__ = ["Difference", "TeeEnvironment", "TeeOptions", "tee"]
 

@@ -34,8 +34,8 @@ from mosaik.storage.url import in_memory
 from mosaik.testing.checks.agreement import ReplicasDiffer, note_difference
 from mosaik.testing.offline import read_log
 from mosaik.testing.processes.container import Container
-from mosaik.testing.processes.hosts import Host
-from mosaik.testing.processes.instruments import NodeDisk, require_sources, source_of
+from mosaik.testing.processes.fault_injection import NodeDisk, require_sources, source_of
+from mosaik.testing.processes.namespaces import Host
 from mosaik.testing.processes.node import PATIENCE, ClusterNode
 from mosaik.testing.processes.ports import free_ports
 from mosaik.testing.processes.process import NotRunning

@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 
 import mosaik
 from mosaik.errors import ConfigError
-from mosaik.testing.processes.hosts import PORT, tool
+from mosaik.testing.processes.namespaces import PORT, tool
 
 __all__ = ["Container", "containers"]
 

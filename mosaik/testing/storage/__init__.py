@@ -5,11 +5,11 @@ See ``docs/storage-backends.md`` for how to write a backend and try it.
 
 from __future__ import annotations
 
-from mosaik.testing.storage.card import Card, Outcome, Result, Verdict, check, try_rule
+from mosaik.testing.storage.backend import PEER, Subject
 from mosaik.testing.storage.conformance import StorageConformance
 from mosaik.testing.storage.context import Ground, entries, hard_state, identity
+from mosaik.testing.storage.report_card import Card, Outcome, Result, Verdict, check, try_rule
 from mosaik.testing.storage.rule import Broken, Mark, NotApplicable, NotAttested, Rule, rule, rules
-from mosaik.testing.storage.subject import PEER, Subject
 
 __all__ = [
     "PEER",

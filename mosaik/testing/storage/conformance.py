@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, ClassVar
 
-from mosaik.testing.storage.card import Outcome, try_rule
+from mosaik.testing.storage.backend import Subject
+from mosaik.testing.storage.report_card import Outcome, try_rule
 from mosaik.testing.storage.rule import Mark, Rule, rules
-from mosaik.testing.storage.subject import Subject
 
 if TYPE_CHECKING:
     import pytest

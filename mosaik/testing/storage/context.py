@@ -16,7 +16,7 @@ import msgspec
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.storage import GroupLog, LogIdentity, Store
-from mosaik.testing.storage.subject import PEER, Subject
+from mosaik.testing.storage.backend import PEER, Subject
 
 if TYPE_CHECKING:
     from mosaik.testing.storage.harness.workers import Worker

@@ -31,8 +31,8 @@ from mosaik.errors import StorageError
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, Store, examine_storage, open_storage
 from mosaik.storage.registry import load_plugin
+from mosaik.testing.storage.backend import PEER, data_dir
 from mosaik.testing.storage.context import entries, identity
-from mosaik.testing.storage.subject import PEER, data_dir
 from mosaik.testing.storage.workload import LOGS, History, decode_part, fingerprint, look, read
 
 __all__ = ["PACKET", "Server", "Worker"]

@@ -22,9 +22,9 @@ from weakref import WeakKeyDictionary, finalize
 
 import msgspec
 
+from mosaik.testing.storage.backend import Subject
 from mosaik.testing.storage.harness.child import PACKET
 from mosaik.testing.storage.rule import Broken
-from mosaik.testing.storage.subject import Subject
 from mosaik.testing.storage.workload import Reading
 
 __all__ = ["Ended", "Silent", "Worker", "fork"]

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from mosaik.testing.storage.rulebook import (  # the order in which they are best tried
+from mosaik.testing.storage.rulebook import (
     batch,
     corruption,
     errors,
     fork,
     group,
-    hard,
-    ident,
+    hard_state,
+    identity,
     kill,
     log,
     model,
@@ -23,8 +23,8 @@ __all__ = [
     "errors",
     "fork",
     "group",
-    "hard",
-    "ident",
+    "hard_state",
+    "identity",
     "kill",
     "log",
     "model",

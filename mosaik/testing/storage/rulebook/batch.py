@@ -10,7 +10,7 @@ from mosaik.storage import Capability, GroupLog
 from mosaik.testing.storage.context import Ground, entries, hard_state, identity
 from mosaik.testing.storage.harness.strace import SYNCS, traced
 from mosaik.testing.storage.rule import Broken, NotApplicable, NotAttested, rule
-from mosaik.testing.storage.rulebook.shown import end_of, must_raise, require, shown
+from mosaik.testing.storage.rulebook.assertions import end_of, must_raise, require, shown
 
 __all__: list[str] = []
 

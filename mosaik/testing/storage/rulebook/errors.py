@@ -11,8 +11,7 @@ from mosaik.testing.storage.harness.crash_states import lay_out
 from mosaik.testing.storage.harness.reopen import files
 from mosaik.testing.storage.harness.strace import FAILING_SYNCS, FULL, WRITES, traced
 from mosaik.testing.storage.rule import Broken, Mark, NotApplicable, NotAttested, rule
-from mosaik.testing.storage.rulebook.kill import expect, last_of, require_poisoned
-from mosaik.testing.storage.rulebook.strike import (
+from mosaik.testing.storage.rulebook.error_injection import (
     STEP,
     Strike,
     died_unheard,
@@ -20,6 +19,7 @@ from mosaik.testing.storage.rulebook.strike import (
     read,
     strikes,
 )
+from mosaik.testing.storage.rulebook.kill import expect, last_of, require_poisoned
 
 __all__: list[str] = []
 

@@ -6,7 +6,7 @@ from mosaik.errors import StorageClosed
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.testing.storage.context import Ground, entries, hard_state, identity
 from mosaik.testing.storage.rule import Broken, Mark, rule
-from mosaik.testing.storage.rulebook.shown import must_raise, require
+from mosaik.testing.storage.rulebook.assertions import must_raise, require
 
 __all__: list[str] = []
 

@@ -9,7 +9,7 @@ from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.testing.storage.context import Ground, entries, hard_state, identity
 from mosaik.testing.storage.rule import Broken, Mark, rule
-from mosaik.testing.storage.rulebook.shown import end_of, must_refuse, require, shown
+from mosaik.testing.storage.rulebook.assertions import end_of, must_refuse, require, shown
 
 __all__: list[str] = []
 

@@ -10,7 +10,7 @@ from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import StorageURL, Writer
 from mosaik.testing.storage.context import Ground, entries, identity
 from mosaik.testing.storage.rule import Broken, Mark, rule
-from mosaik.testing.storage.rulebook.shown import must_raise, shown
+from mosaik.testing.storage.rulebook.assertions import must_raise, shown
 
 __all__: list[str] = []
 

@@ -10,7 +10,7 @@ from mosaik.primitives.position import Cursor
 from mosaik.storage import GroupLog
 from mosaik.testing.storage.context import Ground, entries, hard_state
 from mosaik.testing.storage.rule import Broken, Mark, rule
-from mosaik.testing.storage.rulebook.shown import must_refuse, require
+from mosaik.testing.storage.rulebook.assertions import must_refuse, require
 
 __all__: list[str] = []
 

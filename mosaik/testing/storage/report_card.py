@@ -9,9 +9,9 @@ from typing import Final
 
 import msgspec
 
+from mosaik.testing.storage.backend import Subject
 from mosaik.testing.storage.context import Ground
 from mosaik.testing.storage.rule import Mark, NotApplicable, NotAttested, Rule, rules
-from mosaik.testing.storage.subject import Subject
 
 __all__ = ["NOT_ASKED", "Card", "Outcome", "Result", "Verdict", "check", "try_rule"]
 

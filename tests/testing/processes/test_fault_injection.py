@@ -27,7 +27,7 @@ from mosaik.testing import (
     assert_nothing_lost,
     assert_replicas_agree,
 )
-from mosaik.testing.processes import instruments as instruments_module
+from mosaik.testing.processes import fault_injection as instruments_module
 
 FAST: dict[str, Any] = {
     "bootstrap_delay": 0.3,

@@ -24,7 +24,7 @@ from mosaik.storage.store.pool import SharedEnvironment
 from mosaik.storage.store.store import EngineEnvironment
 from mosaik.testing.storage.context import Ground, entries, identity
 from mosaik.testing.storage.rule import Broken, Mark, NotApplicable, rule
-from mosaik.testing.storage.rulebook.shown import must_raise, require, shown
+from mosaik.testing.storage.rulebook.assertions import must_raise, require, shown
 from mosaik.testing.storage.workload import LOGS
 
 __all__: list[str] = []

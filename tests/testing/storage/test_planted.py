@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from mosaik.testing.storage import Mark, Outcome, Rule, Subject, rules, try_rule
-from tests.storage.planted import BUGS, Bug
 from tests.storage.stores import require
-from tests.storage.test_kit_mutants import CAUGHT_BY, CAUGHT_TOO, KILLED_SERVER
+from tests.testing.storage.planted import BUGS, Bug
+from tests.testing.storage.test_mutants import CAUGHT_BY, CAUGHT_TOO, KILLED_SERVER
 
 #: What all stores owe is tried where it takes no time, and the rest where it takes little.
 MEMORY = Subject("memory://{name}")

@@ -13,8 +13,8 @@ from tests.storage.stores import ROOT, require
 
 #: One test of the kit's own, and one of a store's conformance.
 TRIED = (
-    "tests/storage/test_kit_mutants.py::test_the_sound_store_is_not[POWER-01]",
-    "tests/storage/test_conformance.py::TestLmdb::test_rule[POWER-01]",
+    "tests/testing/storage/test_mutants.py::test_the_sound_store_is_not[POWER-01]",
+    "tests/testing/storage/test_conformance.py::TestLmdb::test_rule[POWER-01]",
 )
 
 

@@ -13,8 +13,8 @@ from mosaik.errors import ConfigError, StorageFull, StoragePoisoned
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, open_storage
 from mosaik.testing.faults import switched as wrapper
-from mosaik.testing.faults.wrapped import Batches, WrappedEnvironment
-from mosaik.testing.processes.instruments import NodeDisk
+from mosaik.testing.faults.wrapper import Batches, WrappedEnvironment
+from mosaik.testing.processes.fault_injection import NodeDisk
 from tests.storage.support import PEER, entries, identity
 
 Open = Callable[[], GroupLog[Any]]

@@ -127,7 +127,7 @@ def test_others_do_not(one: object, other: object) -> None:
 def test_the_order_of_a_set_does_not_count() -> None:
     """It differs between processes, and means nothing as long as nobody asks for it."""
     program = (
-        "from tests.testing.test_digesting import Tagged, digest_of\n"
+        "from tests.testing.checks.test_digest import Tagged, digest_of\n"
         "words = {str(n) for n in range(50)}\n"
         "print(digest_of([words, Tagged(words)]), list(words)[:9])"
     )
@@ -192,7 +192,7 @@ def test_a_set_of_objects_that_know_their_owner_is_refused_by_name() -> None:
     """Whoever is visited first has the others in it: the digest would depend on the order of the set."""
     bank: dict[str, Any] = {}
     bank["accounts"] = {Account(bank), Account(bank)}
-    name = "tests.testing.test_digesting.Account"
+    name = "tests.testing.checks.test_digest.Account"
     assert digested(bank) == ("", (f"set of {name} that know each other or their owner",))
     bank["accounts"] = {Account(bank)}
     assert digested(bank)[1] == (), "one has no order"

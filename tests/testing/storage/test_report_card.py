@@ -14,7 +14,7 @@ from mosaik.testing.storage import (
     Subject,
     conformance,
 )
-from mosaik.testing.storage.card import Verdict
+from mosaik.testing.storage.report_card import Verdict
 
 KEPT, BROKEN = Outcome.KEPT, Outcome.BROKEN
 OPEN, NONE = Outcome.NOT_ATTESTED, Outcome.NOT_APPLICABLE
