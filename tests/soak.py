@@ -107,7 +107,14 @@ def _demo(backend: str) -> Callable[[int], Mapping[str, int]]:
 
 def _kill(backend: str) -> Callable[[int], Mapping[str, int]]:
     def kill(number: int) -> Mapping[str, int]:
-        command = [sys.executable, "-m", "tests.processes.kills", backend, "--seed", str(number)]
+        command = [
+            sys.executable,
+            "-m",
+            "tests.processes.support.kills",
+            backend,
+            "--seed",
+            str(number),
+        ]
         done = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
         return {name: int(count) for name, count in json.loads(done.stdout).items()}
 
@@ -135,7 +142,12 @@ def _stalls(number: int) -> Mapping[str, int]:
     """A node starts on a log of ten million entries, on each backend in turn."""
     backends = ("sqlite", "lmdb", "rocksdb")
     length = 10_000_000
-    command = [sys.executable, "-m", "tests.processes.replay", backends[number % len(backends)]]
+    command = [
+        sys.executable,
+        "-m",
+        "tests.processes.support.replay",
+        backends[number % len(backends)],
+    ]
     subprocess.run([*command, "--length", str(length)], cwd=ROOT, check=True)
     return {"entries": length}
 

@@ -87,7 +87,7 @@ def demo(
         raise
     for finding in report.findings:
         click.echo(finding, err=True)
-    if directory is None and report.good:
+    if directory is None and report.ok:
         shutil.rmtree(place)
     else:
         click.echo(f"the nodes' files are in {place}", err=True)
@@ -96,7 +96,7 @@ def demo(
     else:
         click.echo(report.details())
         click.echo(report.line())
-    if not report.good:
+    if not report.ok:
         sys.exit(1)
 
 

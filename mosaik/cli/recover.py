@@ -50,7 +50,8 @@ def recover() -> None:
     help="Where the plan is written; never over a file.",
 )
 @click.option(
-    "--restored",
+    "--rolled-back",
+    "restored",
     is_flag=True,
     help="The stores on a server are of an earlier time, as after a restore; their nodes refuse them.",
 )
@@ -148,7 +149,7 @@ def _lines(made: RecoveryPlan) -> Iterator[str]:
         if ahead and not made.goes_on(each):
             yield (
                 f"{each.url} holds entries up to {each.last} (term {each.last_term}), WHICH ARE GIVEN UP; "
-                "`mosaik log backup --cut` keeps what can be read of them"
+                "`mosaik log backup --salvage` keeps what can be read of them"
             )
         if each.older and not each.trouble:
             yield f"{each.url} is older than what its node wrote last: {each.older}"
@@ -217,7 +218,7 @@ def apply(file: Path, url: str, yes: bool, as_json: bool) -> None:
         done = apply_plan(made, url, count)
     if as_json:
         click.echo(
-            json.dumps({"url": shown, "goes_on": goes_on, "done_before": not done}, indent=2)
+            json.dumps({"url": shown, "chosen": goes_on, "already_applied": not done}, indent=2)
         )
         return
     if not done:

@@ -19,7 +19,7 @@ class Report(msgspec.Struct, kw_only=True):
         kills: how often a leader was killed.
         acknowledged: commands that the group said were done.
         unknown: commands of which it could not say whether they were.
-        unknown_found: how many of those were done after all.
+        unknown_applied: how many of those were done after all.
         resent: commands that certainly were not done, and were sent again.
         lost: acknowledged commands that are missing, changed or doubled anywhere.
         generations: how often the data was replicated.
@@ -36,7 +36,7 @@ class Report(msgspec.Struct, kw_only=True):
     kills: int = 0
     acknowledged: int = 0
     unknown: int = 0
-    unknown_found: int = 0
+    unknown_applied: int = 0
     resent: int = 0
     lost: int = 0
     generations: int = 0
@@ -47,7 +47,7 @@ class Report(msgspec.Struct, kw_only=True):
     findings: list[str] = []
 
     @property
-    def good(self) -> bool:
+    def ok(self) -> bool:
         """Nothing is lost and nothing else is wrong."""
         return not self.lost and not self.findings
 
@@ -63,7 +63,7 @@ class Report(msgspec.Struct, kw_only=True):
             f"{self.nodes} nodes, {self.generations} generations, {self.entries} log entries, "
             f"term {self.term}, {self.seconds:.1f} s\n{failover}"
             f"certainly not done and sent again: {self.resent}; "
-            f"unknown: {self.unknown}, of which {self.unknown_found} were done"
+            f"unknown: {self.unknown}, of which {self.unknown_applied} were done"
         )
 
     def line(self) -> str:

@@ -109,7 +109,7 @@ async def run_demo(options: Options, directory: Path, progress: Progress) -> Rep
         findings, log = await verify(cluster, load.ledger)
     ledger = load.ledger
     report.acknowledged, report.unknown = len(ledger.acknowledged), len(ledger.unknown)
-    report.unknown_found = _found(ledger.unknown, log)
+    report.unknown_applied = _found(ledger.unknown, log)
     report.resent, report.lost = ledger.resent, len(findings.lost)
     report.entries, report.term = len(log), log[-1].term if log else 0
     report.findings = findings.messages

@@ -50,7 +50,7 @@ async def test_a_killed_leader_is_replaced_and_comes_back_with_everything(cluste
     await leader.start()
     await leader.until("online")
     assert await leader.query(Map.Get("colour")) == "red"
-    assert (await leader.status())["committed"] >= index
+    assert (await leader.status())["applied"] >= index
 
 
 @pytest.mark.slow

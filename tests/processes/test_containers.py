@@ -20,8 +20,8 @@ from mosaik.errors import ConfigError
 from mosaik.machines import Counter, Map
 from mosaik.testing import Cluster, Container, Recorder, assert_nothing_lost, containers
 from mosaik.testing.processes.namespaces import tool
-from tests.processes.engine import stand_in
-from tests.processes.kills import FAST
+from tests.processes.support.container_engine import stand_in
+from tests.processes.support.kills import FAST
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from mosaik._util.descriptors import new_socket, track_socket, tracking
 from mosaik.machines import Counter
 from mosaik.storage import SqliteLogStore, open_storage
 from mosaik.storage.backends.user.plugin import open_instance
-from tests.processes.forking import descriptors
+from tests.processes.support.forking import descriptors
 from tests.storage.stores import ROOT, require
 from tests.storage.support import PEER
 from tests.storage.test_forked import forked
@@ -46,7 +46,15 @@ def test_child_keeps_no_descriptor_and_runs_its_own_node(
     pytest.importorskip(loop)
     require("sqlite")
     require(backend)
-    command = [sys.executable, "-m", "tests.processes.forking", loop, how, backend, str(tmp_path)]
+    command = [
+        sys.executable,
+        "-m",
+        "tests.processes.support.forking",
+        loop,
+        how,
+        backend,
+        str(tmp_path),
+    ]
     done = subprocess.run(
         command, cwd=ROOT, capture_output=True, text=True, timeout=90, check=False
     )

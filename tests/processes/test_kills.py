@@ -10,7 +10,7 @@ import pytest
 from mosaik.storage import list_backends
 from mosaik.testing import ClusterNode
 from mosaik.testing.linearizability import NotLinearizable
-from tests.processes import kills
+from tests.processes.support import kills
 
 #: By backend; twenty together.
 KILLS = {"sqlite": 7, "lmdb": 7, "rocksdb": 6}

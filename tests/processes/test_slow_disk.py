@@ -83,7 +83,7 @@ async def under_load(cluster: Cluster, seconds: float) -> tuple[float, float]:
 
 
 async def test_a_loop_that_is_blocked_is_noticed(tmp_path: Path) -> None:
-    machine = "tests.processes.blocking:blocking_map"
+    machine = "tests.processes.support.blocking:blocking_map"
     consensus = {"bootstrap_delay": 0.3}
     async with Cluster(
         tmp_path, nodes=1, storage="memory", consensus=consensus, machine=machine

@@ -17,9 +17,9 @@ import pytest
 from mosaik.groups import GroupKey
 from mosaik.storage import list_backends
 from mosaik.testing import Cluster
-from tests.processes.batches import BATCH, Outcome, Settings, give_batches
-from tests.processes.loopwatch import LoopWatch, Stall, worst
-from tests.processes.replay import (
+from tests.processes.support.batches import BATCH, Outcome, Settings, give_batches
+from tests.processes.support.loopwatch import LoopWatch, Stall, worst
+from tests.processes.support.replay import (
     KEYS,
     ROUNDS,
     STALL,
@@ -30,7 +30,7 @@ from tests.processes.replay import (
     replay,
     stalls_of,
 )
-from tests.processes.watched import BLOCKING_KEY
+from tests.processes.support.watched import BLOCKING_KEY
 from tests.waiting import leave_time, turns
 
 MILLION = 1_000_000
@@ -87,7 +87,7 @@ async def test_ten_thousand_commands_at_once_in_a_group_of_three(
         tmp_path,
         storage=backend,
         consensus={"bootstrap_delay": 0.3},
-        machine="tests.processes.watched:watched_map",
+        machine="tests.processes.support.watched:watched_map",
     )
     async with cluster:
         await cluster.online()

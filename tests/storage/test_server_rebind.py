@@ -8,7 +8,7 @@ import pytest
 
 pytest.importorskip("sqlalchemy")
 
-from tests.cli.test_log_rebind import Node
+from tests.cli.log.test_rebind import Node
 from tests.storage.servers import ServerSubject
 
 

@@ -13,7 +13,7 @@ from mosaik.errors import CorruptEntry
 from mosaik.groups.runtime.log.open import recover
 from mosaik.primitives.membership import Replica
 from mosaik.storage import open_storage
-from tests.cli.survivors import replica, survivor
+from tests.cli.recover.survivors import replica, survivor
 from tests.storage.support import entries, identity
 
 pytest.importorskip("sqlalchemy")
@@ -61,7 +61,9 @@ def test_all_that_is_left_is_served_again(
 ) -> None:
     """Step by step as the messages say."""
     for each in voters:
-        with pytest.raises(CorruptEntry, match=r"RESET NOTHING.*`mosaik recover plan --restored"):
+        with pytest.raises(
+            CorruptEntry, match=r"RESET NOTHING.*`mosaik recover plan --rolled-back"
+        ):
             each.starts()
     file = tmp_path / "plan.json"
     planning = ["recover", "plan", *[each.url for each in voters], "-o", str(file)]
@@ -70,7 +72,7 @@ def test_all_that_is_left_is_served_again(
         "the server was restored from a backup: stop them all again, and make the plan with "
         in (capsys.readouterr().err)
     )
-    assert main([*planning, "--restored"]) == 0
+    assert main([*planning, "--rolled-back"]) == 0
     assert "COMMANDS MAY BE LOST" in capsys.readouterr().out
     plan = plan_from_bytes(file.read_bytes())
     voters.sort(key=lambda each: each.peer.hex() != plan.peer)

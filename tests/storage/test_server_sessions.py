@@ -16,7 +16,7 @@ from mosaik.storage import open_storage
 from mosaik.storage.engine import Change
 from mosaik.storage.store import pool
 from mosaik.testing.storage.backend import PEER
-from tests.processes.forking import descriptors
+from tests.processes.support.forking import descriptors
 from tests.storage.stores import ROOT
 from tests.storage.support import OTHER, entries, identity
 

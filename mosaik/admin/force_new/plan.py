@@ -159,8 +159,8 @@ def make_plan(
         raise ConfigError(
             "none of these logs can go on: "
             + "; ".join(f"{each.survivor.url}: {each.survivor.trouble}" for each in found)
-            + ". `mosaik log verify` says more. With a backup, `mosaik log restore --new-cluster_id` begins "
-            "anew; `mosaik log backup --cut` makes one of what stands before the damage"
+            + ". `mosaik log verify` says more. With a backup, `mosaik log restore --new-cluster` begins "
+            "anew; `mosaik log backup --salvage` makes one of what stands before the damage"
         )
     best = max(good, key=lambda each: (each.survivor.last_term, each.survivor.last))
     here = {each.survivor.id: each for each in good}
@@ -239,7 +239,7 @@ def _require_no_way_back(found: Sequence[Found], *, restored: bool) -> None:
     if any(each.unmarked for each in left):
         further += (
             ". But if they say that their stores are of an earlier time, or lack what was acknowledged, the "
-            "server was restored from a backup: stop them all again, and make the plan with --restored"
+            "server was restored from a backup: stop them all again, and make the plan with --rolled-back"
         )
     elif restored:
         further += ". A node whose store was restored joins anew after `mosaik log reset`"

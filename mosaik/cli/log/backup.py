@@ -33,7 +33,9 @@ T = TypeVar("T")
 @click.argument("url")
 @click.argument("file", type=click.Path(path_type=Path))
 @data_dir_option
-@click.option("--cut", is_flag=True, help="Keep of a damaged log what stands before the damage.")
+@click.option(
+    "--salvage", "cut", is_flag=True, help="Keep of a damaged log what stands before the damage."
+)
 @json_option
 def backup(url: str, file: Path, data_dir: Path | None, cut: bool, as_json: bool) -> None:
     """Write all logs of the closed store at URL into FILE, which must not be there.
@@ -41,8 +43,8 @@ def backup(url: str, file: Path, data_dir: Path | None, cut: bool, as_json: bool
     In a directory the file gets a name of its own. It is readable by you alone, and whoever reads it
     reads every command. A running node makes one with `mosaik node backup`.
 
-    With --cut a log that nobody else has, and that is damaged, is kept up to there: what was acknowledged
-    behind that is lost. `mosaik log restore --new-cluster_id` goes on with it.
+    With --salvage a log that nobody else has, and that is damaged, is kept up to there: what was acknowledged
+    behind that is lost. `mosaik log restore --new-cluster` goes on with it.
     """
     with opened_closed(url, data_dir=data_dir) as environment:
         logs = (

@@ -89,7 +89,7 @@ def _pieces(look: Look, first: int | None, last: int | None) -> Iterator[Entry[A
 
 def _fields(piece: Entry[Any] | Finding) -> dict[str, Any]:
     if isinstance(piece, Finding):
-        return {"index": piece.first, "last": piece.last, "damage": piece.reason}
+        return {"index": piece.first, "last": piece.last, "corruption": piece.reason}
     fields: dict[str, Any] = {
         "index": piece.index,
         "term": piece.term,

@@ -63,19 +63,19 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
     group: str
     peer: str = ""
     key: str = ""
-    parts: Mapping[str, str] = {}
+    components: Mapping[str, str] = {}
     store: str = ""
     incarnation: int = 0
     cluster_id: str = ""
     term: int = 0
-    vote: str | None = None
-    pruned: Position | None = None
+    voted_for: str | None = None
+    last_pruned: Position | None = None
     last: Position | None = None
     watermark: Position | None = None
     entries: int = 0
     suspect: tuple[int, int] | None = None
-    quarantine: bool = False
-    damage: str = ""
+    quarantined: bool = False
+    corruption: str = ""
 
 
 class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,13 +101,13 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     settings: Mapping[str, str] = {}
     boot: str = ""
     logs: tuple[LogReport, ...] = ()
-    damage: str = ""
+    corruption: str = ""
 
     @property
-    def good(self) -> bool:
+    def ok(self) -> bool:
         """Whether no damage shows, and all logs may be used."""
-        return not self.damage and not any(
-            log.damage or log.suspect or log.quarantine for log in self.logs
+        return not self.corruption and not any(
+            log.corruption or log.suspect or log.quarantined for log in self.logs
         )
 
 
@@ -127,7 +127,7 @@ def inspect(url: str, data_dir: Path | None, as_json: bool) -> None:
         click.echo(json.dumps(msgspec.to_builtins(report), indent=2))
     else:
         click.echo("\n".join(_store_lines(report)))
-    if not report.good:
+    if not report.ok:
         click.get_current_context().exit(1)
 
 
@@ -142,7 +142,7 @@ def report_on(url: str, data_dir: Path | None) -> StoreReport:
         with opened_closed(url, data_dir=data_dir) as environment:
             return _report(engine_of(environment), size)
     except CorruptEntry as error:
-        return StoreReport(url=str(StorageURL.parse(url)), bytes=size, damage=error.reason)
+        return StoreReport(url=str(StorageURL.parse(url)), bytes=size, corruption=error.reason)
 
 
 def _report(environment: EngineEnvironment, size: int) -> StoreReport:
@@ -165,26 +165,26 @@ def _log_report(
     environment: EngineEnvironment, group: bytes, identity: LogIdentity | CorruptEntry
 ) -> LogReport:
     if isinstance(identity, CorruptEntry):
-        return LogReport(group=group.hex(), damage=identity.reason)
+        return LogReport(group=group.hex(), corruption=identity.reason)
     look = environment.look(group)
     log, hard = look.log, look.log.hard_state
     return LogReport(
         group=group.hex(),
         peer=identity.peer.hex(),
         key=identity.key.hex(),
-        parts=identity.parts,
+        components=identity.parts,
         store=hard.store.hex(),
         incarnation=hard.incarnation,
         cluster_id=hard.cluster_id.hex(),
         term=hard.term,
-        vote=str(hard.voted_for) if hard.voted_for is not None else None,
-        pruned=Position.of(log.last_pruned),
+        voted_for=str(hard.voted_for) if hard.voted_for is not None else None,
+        last_pruned=Position.of(log.last_pruned),
         last=Position.of(log.tail),
         watermark=Position.of(look.mark),
         entries=log.tail.index - log.last_pruned.index,
         suspect=(log.suspect.start, log.suspect.end) if log.suspect else None,
-        quarantine=hard.quarantine,
-        damage=_damage(look),
+        quarantined=hard.quarantine,
+        corruption=_damage(look),
     )
 
 
@@ -200,8 +200,8 @@ def _damage(look: Look) -> str:
 def _store_lines(report: StoreReport) -> list[str]:
     # A server's store has no files here.
     fields: list[tuple[str, Any]] = [("size", human_size(report.bytes))] if report.bytes else []
-    if report.damage:
-        fields.append(("damage", report.damage))
+    if report.corruption:
+        fields.append(("corruption", report.corruption))
     else:
         fields = [
             ("node", report.peer[:10]),
@@ -223,29 +223,32 @@ def _store_lines(report: StoreReport) -> list[str]:
 
 def _log_fields(log: LogReport) -> list[tuple[str, Any]]:
     if not log.peer:
-        return [("damage", log.damage)]
+        return [("corruption", log.corruption)]
     fields: list[tuple[str, Any]] = [
         ("entries", _range(log)),
-        ("pruned", log.pruned),
+        ("pruned", log.last_pruned),
         ("last", log.last),
         ("watermark", log.watermark),
         ("term", log.term),
-        ("vote", log.vote or "none in this term"),
+        ("vote", log.voted_for or "none in this term"),
         ("replica", f"{log.peer[:10]}/{log.store}.{log.incarnation}"),
         ("cluster_id", log.cluster_id[:10] or "none yet"),
-        ("parts", ", ".join(f"{name}={printable(value)}" for name, value in log.parts.items())),
+        (
+            "parts",
+            ", ".join(f"{name}={printable(value)}" for name, value in log.components.items()),
+        ),
     ]
-    if log.quarantine:
+    if log.quarantined:
         fields.append(("quarantine", "yes: it takes no part in anything"))
     if log.suspect:
         first, last = log.suspect
         fields.append(("suspect", f"{first} to {last}: damaged beyond the watermark"))
-    if log.damage:
-        fields.append(("damage", log.damage))
+    if log.corruption:
+        fields.append(("corruption", log.corruption))
     return fields
 
 
 def _range(log: LogReport) -> str:
-    if not log.entries or log.pruned is None or log.last is None:
+    if not log.entries or log.last_pruned is None or log.last is None:
         return "none"
-    return f"{log.entries:,} ({log.pruned.index + 1} to {log.last.index})"
+    return f"{log.entries:,} ({log.last_pruned.index + 1} to {log.last.index})"

@@ -93,8 +93,8 @@ def rebind(
         if before.parts.get(part) != value
     }
     if as_json:
-        told = {"url": shown, "before": before.group.hex(), "group": wanted.group.hex()}
-        changed = {part: {"before": old, "now": now} for part, (old, now) in changes.items()}
+        told = {"url": shown, "old_group": before.group.hex(), "group": wanted.group.hex()}
+        changed = {part: {"old": old, "new": now} for part, (old, now) in changes.items()}
         click.echo(json.dumps({**told, "changed": changed}, indent=2))
         return
     if before.group == wanted.group:

@@ -83,13 +83,13 @@ def _is_missing(url: str, data_dir: Path) -> bool:
 def _read(url: str, data_dir: Path | None) -> tuple[StoreReport, Path | None]:
     """Return what the store holds, and the data directory with which it opens."""
     report = report_on(url, data_dir)
-    if report.damage and data_dir is not None and "://" in url:
+    if report.corruption and data_dir is not None and "://" in url:
         # What the node remembers of a server that was restored there is no reason to keep these logs.
         data_dir, report = None, report_on(url, None)
-    if report.damage:
+    if report.corruption:
         raise CorruptEntry(
             0,
-            f"{report.damage}; its logs cannot be told apart, so remove the whole store, with the files "
+            f"{report.corruption}; its logs cannot be told apart, so remove the whole store, with the files "
             f"beside it, and run `mosaik log reset --data-dir DIR`",
             url=report.url,
         )
@@ -129,7 +129,10 @@ def _made(store: str | None) -> str:
 def _lost(log: LogReport) -> str:
     name = f"group {log.group[:10]}"
     if not log.peer:
-        return f"{name}: a log that cannot be read ({log.damage})"
-    pruned, last = log.pruned.index if log.pruned else 0, log.last.index if log.last else 0
+        return f"{name}: a log that cannot be read ({log.corruption})"
+    pruned, last = (
+        log.last_pruned.index if log.last_pruned else 0,
+        log.last.index if log.last else 0,
+    )
     entries = f"{log.entries:,} entries ({pruned + 1} to {last})" if log.entries else "no entries"
     return f"{name}: {entries}, and what it promised in term {log.term}"

@@ -33,9 +33,9 @@ class StoreFindings(msgspec.Struct, frozen=True):
     """A store: its logs, and what is wrong with the store itself; empty when nothing is."""
 
     url: str
-    good: bool
+    ok: bool
     logs: tuple[LogFindings, ...] = ()
-    damage: str = ""
+    corruption: str = ""
 
 
 @click.command()
@@ -53,7 +53,7 @@ def verify(url: str, data_dir: Path | None, as_json: bool) -> None:
         click.echo(json.dumps(msgspec.to_builtins(found), indent=2))
     else:
         click.echo("\n".join(_lines(found)))
-    if not found.good:
+    if not found.ok:
         click.get_current_context().exit(1)
 
 
@@ -74,7 +74,7 @@ def find_all(url: str, data_dir: Path | None) -> StoreFindings:
                 for group, found in engine.survey()
             ]
     except CorruptEntry as error:
-        return StoreFindings(shown, False, damage=str(error))
+        return StoreFindings(shown, False, corruption=str(error))
     return StoreFindings(shown, not any(log.findings for log in logs), tuple(logs))
 
 
@@ -90,8 +90,8 @@ def _verified(environment: EngineEnvironment, group: bytes) -> LogFindings:
 
 
 def _lines(found: StoreFindings) -> list[str]:
-    if found.damage:
-        return [f"{found.url}: {found.damage}"]
+    if found.corruption:
+        return [f"{found.url}: {found.corruption}"]
     lines: list[str] = []
     for log in found.logs:
         name = f"group {log.group[:10]}"

@@ -65,7 +65,9 @@ _COMMANDS: Final = {
 @click.option("--events", is_flag=True, help="Say what happens on standard output, as JSON lines.")
 @click.option("--control", is_flag=True, hidden=True, help="Answer requests on standard input.")
 @click.option("--parent", type=int, hidden=True, help="Die with this process.")
-@click.option("--trail", is_flag=True, hidden=True, help="Write down what the machine does.")
+@click.option(
+    "--apply-trace", "trail", is_flag=True, hidden=True, help="Write down what the machine does."
+)
 def node(
     ctx: click.Context,
     path: str | None,
@@ -311,14 +313,14 @@ async def _watch_leader(group: Group[Any, Any, Any], report: Report) -> None:
     leader = await group.when().leader_elected()
     while True:
         changed = group.when().leader_changed()
-        report("leader", peer=str(leader), me=group.is_leader, term=group.term)
+        report("leader", peer=str(leader), is_leader=group.is_leader, term=group.term)
         leader = await changed
 
 
 async def _watch_online(group: Group[Any, Any, Any], report: Report) -> None:
     while True:
         await group.when().online()
-        report("online", committed=int(group.applied))
+        report("online", applied=int(group.applied))
         await group.when().offline()
         report("offline")
 

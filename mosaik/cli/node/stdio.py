@@ -94,7 +94,9 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     id: int
-    op: Literal["execute", "query", "reaches", "stall", "status", "transfer"]
+    op: Literal[
+        "execute", "query", "wait_applied", "measure_stall", "status", "transfer_leadership"
+    ]
     value: msgspec.Raw = msgspec.Raw(b"null")
     strong: bool = True
 
@@ -113,7 +115,9 @@ async def answer_requests(
                 try:
                     request = msgspec.json.decode(line, type=Request)
                 except (msgspec.MsgspecError, RecursionError) as error:
-                    report("answer", id=None, error=f"{type(error).__name__}: no request: {error}")
+                    report(
+                        "response", id=None, error=f"{type(error).__name__}: no request: {error}"
+                    )
                     continue
                 tasks.create_task(_answer(request, group, machine, report))
     finally:
@@ -138,9 +142,9 @@ async def _answer(
 ) -> None:
     try:
         result = await _perform(request, group, machine)
-        report("answer", id=request.id, result=msgspec.to_builtins(result))
+        report("response", id=request.id, result=msgspec.to_builtins(result))
     except Exception as error:  # noqa: BLE001 - the application's query, or a result that JSON cannot write
-        report("answer", id=request.id, error=f"{type(error).__name__}: {error}")
+        report("response", id=request.id, error=f"{type(error).__name__}: {error}")
 
 
 async def _perform(
@@ -156,18 +160,18 @@ async def _perform(
             return await group.query(
                 query, Consistency.STRONG if request.strong else Consistency.WEAK
             )
-        case "reaches":
+        case "wait_applied":
             index = msgspec.json.decode(request.value, type=int)
             return int(await group.when().committed().reaches(index))
-        case "stall":
+        case "measure_stall":
             return await _longest_stall(msgspec.json.decode(request.value, type=float))
-        case "transfer":
+        case "transfer_leadership":
             await group.transfer_leadership()
             return None
         case "status":
             return {
                 "leader": str(group.leader) if group.leader else None,
-                "me": group.is_leader,
-                "committed": int(group.committed),
-                "log": tuple(map(int, group.log_position)),
+                "is_leader": group.is_leader,
+                "applied": int(group.committed),
+                "log_position": tuple(map(int, group.log_position)),
             }

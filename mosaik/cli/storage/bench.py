@@ -24,7 +24,7 @@ from mosaik.storage.registry import list_backends, open_storage
 from mosaik.storage.url import StorageURL
 from mosaik.testing.storage.bench import BareFile, sealed_batches
 
-__all__ = ["Measured", "advice", "bench"]
+__all__ = ["Measured", "recommendation", "bench"]
 
 #: Entries of a batch: one command; what gathers while a sync runs; a node that catches up.
 SIZES: Final = (1, 64, 1024)
@@ -51,7 +51,7 @@ class Measured(msgspec.Struct, frozen=True, kw_only=True):
         entries: in each batch.
         appends: how many were measured.
         p50_ms, p99_ms: half of them, and all but one in a hundred, took no longer.
-        of_file: how many times as long as the bare file in the same directory, by the halves.
+        ratio: how many times as long as the bare file in the same directory, by the halves.
         power_safe: whether what it acknowledged survives power loss.
     """
 
@@ -61,7 +61,7 @@ class Measured(msgspec.Struct, frozen=True, kw_only=True):
     appends: int
     p50_ms: float
     p99_ms: float
-    of_file: float
+    ratio: float
     power_safe: bool
 
 
@@ -90,7 +90,7 @@ def bench(urls: tuple[str, ...], directory: Path, seconds: float, as_json: bool)
     """
     found = _measure(urls or _durable(), directory.absolute(), seconds)
     if as_json:
-        shown = {"measured": msgspec.to_builtins(found), "advice": advice(found)}
+        shown = {"measurements": msgspec.to_builtins(found), "recommendation": advice(found)}
         click.echo(json.dumps(shown, indent=2))
         return
     click.echo("\n".join(table_lines(_rows(found))))
@@ -104,7 +104,7 @@ def _rows(found: Sequence[Measured]) -> Iterator[Sequence[object]]:
         name = f"{_FILE} in {each.directory}" if several and each.store == _FILE else each.store
         if len(name) > _WIDTH:
             name = f"{name[: _WIDTH - 3]}..."
-        times = "" if each.store == _FILE else f"{each.of_file:.1f}x"
+        times = "" if each.store == _FILE else f"{each.ratio:.1f}x"
         rate = f"{each.entries / each.p50_ms * 1000:,.0f}"
         took = f"{each.p50_ms:.3f}", f"{each.p99_ms:.3f}"
         yield name, each.entries, each.appends, *took, times, rate
@@ -122,7 +122,7 @@ def advice(found: Sequence[Measured]) -> str:
     found = [each for each in found if each.directory not in unreal]
     costs: dict[str, float] = {}
     for store in dict.fromkeys(each.store for each in found if each.power_safe):
-        times = [each.of_file for each in found if each.store == store]
+        times = [each.ratio for each in found if each.store == store]
         costs[store] = math.exp(fmean(map(math.log, times)))
     costs.pop(_FILE, None)
     if not costs:
@@ -193,7 +193,7 @@ def _measured(contender: _Contender, size: int, taken: list[float], floor: float
         appends=len(taken),
         p50_ms=p50 * 1000,
         p99_ms=_quantile(taken, 0.99) * 1000,
-        of_file=p50 / floor,
+        ratio=p50 / floor,
         power_safe=contender.power_safe,
     )
 

@@ -69,5 +69,5 @@ def report_mismatch(core: Core) -> None:
             Notice.VOLATILE_GROUP,
             "this replica has durable storage, but in-memory replicas bootstrapped the group and may vote in "
             "it, so acknowledged commands can be lost when they restart; to make the group durable, back up "
-            "this log and restore it with `mosaik log restore --new-cluster_id`",
+            "this log and restore it with `mosaik log restore --new-cluster`",
         )

@@ -135,7 +135,7 @@ def _ask(core: Core) -> None:
         # A replica that was restored from a backup, for one, is in no configuration of its own log.
         core.lose_quorum(
             f"no leader of {core.cluster_id[:5].hex()} can be reached, who could let this replica in; if there "
-            "is none any more, see `mosaik recover`, or `mosaik log restore --new-cluster_id`"
+            "is none any more, see `mosaik recover`, or `mosaik log restore --new-cluster`"
         )
 
 

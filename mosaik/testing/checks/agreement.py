@@ -93,7 +93,7 @@ async def note_difference(error: BaseException, nodes: Sequence[ClusterNode]) ->
 async def _catch_up(running: Sequence[ClusterNode], least: int) -> tuple[int, list[BaseException]]:
     """Waits until each has applied what any of them has, and ``least``; answers why some have not."""
     states = await asyncio.gather(*(node.status() for node in running), return_exceptions=True)
-    told = [int(each["committed"]) for each in states if not isinstance(each, BaseException)]
+    told = [int(each["applied"]) for each in states if not isinstance(each, BaseException)]
     last = max([least, *told])
     reached = await asyncio.gather(
         *(node.reaches(last) for node in running), return_exceptions=True

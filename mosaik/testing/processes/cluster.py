@@ -151,7 +151,7 @@ class Cluster:
         if self.instrumented:
             if not in_memory(url):  # which has no disk
                 url = f"switched+{url}"
-            options = ["--trail"]
+            options = ["--apply-trace"]
             network |= {
                 "listen": self._behind[number - 1],
                 "advertise": [address],

@@ -150,17 +150,17 @@ class ClusterNode:
         Raises:
             ProcessEnded: it ended, or the time passed, before that.
         """
-        await self.process.request("reaches", value=index, timeout=timeout)
+        await self.process.request("wait_applied", value=index, timeout=timeout)
 
     async def longest_stall(self, seconds: float) -> float:
         """Watches the node's event loop; the longest time, in seconds, that it did not turn."""
         stall: float = await self.process.request(
-            "stall", value=seconds, timeout=seconds + PATIENCE
+            "measure_stall", value=seconds, timeout=seconds + PATIENCE
         )
         return stall
 
     async def status(self) -> Mapping[str, Any]:
-        """Where it stands: ``leader``, ``me`` (it leads), ``committed`` and ``log`` (term, index)."""
+        """Where it stands: ``leader``, ``is_leader``, ``applied`` and ``log_position`` (term, index)."""
         status: Mapping[str, Any] = await self.process.request("status")
         return status
 
@@ -175,7 +175,7 @@ class ClusterNode:
         """The term that it leads, online, by what it reported last; None when it does not."""
         events = reversed(self.process.events)
         leader = next((event for event in events if event["event"] == "leader"), None)
-        if leader is None or not leader["me"] or not self.online:
+        if leader is None or not leader["is_leader"] or not self.online:
             return None
         term: int = leader["term"]
         return term

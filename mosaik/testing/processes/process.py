@@ -131,7 +131,7 @@ class Process:
             if event is None:
                 # The application printed something; it belongs to what the process says to people.
                 await asyncio.to_thread(self._note, line)
-            elif event["event"] == "answer":
+            elif event["event"] == "response":
                 self._answered(event)
             else:
                 async with self._arrived:

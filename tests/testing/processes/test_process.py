@@ -119,7 +119,7 @@ async def test_a_restart_forgets_the_events_of_the_run_before(make: Make) -> Non
 async def test_requests_are_answered_in_any_order(make: Make) -> None:
     process = make(
         "a, b = (json.loads(sys.stdin.readline()) for _ in 'ab')\n"
-        "say(event='answer', id=b['id'], error='no'); say(event='answer', id=a['id'], result=a['value'])\n"
+        "say(event='response', id=b['id'], error='no'); say(event='response', id=a['id'], result=a['value'])\n"
         "sys.stdin.readline()"
     )
     await process.start()
@@ -134,7 +134,7 @@ async def test_requests_are_answered_in_any_order(make: Make) -> None:
 
 async def test_an_answer_may_be_what_json_has_not(make: Make) -> None:
     process = make(
-        "a = json.loads(sys.stdin.readline()); say(event='answer', id=a['id'], result=[1e999, '\\ud800'])\n"
+        "a = json.loads(sys.stdin.readline()); say(event='response', id=a['id'], result=[1e999, '\\ud800'])\n"
         "sys.stdin.readline()"
     )
     await process.start()

@@ -170,7 +170,7 @@ def _way_on(groups: Sequence[str]) -> str:
         f". If there is none, and group {first} goes on without this node, `mosaik log reset --group "
         f"{first}` lets it join anew. If the group does not go on, RESET NOTHING, for this log may be all "
         "that is left of it: stop all its nodes, and make a plan of all their stores with `mosaik recover "
-        f"plan --restored --group {first}`{then}"
+        f"plan --rolled-back --group {first}`{then}"
     )
 
 

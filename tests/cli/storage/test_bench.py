@@ -26,7 +26,7 @@ def test_every_durable_backend_is_measured_beside_a_file(tmp_path: Path, capsys:
     require("lmdb")
     arguments = ["storage", "bench", "--directory", str(tmp_path), "--seconds", "0.02"]
     found = said(capsys, *arguments)
-    rows = found["measured"]
+    rows = found["measurements"]
     stores = [each["store"] for each in rows if each["entries"] == 64]
     assert stores[0] == "bare file"
     assert {"sqlite", "lmdb"} <= set(stores)
@@ -37,8 +37,8 @@ def test_every_durable_backend_is_measured_beside_a_file(tmp_path: Path, capsys:
         assert each["appends"] >= 5
         assert 0 < each["p50_ms"] <= each["p99_ms"]
         assert each["power_safe"]
-        assert (each["of_file"] == 1) is (each["store"] == "bare file")
-    assert found["advice"].endswith(".")
+        assert (each["ratio"] == 1) is (each["store"] == "bare file")
+    assert found["recommendation"].endswith(".")
     assert not list(tmp_path.iterdir())
     assert not pool._table, "every store is closed"
 
@@ -48,7 +48,7 @@ def test_a_url_s_options_count_and_its_store_is_not_touched(tmp_path: Path, caps
     before = sorted((path, path.stat().st_mtime_ns) for path in tmp_path.iterdir())
     slow = f"slow+{url}delay=30ms&sync=os"
     found = said(capsys, "storage", "bench", slow, "--seconds", "0.01")
-    (row,) = [r for r in found["measured"] if r["store"] == slow and r["entries"] == 1]
+    (row,) = [r for r in found["measurements"] if r["store"] == slow and r["entries"] == 1]
     assert row["p50_ms"] > 30
     assert row["directory"] == str(tmp_path)
     assert not row["power_safe"]
@@ -58,7 +58,7 @@ def test_a_url_s_options_count_and_its_store_is_not_touched(tmp_path: Path, caps
 def test_the_time_is_bounded_and_shared(tmp_path: Path, capsys: Capsys) -> None:
     require("sqlite")
     url = f"slow+sqlite://{tmp_path}/x.db?delay=10ms"
-    rows = said(capsys, "storage", "bench", url, "--seconds", "0.2")["measured"]
+    rows = said(capsys, "storage", "bench", url, "--seconds", "0.2")["measurements"]
     appends = {each["entries"]: each["appends"] for each in rows if each["store"] == url}
     assert 5 <= appends[1] <= 20 + 5  # one more in each turn than fits
 
@@ -140,7 +140,7 @@ def measured(store: str, times: Sequence[float], *, safe: bool = True, at: str =
             appends=100,
             p50_ms=each * 0.1,
             p99_ms=each,
-            of_file=each,
+            ratio=each,
             power_safe=safe,
         )
         for size, each in zip((1, 64, 1024), times, strict=True)

@@ -13,7 +13,7 @@ import msgspec
 
 from mosaik.groups.runtime import apply as applier
 from mosaik.machines import ApplyContext, Map
-from tests.processes.loopwatch import LoopWatch, Stall
+from tests.processes.support.loopwatch import LoopWatch, Stall
 
 __all__ = [
     "BLOCKED",

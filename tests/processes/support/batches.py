@@ -1,6 +1,6 @@
 """A process that gives its group batches of ten thousand commands and has its own event loop watched.
 
-``python -m tests.processes.batches SETTINGS`` takes `Settings` as JSON and reports ``done`` on standard
+``python -m tests.processes.support.batches SETTINGS`` takes `Settings` as JSON and reports ``done`` on standard
 output as a node does.
 """
 
@@ -21,8 +21,8 @@ from mosaik.groups.config import ConsensusConfig, Normal, Observer
 from mosaik.machines import Map
 from mosaik.network import Network
 from mosaik.testing import Process
-from tests.processes.loopwatch import TICK, Stall, worst
-from tests.processes.watched import Stalls, WatchedMap
+from tests.processes.support.loopwatch import TICK, Stall, worst
+from tests.processes.support.watched import Stalls, WatchedMap
 
 __all__ = ["BATCH", "Outcome", "Settings", "give_batches"]
 

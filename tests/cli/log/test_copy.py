@@ -167,7 +167,7 @@ def test_an_empty_store_is_not_worth_a_copy(tmp_path: Path, capsys: Capsys) -> N
 
 def is_quarantined(url: str, capsys: Capsys) -> bool:
     (log,) = said(capsys, "log", "inspect", url, status=1)["logs"]
-    quarantined: bool = log["quarantine"]
+    quarantined: bool = log["quarantined"]
     return quarantined
 
 
@@ -200,7 +200,7 @@ def test_ctrl_c_leaves_a_copy_that_can_be_removed(
         assert main(["log", "copy", source, target]) == 130
     assert "Remove it before the next attempt" in capsys.readouterr().err
     (log,) = said(capsys, "log", "inspect", target, status=1)["logs"]
-    assert log["quarantine"]
+    assert log["quarantined"]
     assert 0 < log["entries"] < 6000
     assert "remove that store first" in refused(capsys, source, target)
     shutil.rmtree(tmp_path / "lmdb")
@@ -225,7 +225,7 @@ def test_ctrl_c_at_any_moment_leaves_every_log_quarantined(
     assert main(["log", "copy", source, target]) == 130
     assert "is not finished: start no node on it" in capsys.readouterr().err
     logs = said(capsys, "log", "inspect", target, status=1)["logs"]
-    assert [log["quarantine"] for log in logs] == [True, True]
+    assert [log["quarantined"] for log in logs] == [True, True]
 
 
 def test_a_copy_that_differs_is_found(

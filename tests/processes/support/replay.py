@@ -1,6 +1,6 @@
 """A node that finds a million committed commands in its log, and how long its event loop stands still.
 
-``python -m tests.processes.replay BACKEND`` says what it saw; ``make soak PART=stalls`` does so with more.
+``python -m tests.processes.support.replay BACKEND`` says what it saw; ``make soak PART=stalls`` does so with more.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ import msgspec
 
 from mosaik.machines import Map
 from mosaik.testing import Cluster, ClusterNode
-from tests.processes.long_log import lengthen
-from tests.processes.loopwatch import Stall, worst
-from tests.processes.watched import Stalls
+from tests.processes.support.long_log import lengthen
+from tests.processes.support.loopwatch import Stall, worst
+from tests.processes.support.watched import Stalls
 
 __all__ = [
     "KEYS",
@@ -70,13 +70,13 @@ class Replay(NamedTuple):
 
 
 def cluster_of_one(directory: Path, backend: str, machine: str = "watched_map") -> Cluster:
-    """A node whose state machine is one of ``tests.processes.watched``."""
+    """A node whose state machine is one of ``tests.processes.support.watched``."""
     return Cluster(
         directory,
         nodes=1,
         storage=backend,
         consensus={"bootstrap_delay": 0.1},
-        machine=f"tests.processes.watched:{machine}",
+        machine=f"tests.processes.support.watched:{machine}",
     )
 
 

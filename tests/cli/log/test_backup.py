@@ -177,7 +177,7 @@ def test_ctrl_c_while_it_is_read_back_leaves_it_quarantined(
     assert main(["log", "restore", str(file), target]) == 130
     assert "is not finished" in capsys.readouterr().err
     (log,) = said(capsys, "log", "inspect", target, status=1)["logs"]
-    assert log["quarantine"]
+    assert log["quarantined"]
 
 
 @pytest.mark.parametrize("background", [False, True])
@@ -279,7 +279,7 @@ def test_a_disk_that_is_full_leaves_a_store_that_takes_no_part(
     assert main(["log", "restore", str(file), f"full+{target}after=1200KiB"]) == 1
     assert "is not finished" in capsys.readouterr().err
     (log,) = said(capsys, "log", "inspect", target, status=1)["logs"]
-    assert log["quarantine"]
+    assert log["quarantined"]
 
 
 # -- reset ------------------------------------------------------------------------------------------
@@ -354,7 +354,7 @@ def test_a_log_that_lost_its_end_can_be_given_up(tmp_path: Path, capsys: Capsys)
     said(capsys, "log", "inspect", url, status=1)
     assert main(["log", "reset", url, "--yes"]) == 0
     (log,) = said(capsys, "log", "inspect", url)["logs"]
-    assert (log["entries"], log["damage"]) == (0, "")
+    assert (log["entries"], log["corruption"]) == (0, "")
 
 
 def test_a_log_that_the_engine_lost_is_in_no_backup_and_can_be_given_up(

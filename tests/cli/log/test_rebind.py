@@ -184,8 +184,8 @@ def test_a_store_that_is_not_there_is_not_made(
     assert node.rebinds(url, "--json") == 0
     told = json.loads(capsys.readouterr().out)
     assert told["url"] == url
-    assert told["before"] == node.log.group.hex() != told["group"]
-    assert told["changed"]["heartbeat_interval"] == {"before": "0.5 s", "now": "0.25 s"}
+    assert told["old_group"] == node.log.group.hex() != told["group"]
+    assert told["changed"]["heartbeat_interval"] == {"old": "0.5 s", "new": "0.25 s"}
     assert node.rebinds(url, "--json") == 0
     assert json.loads(capsys.readouterr().out)["changed"] == {}
 

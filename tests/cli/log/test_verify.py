@@ -33,7 +33,7 @@ Capsys = pytest.CaptureFixture[str]
 def test_a_good_store_is_said_to_be_good(backend: str, tmp_path: Path, capsys: Capsys) -> None:
     url = made(backend, tmp_path)
     found = said(capsys, "log", "verify", url)
-    assert found["good"] is True
+    assert found["ok"] is True
     assert found["logs"] == [{"group": IDENTITY.group.hex(), "entries": 1000, "findings": []}]
     assert main(["log", "verify", url]) == 0
     assert "1,000 entries, all of them good" in capsys.readouterr().out
@@ -43,7 +43,7 @@ def test_every_bad_entry_is_named(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
     damage(tmp_path, 3, 500, 501, 1000)
     found = said(capsys, "log", "verify", url, status=1)
-    assert found["good"] is False
+    assert found["ok"] is False
     (log,) = found["logs"]
     assert [(each["first"], each["last"]) for each in log["findings"]] == [
         (3, 3),
@@ -59,7 +59,7 @@ def test_every_bad_entry_is_named(tmp_path: Path, capsys: Capsys) -> None:
 def test_damage_of_the_store_itself_is_named(tmp_path: Path, capsys: Capsys) -> None:
     url = made("lmdb", tmp_path)
     (tmp_path / "lmdb" / "data.mdb").write_bytes(b"rot" * 5000)
-    assert "LMDB" in said(capsys, "log", "verify", url, status=1)["damage"]
+    assert "LMDB" in said(capsys, "log", "verify", url, status=1)["corruption"]
 
 
 def test_a_log_that_the_engine_lost_is_named_beside_the_good_ones(
@@ -175,7 +175,7 @@ def test_what_cannot_be_read_says_so_in_its_place(tmp_path: Path, capsys: Capsys
     assert main(["log", "dump", url, "--from", "499", "--to", "501", "--json"]) == 1
     found = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     assert [each["index"] for each in found] == [499, 500, 501]
-    assert "checksum" in found[1]["damage"]
+    assert "checksum" in found[1]["corruption"]
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 """Three real nodes under load, one of them killed again and again, and what clients saw meanwhile.
 
-``python -m tests.processes.kills BACKEND`` prints what came of it as JSON, and ``make soak
+``python -m tests.processes.support.kills BACKEND`` prints what came of it as JSON, and ``make soak
 PART=kills-BACKEND`` does a thousand kills.
 """
 
@@ -213,7 +213,7 @@ def storage_of(backend: str) -> Generator[str]:
 
 def main(arguments: list[str] | None = None) -> int:
     """Runs one round and prints what was counted."""
-    parser = argparse.ArgumentParser(prog="python -m tests.processes.kills")
+    parser = argparse.ArgumentParser(prog="python -m tests.processes.support.kills")
     parser.add_argument("backend")
     parser.add_argument("--kills", type=int, default=25)
     parser.add_argument("--seed", type=int, default=0)

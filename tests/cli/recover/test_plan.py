@@ -34,8 +34,8 @@ from mosaik.storage import Store, open_storage
 from mosaik.storage.backends.sql.sqlite import SqliteEngine
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.store import EngineEnvironment
+from tests.cli.recover.survivors import HISTORY, contents, replica, survivor, url_of
 from tests.cli.stores import damage, said
-from tests.cli.survivors import HISTORY, contents, replica, survivor, url_of
 from tests.consensus.transcript import Transcript
 from tests.storage.support import entries, identity
 
@@ -274,7 +274,7 @@ def test_the_chosen_log_begins_a_new_history_and_the_other_is_emptied(
     planned = said(capsys, "recover", "plan", chosen, other, "-o", file)
     assert planned["chosen"] == chosen
     found = said(capsys, "recover", "apply", file, chosen, "--yes")
-    assert found == {"url": chosen, "goes_on": True, "done_before": False}
+    assert found == {"url": chosen, "chosen": True, "already_applied": False}
     hard, after = contents(chosen, 1)
     assert after[:-1] == before, "every command stays as it was"
     assert after[-1].kind is EntryKind.CONFIG
@@ -285,10 +285,10 @@ def test_the_chosen_log_begins_a_new_history_and_the_other_is_emptied(
     assert hard.configs[-1] == after[-1].index
     assert hard.voted_for is None
     found = said(capsys, "recover", "apply", file, other, "--yes")
-    assert found == {"url": other, "goes_on": False, "done_before": False}
+    assert found == {"url": other, "chosen": False, "already_applied": False}
     assert contents(other, 2)[1] == []
     for url in (chosen, other):
-        assert said(capsys, "recover", "apply", file, url, "--yes")["done_before"]
+        assert said(capsys, "recover", "apply", file, url, "--yes")["already_applied"]
     assert contents(chosen, 1) == (hard, after)
 
 
@@ -334,8 +334,8 @@ def test_a_plan_of_copies_is_applied_to_the_stores_themselves(
     file, copies = str(tmp_path / "plan.json"), [url_of(together, n) for n in (1, 2)]
     assert said(capsys, "recover", "plan", *copies, "-o", file)["chosen"] == copies[1]
     emptied, goes_on = (said(capsys, "recover", "apply", file, url, "--yes") for url in stores)
-    assert emptied == {"url": stores[0], "goes_on": False, "done_before": False}
-    assert goes_on == {"url": stores[1], "goes_on": True, "done_before": False}
+    assert emptied == {"url": stores[0], "chosen": False, "already_applied": False}
+    assert goes_on == {"url": stores[1], "chosen": True, "already_applied": False}
     assert len(contents(stores[1], 2)[1]) == 93
     assert len(contents(copies[1], 2)[1]) == 92
 
@@ -440,7 +440,7 @@ def test_of_two_stores_that_are_shown_alike_one_goes_on(
     assert main(["recover", "plan", *held, "-o", str(file)]) == 0
     told = capsys.readouterr().out
     assert (told.count("goes on  "), told.count("emptied  ")) == (1, 1)
-    done = [said(capsys, "recover", "apply", str(file), url, "--yes")["goes_on"] for url in held]
+    done = [said(capsys, "recover", "apply", str(file), url, "--yes")["chosen"] for url in held]
     assert done == [False, True]
     assert [len(contents(url, n)[1]) for n, url in enumerate(both, 2)] == [0, 94]
 

@@ -31,28 +31,28 @@ def test_a_store_shows_all_that_its_logs_are(backend: str, tmp_path: Path, capsy
     assert found["url"] == f"{backend}://{place_of(backend, tmp_path)}"
     assert found["peer"] == PEER.hex()
     assert found["bytes"] > 1000 * 200
-    assert (found["sync"], found["damage"], found["boot"]) == ("full", "", "")
+    assert (found["sync"], found["corruption"], found["boot"]) == ("full", "", "")
     assert "power-safe" in found["capabilities"]
     last = {"term": tail.term, "index": 1000, "checksum": f"{tail.checksum:08x}"}
     (shown,) = found["logs"]
-    assert shown["pruned"]["index"] == 3
-    assert shown.pop("pruned")
+    assert shown["last_pruned"]["index"] == 3
+    assert shown.pop("last_pruned")
     assert shown == {
         "group": IDENTITY.group.hex(),
         "peer": PEER.hex(),
         "key": IDENTITY.key.hex(),
-        "parts": {"speed": "1"},
+        "components": {"speed": "1"},
         "store": ME.store.hex(),
         "incarnation": 3,
         "cluster_id": HISTORY.hex(),
         "term": 5,
-        "vote": str(ME),
+        "voted_for": str(ME),
         "last": last,
         "watermark": last,
         "entries": 997,
         "suspect": None,
-        "quarantine": False,
-        "damage": "",
+        "quarantined": False,
+        "corruption": "",
     }
 
 
@@ -97,7 +97,7 @@ def test_an_end_that_is_gone_is_damage(tmp_path: Path, capsys: Capsys) -> None:
     last = lose_last_row(tmp_path) - 1
     (log,) = said(capsys, "log", "inspect", url, status=1)["logs"]
     assert log["last"]["index"] == last
-    assert log["damage"] == f"it ends at {last}, and 1000 entries were acknowledged"
+    assert log["corruption"] == f"it ends at {last}, and 1000 entries were acknowledged"
     assert main(["log", "inspect", url]) == 1
     assert "1000 entries were acknowledged" in capsys.readouterr().out
 
@@ -106,7 +106,7 @@ def test_a_store_that_cannot_be_opened_says_why(tmp_path: Path, capsys: Capsys) 
     url = made("lmdb", tmp_path)
     (tmp_path / "lmdb" / "data.mdb").write_bytes(b"rot" * 5000)
     found = said(capsys, "log", "inspect", url, status=1)
-    assert "not an LMDB data file" in found["damage"]
+    assert "not an LMDB data file" in found["corruption"]
     assert found["bytes"]
     assert main(["log", "inspect", url]) == 1
     assert "not an LMDB data file" in capsys.readouterr().out
@@ -133,7 +133,7 @@ def test_one_damaged_record_hides_no_other_log(tmp_path: Path, capsys: Capsys) -
             "UPDATE mosaik_meta SET record = x'00' WHERE log = ?", [identity("other").group]
         )
     logs = {log["group"]: log for log in said(capsys, "log", "inspect", url, status=1)["logs"]}
-    assert "cut short" in logs[identity("other").group.hex()]["damage"]
+    assert "cut short" in logs[identity("other").group.hex()]["corruption"]
     assert logs[IDENTITY.group.hex()]["entries"] == 1000
 
 

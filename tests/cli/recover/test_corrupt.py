@@ -21,8 +21,8 @@ from mosaik.primitives.membership import (
     configuration_codec,
 )
 from mosaik.storage import Repairable, open_storage
+from tests.cli.recover.survivors import contents, damaged_since, replica, survivor
 from tests.cli.stores import damage
-from tests.cli.survivors import contents, damaged_since, replica, survivor
 from tests.storage.support import end_of, entries, identity
 
 
@@ -161,7 +161,7 @@ def test_of_the_only_log_that_is_left_all_before_the_damage_goes_on(
     damage(tmp_path / "1.db", 480)
     file, target = str(tmp_path / "kept.backup"), f"sqlite://{tmp_path}/new.db"
     assert main(["log", "backup", only, file]) == 1
-    assert main(["log", "backup", "--cut", only, file]) == 0
+    assert main(["log", "backup", "--salvage", only, file]) == 0
     assert "is cut behind entry 479" in capsys.readouterr().err
     assert main(["log", "restore", "--new-cluster", "--yes", file, target]) == 0
     assert "480 entries" in capsys.readouterr().out, "the last one begins the new history"
@@ -176,7 +176,7 @@ def test_a_log_whose_acknowledged_end_is_damaged_forgets_the_configuration_there
     members = Configuration(tuple(Member(replica(each), Role.VOTER) for each in (1, 2, 3, 4)))
     _ = damaged_since(tmp_path, 1, members, acknowledged=True)
     file, target = str(tmp_path / "kept.backup"), f"sqlite://{tmp_path}/new.db"
-    assert main(["log", "backup", "--cut", only, file]) == 0
+    assert main(["log", "backup", "--salvage", only, file]) == 0
     assert main(["log", "restore", *anew, file, target]) == 0
     with closing(open_storage(target, peer=peer)) as environment:
         found = recover(environment.log(identity(peer=peer)), peer)
@@ -198,7 +198,7 @@ def test_a_log_that_has_lost_more_than_entries_is_not_cut(
         log.write(WriteBatch(hard_state=hard, truncate_from=9, entries=run))
     (tmp_path / "1.db").write_bytes(before)
     file = tmp_path / "kept.backup"
-    assert main(["log", "backup", "--cut", url, str(file)]) == 1
+    assert main(["log", "backup", "--salvage", url, str(file)]) == 1
     assert "lacks the last vote, truncation or other change" in capsys.readouterr().err
     assert not file.exists()
 
@@ -206,7 +206,7 @@ def test_a_log_that_has_lost_more_than_entries_is_not_cut(
 def test_nothing_is_no_backup(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     url = survivor(tmp_path, 1, count=12)
     damage(tmp_path / "1.db", 1)
-    assert main(["log", "backup", "--cut", url, str(tmp_path / "kept.backup")]) == 1
+    assert main(["log", "backup", "--salvage", url, str(tmp_path / "kept.backup")]) == 1
     assert "no entry stands before the damage" in capsys.readouterr().err
 
 
@@ -219,7 +219,7 @@ def test_a_log_that_waits_for_a_leader_is_cut_where_it_waits(
     with closing(open_storage(url, peer=replica(1).peer)) as environment:
         assert isinstance(environment, Repairable)
         assert environment.mark_faulty(identity(peer=replica(1).peer), 480)
-    assert main(["log", "backup", "--cut", url, str(tmp_path / "kept.backup")]) == 0
+    assert main(["log", "backup", "--salvage", url, str(tmp_path / "kept.backup")]) == 0
     said = capsys.readouterr().err
     assert "waits for a leader to supply it" in said
     assert "is cut behind entry 479" in said

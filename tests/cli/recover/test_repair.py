@@ -13,8 +13,8 @@ from mosaik.admin.force_new.plan import make_plan
 from mosaik.cli import main
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import open_storage
+from tests.cli.recover.survivors import contents, replica, survivor
 from tests.cli.stores import damage
-from tests.cli.survivors import contents, replica, survivor
 from tests.storage.support import end_of, entries, identity
 
 FOUR = (1, 2, 3, 4)
