@@ -24,7 +24,7 @@ from mosaik.storage.registry import list_backends, open_storage
 from mosaik.storage.url import StorageURL
 from mosaik.testing.storage.bench import BareFile, sealed_batches
 
-__all__ = ["Measured", "recommendation", "bench"]
+__all__ = ["Measured", "bench", "recommend"]
 
 #: Entries of a batch: one command; what gathers while a sync runs; a node that catches up.
 SIZES: Final = (1, 64, 1024)
@@ -90,11 +90,11 @@ def bench(urls: tuple[str, ...], directory: Path, seconds: float, as_json: bool)
     """
     found = _measure(urls or _durable(), directory.absolute(), seconds)
     if as_json:
-        shown = {"measurements": msgspec.to_builtins(found), "recommendation": advice(found)}
+        shown = {"measurements": msgspec.to_builtins(found), "recommendation": recommend(found)}
         click.echo(json.dumps(shown, indent=2))
         return
     click.echo("\n".join(table_lines(_rows(found))))
-    click.echo(f"\n{advice(found)}")
+    click.echo(f"\n{recommend(found)}")
 
 
 def _rows(found: Sequence[Measured]) -> Iterator[Sequence[object]]:
@@ -110,7 +110,7 @@ def _rows(found: Sequence[Measured]) -> Iterator[Sequence[object]]:
         yield name, each.entries, each.appends, *took, times, rate
 
 
-def advice(found: Sequence[Measured]) -> str:
+def recommend(found: Sequence[Measured]) -> str:
     """Which backend fits, in one sentence."""
     acked_positions = [each for each in found if each.store == _FILE]
     unreal = {each.directory: each.p50_ms for each in acked_positions if each.p50_ms < _TOO_GOOD}

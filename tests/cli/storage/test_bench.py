@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from mosaik.cli import main
-from mosaik.cli.storage.bench import Measured, _quantile, advice
+from mosaik.cli.storage.bench import Measured, _quantile, recommend
 from mosaik.storage.store import pool
 from mosaik.testing.storage.bench import BareFile
 from tests.cli.stores import made, said
@@ -128,7 +128,7 @@ def test_a_quantile_is_one_of_the_values() -> None:
     assert (_quantile([3, 1, 2], 0.5), _quantile([3, 1, 2], 0.99), _quantile([7], 0.5)) == (2, 3, 7)
 
 
-# -- the advice -------------------------------------------------------------------------------------
+# -- the recommend -------------------------------------------------------------------------------------
 
 
 def measured(store: str, times: Sequence[float], *, safe: bool = True, at: str = "/d") -> Any:
@@ -152,24 +152,24 @@ FILE = measured("bare file", (1, 1, 1))
 
 def test_the_least_cost_fits_best() -> None:
     found = [*FILE, *measured("a", (4, 1, 2)), *measured("b", (3, 3, 3))]
-    assert advice(found) == (
+    assert recommend(found) == (
         "a fits this disk best: an append takes 2.0 times as long as one to a bare file (b 3.0)."
     )
 
 
 def test_equals_are_named_together() -> None:
     found = [*FILE, *measured("a", (2, 2, 2)), *measured("b", (2.1, 2.1, 2.1))]
-    assert advice(found).startswith("a and b fit this disk best: an append takes 2.0 times")
+    assert recommend(found).startswith("a and b fit this disk best: an append takes 2.0 times")
 
 
 def test_what_forgets_is_not_advised() -> None:
     found = [*FILE, *measured("a", (1, 1, 1), safe=False), *measured("b", (3, 3, 3))]
-    assert advice(found).startswith("b fits")
-    assert advice([*FILE, *measured("a", (1, 1, 1), safe=False)]).startswith("None of these")
+    assert recommend(found).startswith("b fits")
+    assert recommend([*FILE, *measured("a", (1, 1, 1), safe=False)]).startswith("None of these")
 
 
 def test_a_disk_that_is_none_is_named() -> None:
     quick = measured("bare file", (0.01, 0.01, 0.01), at="/shm")
-    assert "which no disk does" in advice([*quick, *measured("a", (1, 1, 1), at="/shm")])
+    assert "which no disk does" in recommend([*quick, *measured("a", (1, 1, 1), at="/shm")])
     found = [*quick, *FILE, *measured("a", (1, 1, 1), at="/shm"), *measured("b", (3, 3, 3))]
-    assert advice(found).startswith("b fits")
+    assert recommend(found).startswith("b fits")
