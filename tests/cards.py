@@ -22,8 +22,8 @@ import msgspec
 from bench.report import README, write
 from mosaik.storage import list_backends
 from mosaik.testing.storage import Card, Mark, Outcome, Subject, Verdict, check
-from tests.storage import foreign
-from tests.storage.servers import KINDS, Kind, NoServer, Own, ServerSubject, start_own
+from tests.storage.backends import example_plugin
+from tests.storage.backends.sql.servers import KINDS, Kind, NoServer, Own, ServerSubject, start_own
 
 __all__ = ["SERVERS", "SUBJECTS", "card_of", "main", "table"]
 
@@ -34,7 +34,7 @@ SUBJECTS: Final[Mapping[str, str]] = {
     "sqlite": "sqlite://{place}/store.db",
     "lmdb": "lmdb://{place}/store",
     "rocksdb": "rocksdb://{place}/store",
-    "file": foreign.URL,
+    "file": example_plugin.URL,
 }
 #: Kinds of servers, by their backend.
 SERVERS: Final[Mapping[str, Kind]] = {kind.scheme: kind for kind in KINDS.values()}
@@ -48,7 +48,7 @@ def main(arguments: Sequence[str]) -> int:
     given = parser.parse_args(arguments)
     logging.getLogger("mosaik").setLevel(logging.ERROR)  # what the rules provoke worries nobody
     cards: dict[str, Card | str] = {}
-    with foreign.installed():
+    with example_plugin.installed():
         for name in given.backend or [*SUBJECTS, *SERVERS]:
             sys.stderr.write(f"{name}\n")
             cards[name] = card_of(name)

@@ -22,8 +22,8 @@ from typing import Final, NamedTuple
 import grimp
 import msgspec
 
+from tests.admin.million import around
 from tests.docs.follow import follow
-from tests.storage.million import around
 from tests.testing.storage.soak import (
     DAMAGE_ROUNDS,
     MODEL_ROUNDS,

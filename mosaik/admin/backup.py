@@ -10,7 +10,7 @@ forgotten; and they carry damage along. It is a stream of *frames* that no node 
     "MSKB", format (2 bytes)
     length (4) ‖ CRC-32 of the rest (4) ‖ kind (1) ‖ body      again and again
       H  who made it, when, and from which store: MessagePack
-      L  a log without its entries (`LogHead`): MessagePack; its entries follow
+      L  a log without its entries (`LogHeader`): MessagePack; its entries follow
       E  a run of sealed entries, as they lie in every log
       Z  the end: how many entries there were, and BLAKE3 of all that came before this frame
 
@@ -36,7 +36,7 @@ from zlib import crc32
 import msgspec
 from blake3 import blake3
 
-from mosaik.admin.copy import LogHead, Report, follow
+from mosaik.admin.copy import LogHeader, ProgressCallback, follow
 from mosaik.errors import (
     CodecError,
     ConfigError,
@@ -53,13 +53,13 @@ from mosaik.storage.contract import GroupLog
 
 __all__ = [
     "BACKUP_FORMAT",
-    "BackupEnd",
-    "BackupHead",
-    "Call",
-    "Contents",
+    "BackupTrailer",
+    "BackupHeader",
+    "BlockingRunner",
+    "BackupContents",
     "backup_path",
     "check_backup",
-    "cut_head",
+    "truncate_header",
     "is_backup",
     "read_backup",
     "read_runs",
@@ -86,7 +86,7 @@ def backup_path(target: Path, peer: bytes, now: datetime | None = None) -> Path:
 
 
 async def write_backup(
-    path: Path, pieces: AsyncIterator[bytes], report: Report | None = None
+    path: Path, pieces: AsyncIterator[bytes], report: ProgressCallback | None = None
 ) -> int:
     """Writes a backup's bytes into a file that was not there, readable by its owner alone.
 
@@ -119,7 +119,7 @@ async def write_backup(
 
 
 async def _write(
-    partial: Path, path: Path, pieces: AsyncIterator[bytes], report: Report | None
+    partial: Path, path: Path, pieces: AsyncIterator[bytes], report: ProgressCallback | None
 ) -> int:
     import aiofiles
 
@@ -182,7 +182,7 @@ _SLICE: Final = 128 * 1024
 _MAX_FRAME: Final = 64 * 1024 * 1024
 
 
-class BackupHead(msgspec.Struct, frozen=True, array_like=True):
+class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     """What a backup says of itself.
 
     Attributes:
@@ -200,7 +200,7 @@ class BackupHead(msgspec.Struct, frozen=True, array_like=True):
     hot: bool
 
 
-class BackupEnd(msgspec.Struct, frozen=True, array_like=True):
+class BackupTrailer(msgspec.Struct, frozen=True, array_like=True):
     """The last frame.
 
     Attributes:
@@ -212,12 +212,12 @@ class BackupEnd(msgspec.Struct, frozen=True, array_like=True):
     digest: bytes
 
 
-_heads: Final[Codec[BackupHead]] = Codec(BackupHead, limit=1024 * 1024)
-_logs: Final[Codec[LogHead]] = Codec(LogHead, limit=_MAX_FRAME)
-_ends: Final[Codec[BackupEnd]] = Codec(BackupEnd, limit=1024)
+_heads: Final[Codec[BackupHeader]] = Codec(BackupHeader, limit=1024 * 1024)
+_logs: Final[Codec[LogHeader]] = Codec(LogHeader, limit=_MAX_FRAME)
+_ends: Final[Codec[BackupTrailer]] = Codec(BackupTrailer, limit=1024)
 
 
-class Call(Protocol):
+class BlockingRunner(Protocol):
     """Does something that blocks elsewhere, such as on a store's own thread."""
 
     def __call__(self, work: Callable[[], T], /) -> Awaitable[T]: ...
@@ -231,7 +231,7 @@ def _frame(kind: int, body: bytes) -> bytes:
     return _FRAME_HEAD.pack(len(body), crc32(rest), kind) + body
 
 
-def cut_head(head: LogHead, tail: LogId) -> LogHead:
+def truncate_header(head: LogHeader, tail: LogId) -> LogHeader:
     """What the log's head would be if the log ended there."""
     hard, index = head.hard_state, tail.index
 
@@ -250,7 +250,7 @@ def cut_head(head: LogHead, tail: LogId) -> LogHead:
 
 
 async def stream_backup(
-    head: BackupHead, logs: Sequence[tuple[LogHead, GroupLog[Any]]], call: Call
+    head: BackupHeader, logs: Sequence[tuple[LogHeader, GroupLog[Any]]], call: BlockingRunner
 ) -> AsyncIterator[bytes]:
     """The bytes of a backup, a frame at a time.
 
@@ -281,7 +281,7 @@ async def stream_backup(
             yield hashed(_frame(_ENTRIES, join_sealed(run)))
         if before != log_head.tail:
             raise CorruptEntry(before.index, "it is not the entry with which the log ends")
-    yield _frame(_END, _ends.encode(BackupEnd(count, digest.digest())))
+    yield _frame(_END, _ends.encode(BackupTrailer(count, digest.digest())))
 
 
 def _reading(log: GroupLog[Any], first: int, last: int) -> Callable[[], list[Entry[Any]]]:
@@ -290,10 +290,10 @@ def _reading(log: GroupLog[Any], first: int, last: int) -> Callable[[], list[Ent
 
 # -- reading one ------------------------------------------------------------------------------------
 
-Piece = BackupHead | LogHead | list[Entry[Any]] | BackupEnd
+Piece = BackupHeader | LogHeader | list[Entry[Any]] | BackupTrailer
 
 
-class Contents(NamedTuple):
+class BackupContents(NamedTuple):
     """What a backup holds, all of it read and found good.
 
     Attributes:
@@ -302,8 +302,8 @@ class Contents(NamedTuple):
         size: of the file, in bytes.
     """
 
-    head: BackupHead
-    logs: tuple[LogHead, ...]
+    head: BackupHeader
+    logs: tuple[LogHeader, ...]
     size: int
 
 
@@ -316,7 +316,7 @@ def is_backup(path: Path) -> bool:
         return False
 
 
-def check_backup(path: Path, report: Report | None = None) -> Contents:
+def check_backup(path: Path, report: ProgressCallback | None = None) -> BackupContents:
     """Reads all of a backup.
 
     Args:
@@ -326,23 +326,23 @@ def check_backup(path: Path, report: Report | None = None) -> Contents:
         CorruptEntry: it is damaged or cut short. `StorageFormatTooNew`. `StorageUnavailable`: it cannot be
             read, or is no backup.
     """
-    heads: list[BackupHead] = []
-    logs: list[LogHead] = []
+    heads: list[BackupHeader] = []
+    logs: list[LogHeader] = []
     for piece in read_backup(path):
-        if isinstance(piece, BackupHead):
+        if isinstance(piece, BackupHeader):
             heads.append(piece)
-        elif isinstance(piece, LogHead):
+        elif isinstance(piece, LogHeader):
             logs.append(piece)
         elif isinstance(piece, list) and report is not None:
             report(len(piece))
-    return Contents(heads[0], tuple(logs), path.stat().st_size)
+    return BackupContents(heads[0], tuple(logs), path.stat().st_size)
 
 
-def read_runs(path: Path, head: LogHead) -> Iterator[list[Entry[Any]]]:
+def read_runs(path: Path, head: LogHeader) -> Iterator[list[Entry[Any]]]:
     """The entries of one log of a backup. Raises as `check_backup`."""
     ours = False
     for piece in read_backup(path):
-        if isinstance(piece, LogHead):
+        if isinstance(piece, LogHeader):
             ours = piece.identity.group == head.identity.group
         elif isinstance(piece, list) and ours:
             yield piece
@@ -367,7 +367,7 @@ class _Reader:
         self._file = file
         self._name = name
         self._digest = blake3()
-        self._log: LogHead | None = None
+        self._log: LogHeader | None = None
         self._end = LogId()
         self._count = 0
 
@@ -447,7 +447,7 @@ class _Reader:
             group = short(self._log.identity.group)
             raise self._damaged(f"group {group} does not end as it should", self._end.index + 1)
 
-    def _finish(self, end: BackupEnd) -> BackupEnd:
+    def _finish(self, end: BackupTrailer) -> BackupTrailer:
         if end.digest != self._digest.digest() or end.entries != self._count:
             raise self._damaged("it is not what was written")
         if self._file.read(1):

@@ -27,29 +27,35 @@ from mosaik.primitives.ids import short
 from mosaik.storage.contract import GroupLog, LogIdentity, Store
 
 __all__ = [
-    "LogHead",
+    "LogHeader",
+    "ProgressCallback",
+    "ignore_progress",
     "begin_log",
     "complete_log",
     "copy_log",
-    "counting_from",
+    "index_reporter",
     "fill_log",
-    "finish_logs",
+    "activate_logs",
     "follow",
-    "good_head",
+    "intact_header",
     "read_entries",
-    "read_head",
+    "read_header",
     "require_equal",
     "require_finished",
-    "require_new",
+    "require_empty",
 ]
 
 #: Sealed bytes that are read, and written in one transaction, at a time.
 _SLICE: Final = 1 << 20
 #: Called with the number of entries that were done since the last call.
-Report = Callable[[int], None]
+ProgressCallback = Callable[[int], None]
 
 
-def counting_from(start: int, report: Report) -> Callable[[int], None]:
+def ignore_progress(_: int) -> None:
+    """Discard progress reports."""
+
+
+def index_reporter(start: int, report: ProgressCallback) -> Callable[[int], None]:
     """For what tells the index that it has reached, such as `Store.verify`."""
 
     def reached(index: int) -> None:
@@ -60,7 +66,7 @@ def counting_from(start: int, report: Report) -> Callable[[int], None]:
     return reached
 
 
-class LogHead(msgspec.Struct, frozen=True, array_like=True):
+class LogHeader(msgspec.Struct, frozen=True, array_like=True):
     """All of a log but its entries.
 
     Attributes:
@@ -84,7 +90,7 @@ class LogHead(msgspec.Struct, frozen=True, array_like=True):
         return self.tail.index - self.last_pruned.index
 
 
-def read_head(identity: LogIdentity, log: GroupLog[Any]) -> LogHead:
+def read_header(identity: LogIdentity, log: GroupLog[Any]) -> LogHeader:
     """All of an opened log but its entries.
 
     Raises:
@@ -97,10 +103,10 @@ def read_head(identity: LogIdentity, log: GroupLog[Any]) -> LogHead:
             f"forget that; start the node, so that its peers supply them, and stop it again",
             url=log.environment.describe().url,
         )
-    return good_head(identity, log)
+    return intact_header(identity, log)
 
 
-def require_finished(heads: Sequence[LogHead], url: str) -> None:
+def require_finished(heads: Sequence[LogHeader], url: str) -> None:
     """Refuses a store that a transfer has begun and never ended: its logs lack entries, and nobody was told.
 
     Raises:
@@ -122,9 +128,9 @@ def require_finished(heads: Sequence[LogHead], url: str) -> None:
         )
 
 
-def good_head(identity: LogIdentity, log: GroupLog[Any]) -> LogHead:
+def intact_header(identity: LogIdentity, log: GroupLog[Any]) -> LogHeader:
     """The same, up to where the log is good; it is forgotten what was damaged behind that."""
-    return LogHead(
+    return LogHeader(
         identity=identity,
         hard_state=log.hard_state,
         last_pruned=log.last_pruned,
@@ -134,7 +140,7 @@ def good_head(identity: LogIdentity, log: GroupLog[Any]) -> LogHead:
     )
 
 
-def read_entries(log: GroupLog[Any], head: LogHead) -> Iterator[list[Entry[Any]]]:
+def read_entries(log: GroupLog[Any], head: LogHeader) -> Iterator[list[Entry[Any]]]:
     """The entries between a head's anchor and tail, each verified, in runs of about a megabyte.
 
     Raises:
@@ -163,7 +169,7 @@ def follow(before: LogId, run: list[Entry[Any]]) -> LogId:
     return LogId(last.term, last.index, last.checksum)
 
 
-def require_new(environment: Store) -> None:
+def require_empty(environment: Store) -> None:
     """Refuses a store that holds logs.
 
     Raises:
@@ -178,7 +184,7 @@ def require_new(environment: Store) -> None:
         )
 
 
-def begin_log(environment: Store, head: LogHead) -> GroupLog[Any]:
+def begin_log(environment: Store, head: LogHeader) -> GroupLog[Any]:
     """Makes a log in a store that has none of this group, or begins it again, quarantined for now.
 
     Raises:
@@ -193,7 +199,7 @@ def begin_log(environment: Store, head: LogHead) -> GroupLog[Any]:
 
 
 def fill_log(
-    log: GroupLog[Any], runs: Iterable[list[Entry[Any]]], report: Report | None = None
+    log: GroupLog[Any], runs: Iterable[list[Entry[Any]]], report: ProgressCallback | None = None
 ) -> None:
     """Adds entries to a log that was begun.
 
@@ -206,7 +212,7 @@ def fill_log(
             report(len(run))
 
 
-def complete_log(log: GroupLog[Any], head: LogHead) -> None:
+def complete_log(log: GroupLog[Any], head: LogHeader) -> None:
     """Gives a log that has all its entries what its replica remembers; it is quarantined still.
 
     Raises:
@@ -217,7 +223,7 @@ def complete_log(log: GroupLog[Any], head: LogHead) -> None:
     log.write(WriteBatch(hard_state=_quarantined(head).hard_state, snapshot=head.snapshot))
 
 
-def finish_logs(environment: Store, heads: Iterable[LogHead]) -> None:
+def activate_logs(environment: Store, heads: Iterable[LogHeader]) -> None:
     """Ends the quarantine of complete logs, of all of them at once.
 
     Raises:
@@ -231,7 +237,7 @@ def finish_logs(environment: Store, heads: Iterable[LogHead]) -> None:
     )
 
 
-def _quarantined(head: LogHead) -> LogHead:
+def _quarantined(head: LogHeader) -> LogHeader:
     hard_state = msgspec.structs.replace(head.hard_state, quarantine=True)
     return msgspec.structs.replace(head, hard_state=hard_state)
 
@@ -240,8 +246,8 @@ def copy_log(
     source: Store,
     destination: Store,
     identity: LogIdentity,
-    report: Report | None = None,
-) -> LogHead:
+    report: ProgressCallback | None = None,
+) -> LogHeader:
     """Copies one log, with the replica that it is. The copy is quarantined until it is finished.
 
     Raises:
@@ -249,7 +255,7 @@ def copy_log(
         StorageError: the destination refuses it.
     """
     log = source.log(identity)
-    head = read_head(identity, log)
+    head = read_header(identity, log)
     copy = begin_log(destination, head)
     fill_log(copy, read_entries(log, head), report)
     complete_log(copy, head)
@@ -260,7 +266,7 @@ def require_equal(
     source: Store,
     destination: Store,
     identity: LogIdentity,
-    report: Report | None = None,
+    report: ProgressCallback | None = None,
 ) -> None:
     """Reads a log in both stores and compares everything: identity, hard state, and each entry's bytes.
 
@@ -272,8 +278,8 @@ def require_equal(
     logs = source.log(identity), destination.log(identity)
     if identity not in destination.logs():
         raise _difference(identity, "the group's parts are not the same", destination)
-    heads = read_head(identity, logs[0]), read_head(identity, logs[1])
-    for name in LogHead.__struct_fields__:
+    heads = read_header(identity, logs[0]), read_header(identity, logs[1])
+    for name in LogHeader.__struct_fields__:
         one, other = (getattr(_quarantined(head), name) for head in heads)
         if one != other:
             raise _difference(identity, f"{name} is {one} there and {other} here", destination)

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from typing import Final, NamedTuple
 
-from mosaik.admin.copy import Report, counting_from
+from mosaik.admin.copy import ProgressCallback, index_reporter
 from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.errors import CorruptEntry
 from mosaik.storage.contract import LogIdentity
@@ -21,13 +21,13 @@ from mosaik.storage.store.store import EngineEnvironment
 from mosaik.storage.store.verify import Finding, find_damage_in_look
 from mosaik.storage.url import StorageURL
 
-__all__ = ["Mended", "mend_each_other"]
+__all__ = ["RepairResult", "repair_stores"]
 
 #: Bytes that are read of another log for one gap, at most.
 _LONGEST: Final = 256 * 1024 * 1024
 
 
-class Mended(NamedTuple):
+class RepairResult(NamedTuple):
     """What became of one log.
 
     Attributes:
@@ -39,11 +39,11 @@ class Mended(NamedTuple):
 
     url: str
     group: bytes
-    entries: int
-    left: Sequence[Finding]
+    repaired: int
+    remaining: Sequence[Finding]
 
 
-def mend_each_other(urls: Iterable[str], report: Report) -> list[Mended]:
+def repair_stores(urls: Iterable[str], report: ProgressCallback) -> list[RepairResult]:
     """Puts back into each store's logs what is damaged there and can be read in another one.
 
     Args:
@@ -55,7 +55,7 @@ def mend_each_other(urls: Iterable[str], report: Report) -> list[Mended]:
         StorageLocked, StorageUnavailable, ConfigError: as `opened_closed`.
     """
     logs: list[_Log] = []
-    lost: list[Mended] = []
+    lost: list[RepairResult] = []
     with ExitStack() as stack:
         for url in urls:
             shown, engine = (
@@ -64,7 +64,7 @@ def mend_each_other(urls: Iterable[str], report: Report) -> list[Mended]:
             )
             for group, found in engine.survey():
                 if isinstance(found, CorruptEntry):
-                    lost.append(Mended(shown, group, 0, [Finding(0, 0, found.reason)]))
+                    lost.append(RepairResult(shown, group, 0, [Finding(0, 0, found.reason)]))
                 else:
                     logs.append(_Log(shown, engine, found, report))
         # What one gets back it may lend in turn.
@@ -77,7 +77,7 @@ def mend_each_other(urls: Iterable[str], report: Report) -> list[Mended]:
 
 class _Log:
     def __init__(
-        self, url: str, engine: EngineEnvironment, identity: LogIdentity, report: Report
+        self, url: str, engine: EngineEnvironment, identity: LogIdentity, report: ProgressCallback
     ) -> None:
         self._url, self._engine, self._report = url, engine, report
         self._identity, self._group = identity, bytes(identity.group)
@@ -85,8 +85,8 @@ class _Log:
         self._damaged = _count(self._left)
 
     @property
-    def outcome(self) -> Mended:
-        return Mended(self._url, self._group, self._damaged - _count(self._left), self._left)
+    def outcome(self) -> RepairResult:
+        return RepairResult(self._url, self._group, self._damaged - _count(self._left), self._left)
 
     def borrow(self, logs: Iterable[_Log]) -> bool:
         """Whether less is damaged now."""
@@ -105,7 +105,9 @@ class _Log:
 
     def _read(self) -> list[Finding]:
         look = self._engine.look(self._group)
-        return [*find_damage_in_look(look, counting_from(look.log.last_pruned.index, self._report))]
+        return [
+            *find_damage_in_look(look, index_reporter(look.log.last_pruned.index, self._report))
+        ]
 
     def _fill(self, gap: int, other: _Log) -> bool:
         first = self._engine.first_corrupt(self._identity, gap)

@@ -15,7 +15,7 @@ quarantine, to which a new store id is the cure. A log whose founding was not ce
 acknowledged; it is restored as the empty log of a newcomer.
 
 When a majority of the voters is lost for good, no learner can ever be let in. Then, and only then,
-`found_anew` makes a *new history* of the log, whose only voter is the restored replica. Under a new history
+`force_new_cluster` makes a *new history* of the log, whose only voter is the restored replica. Under a new history
 id nothing that an old replica still says or hears is mistaken for it; old replicas that turn up report that
 the two diverge.
 """
@@ -28,7 +28,7 @@ from pathlib import Path
 import msgspec
 
 from mosaik.admin.backup import read_runs
-from mosaik.admin.copy import LogHead, Report, begin_log, complete_log, fill_log
+from mosaik.admin.copy import LogHeader, ProgressCallback, begin_log, complete_log, fill_log
 from mosaik.errors import ConfigError
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId
@@ -44,15 +44,15 @@ from mosaik.primitives.membership import (
 from mosaik.storage.contract import LogIdentity, Store
 from mosaik.storage.store.batch import STORE_ID_SIZE
 
-__all__ = ["found_anew", "is_bootstrapped", "reborn", "restore_log"]
+__all__ = ["force_new_cluster", "is_bootstrapped", "as_new_replica", "restore_log"]
 
 
-def is_bootstrapped(head: LogHead) -> bool:
+def is_bootstrapped(head: LogHeader) -> bool:
     """Whether the log certainly belongs to a founded history, so that it may hold what was acknowledged."""
     return bool(head.hard_state.cluster_id) and 0 < head.hard_state.bootstrapped <= head.tail.index
 
 
-def reborn(head: LogHead, peer: bytes, replaces: bytes = b"") -> LogHead:
+def as_new_replica(head: LogHeader, peer: bytes, replaces: bytes = b"") -> LogHeader:
     """The head of a log as a new replica of this peer is to have it; empty if it was not founded.
 
     Its store id is a successor of ``replaces``, by default of the head's own.
@@ -64,7 +64,7 @@ def reborn(head: LogHead, peer: bytes, replaces: bytes = b"") -> LogHead:
     )
     if not is_bootstrapped(head):
         pristine = HardState(store=store, abandoned=old.abandoned)
-        return LogHead(identity=identity, hard_state=pristine, last_pruned=LogId(), tail=LogId())
+        return LogHeader(identity=identity, hard_state=pristine, last_pruned=LogId(), tail=LogId())
     hard_state = HardState(
         term=old.term,
         store=store,
@@ -81,11 +81,11 @@ def reborn(head: LogHead, peer: bytes, replaces: bytes = b"") -> LogHead:
     return msgspec.structs.replace(head, identity=identity, hard_state=hard_state)
 
 
-def found_anew(head: LogHead, time_ms: int) -> tuple[LogHead, Entry[bytes]]:
+def force_new_cluster(head: LogHeader, time_ms: int) -> tuple[LogHeader, Entry[bytes]]:
     """A new history that continues a reborn log, with this replica as its only voter.
 
     Args:
-        head: as `reborn` made it.
+        head: as `as_new_replica` made it.
         time_ms: when the log's last entry was sealed.
 
     Returns:
@@ -124,13 +124,13 @@ def found_anew(head: LogHead, time_ms: int) -> tuple[LogHead, Entry[bytes]]:
 def restore_log(
     environment: Store,
     backup: Path,
-    head: LogHead,
+    head: LogHeader,
     peer: bytes,
     *,
     new_cluster: bool = False,
     replaces: bytes = b"",
-    report: Report | None = None,
-) -> LogHead:
+    report: ProgressCallback | None = None,
+) -> LogHeader:
     """Makes a log of a backup in a store that has none of its group. It is quarantined until it is finished.
 
     Args:
@@ -138,7 +138,7 @@ def restore_log(
         head: the log's, as it stands there.
         peer: the node that the store belongs to.
         new_cluster: found it anew, with this replica as its only voter.
-        replaces: see `reborn`.
+        replaces: see `as_new_replica`.
         report: is called with the number of entries written since the last call.
 
     Returns:
@@ -147,15 +147,15 @@ def restore_log(
     Raises:
         ConfigError: it cannot begin a new history. StorageError: the store refuses it.
     """
-    made = reborn(head, peer, replaces)
+    made = as_new_replica(head, peer, replaces)
     if new_cluster:
-        found_anew(made, 0)  # what is wrong with that is said before anything is written
+        force_new_cluster(made, 0)  # what is wrong with that is said before anything is written
     log = begin_log(environment, made)
     if made.count:
         fill_log(log, read_runs(backup, head), report)
     if new_cluster:
         last = log.get(made.tail.index)
-        made, entry = found_anew(made, last.time_ms if last else 0)
+        made, entry = force_new_cluster(made, last.time_ms if last else 0)
         log.append([entry])
     complete_log(log, made)
     return made

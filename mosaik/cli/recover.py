@@ -12,15 +12,9 @@ from pathlib import Path
 import click
 import msgspec
 
-from mosaik.admin.force_new.plan import (
-    RecoveryPlan,
-    apply_plan,
-    find_survivor,
-    make_plan,
-    plan_from_bytes,
-    plan_to_bytes,
-)
-from mosaik.admin.repair import Mended, mend_each_other
+from mosaik.admin.force_new.apply import apply_plan, identify_store
+from mosaik.admin.force_new.plan import RecoveryPlan, make_plan, plan_from_bytes, plan_to_bytes
+from mosaik.admin.repair import RepairResult, repair_stores
 from mosaik.cli.options import chosen, confirm, group_option, json_option
 from mosaik.cli.output import counting, table_lines
 from mosaik.errors import ConfigError
@@ -123,8 +117,8 @@ def _reserved(path: Path) -> Generator[None]:
 
 
 def _end_of(made: RecoveryPlan) -> tuple[int, int]:
-    chosen = next(each for each in made.survivors if made.goes_on(each))
-    return chosen.last_term, chosen.last
+    chosen = next(each for each in made.surviving_stores if made.is_chosen(each))
+    return chosen.last_term, chosen.last_index
 
 
 def _lines(made: RecoveryPlan) -> Iterator[str]:
@@ -132,33 +126,33 @@ def _lines(made: RecoveryPlan) -> Iterator[str]:
     rows: list[tuple[object, ...]] = [
         ("node", "last entry", "voter", "what becomes of it", "store")
     ]
-    for each in made.survivors:
+    for each in made.surviving_stores:
         # What cannot be opened cannot be emptied either.
-        fate = "goes on" if made.goes_on(each) else "emptied" if each.peer else "remove it"
-        end = f"{each.last} (term {each.last_term})" if each.store else "unknown"
+        fate = "goes on" if made.is_chosen(each) else "emptied" if each.peer else "remove it"
+        end = f"{each.last_index} (term {each.last_term})" if each.store else "unknown"
         voter = "yes" if each.voter else "no"
         rows.append((each.peer[:10] or "unknown", end, voter, fate, each.url))
     yield from table_lines(rows)
-    for each in made.survivors:
-        if each.trouble:
-            yield f"{each.url} does not count: {each.trouble}"
+    for each in made.surviving_stores:
+        if each.problem:
+            yield f"{each.url} does not count: {each.problem}"
         elif each.suspect:
-            cut = ", where it is cut" if made.goes_on(each) else ""
-            yield f"{each.url} is damaged behind entry {each.last}{cut}; what was there may have counted"
-        ahead = (each.last_term, each.last) > _end_of(made)
-        if ahead and not made.goes_on(each):
+            cut = ", where it is cut" if made.is_chosen(each) else ""
+            yield f"{each.url} is damaged behind entry {each.last_index}{cut}; what was there may have counted"
+        ahead = (each.last_term, each.last_index) > _end_of(made)
+        if ahead and not made.is_chosen(each):
             yield (
-                f"{each.url} holds entries up to {each.last} (term {each.last_term}), WHICH ARE GIVEN UP; "
+                f"{each.url} holds entries up to {each.last_index} (term {each.last_term}), WHICH ARE GIVEN UP; "
                 "`mosaik log backup --salvage` keeps what can be read of them"
             )
-        if each.older and not each.trouble:
-            yield f"{each.url} is older than what its node wrote last: {each.older}"
-        if each.unmarked and not each.trouble:
+        if each.stale and not each.problem:
+            yield f"{each.url} is older than what its node wrote last: {each.stale}"
+        if each.no_watermark and not each.problem:
             yield f"{each.url} may be of an earlier time than its node knows: nothing here tells"
-    if made.lost:
-        yield f"lost voters: {', '.join(made.lost)}"
-    if made.heirs:
-        yield f"lost or damaged learners, which these may have made voters: {', '.join(made.heirs)}"
+    if made.lost_voters:
+        yield f"lost voters: {', '.join(made.lost_voters)}"
+    if made.possibly_promoted_learners:
+        yield f"lost or damaged learners, which these may have made voters: {', '.join(made.possibly_promoted_learners)}"
     yield (
         "Nothing that was acknowledged is lost: every majority had a voter that is left. That is so unless "
         "a store is an old copy, or one of these nodes had been removed and did not hear of it, as happens "
@@ -178,7 +172,7 @@ def repair(urls: tuple[str, ...], as_json: bool) -> None:
     """
     _require_urls(urls)
     with counting("reading the stores", None) as count:
-        made = mend_each_other(urls, count)
+        made = repair_stores(urls, count)
     if not made:
         raise ConfigError("none of these stores holds a log")
     if as_json:
@@ -186,16 +180,22 @@ def repair(urls: tuple[str, ...], as_json: bool) -> None:
     else:
         for each in made:
             name = f"{each.url}: group {short(each.group)}"
-            back = f"damaged entries that were put back: {each.entries:,}"
-            click.echo(f"{name}: {back if each.entries or each.left else 'nothing was damaged'}")
-            for finding in each.left:
+            back = f"damaged entries that were put back: {each.repaired:,}"
+            click.echo(
+                f"{name}: {back if each.repaired or each.remaining else 'nothing was damaged'}"
+            )
+            for finding in each.remaining:
                 click.echo(f"{name}: {finding}")
-    if any(each.left for each in made):
+    if any(each.remaining for each in made):
         click.get_current_context().exit(1)
 
 
-def _as_json(one: Mended) -> dict[str, object]:
-    return {**one._asdict(), "group": one.group.hex(), "left": msgspec.to_builtins(one.left)}
+def _as_json(one: RepairResult) -> dict[str, object]:
+    return {
+        **one._asdict(),
+        "group": one.group.hex(),
+        "remaining": msgspec.to_builtins(one.remaining),
+    }
 
 
 @recover.command()
@@ -211,7 +211,7 @@ def apply(file: Path, url: str, yes: bool, as_json: bool) -> None:
     """
     made = plan_from_bytes(file.read_bytes())
     shown = StorageURL.parse(url).text()
-    goes_on = made.goes_on(find_survivor(made, url))
+    goes_on = made.is_chosen(identify_store(made, url))
     if not yes:
         confirm(list(_consequences(made, goes_on)), "recover")
     with counting("reading the log", None) as count:

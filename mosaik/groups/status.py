@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Literal
 import msgspec
 
 import mosaik
-from mosaik.admin.backup import BackupHead, cut_head, stream_backup
-from mosaik.admin.copy import LogHead, read_head
+from mosaik.admin.backup import BackupHeader, stream_backup, truncate_header
+from mosaik.admin.copy import LogHeader, read_header
 from mosaik.errors import StorageUnavailable
 from mosaik.primitives.hard_state import LogId
 
@@ -218,16 +218,16 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
     committed = view.last if lost else max(view.applicable, running.replica.applier.applied)
     log, identity = opened.storage, opened.identity
 
-    def read() -> LogHead:
-        whole = read_head(identity, log)
+    def read() -> LogHeader:
+        whole = read_header(identity, log)
         if committed >= whole.tail.index:
             return whole
         entry = log.get(committed)
         if entry is None:
-            return cut_head(whole, whole.last_pruned)
-        return cut_head(whole, LogId(entry.term, entry.index, entry.checksum))
+            return truncate_header(whole, whole.last_pruned)
+        return truncate_header(whole, LogId(entry.term, entry.index, entry.checksum))
 
-    head = BackupHead(
+    head = BackupHeader(
         made_ms=time.time_ns() // 1_000_000,
         version=mosaik.__version__,
         url=opened.describe().url,

@@ -14,9 +14,9 @@ from mosaik.cli import main
 from mosaik.primitives.entry import HEADER_SIZE, split_sealed
 from mosaik.storage import open_storage
 from mosaik.storage.store.format.segments import HEAD_SIZE
+from tests.admin.test_copy_and_backup import bootstrapped
 from tests.storage.stores import place_of, require, url_of
 from tests.storage.support import PEER
-from tests.storage.test_transfer import bootstrapped
 
 __all__ = ["damage", "lose_last_row", "lose_log", "made", "said"]
 

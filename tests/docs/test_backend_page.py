@@ -10,7 +10,7 @@ import pytest
 
 from mosaik.storage import Batch, Capability, Change, Description, Engine, EnginePlugin, Storage
 from tests.docs.backend_page import PAGE, commands, files
-from tests.storage.foreign import PACKAGE, ROOT
+from tests.storage.backends.example_plugin import PACKAGE, ROOT
 
 FILES = files()
 

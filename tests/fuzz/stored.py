@@ -14,7 +14,7 @@ from zlib import crc32
 from blake3 import blake3
 
 from mosaik.admin import backup
-from mosaik.admin.copy import LogHead
+from mosaik.admin.copy import LogHeader
 from mosaik.admin.force_new import plan as recovery
 from mosaik.cli.log.payload import shown
 from mosaik.config import Config
@@ -211,7 +211,7 @@ def restore_mended(data: bytes) -> None:
             body = mended(body)
             count += len(split_sealed(body))
         elif kind == backup._END:
-            body = backup._ends.encode(backup.BackupEnd(count, blake3(made).digest()))
+            body = backup._ends.encode(backup.BackupTrailer(count, blake3(made).digest()))
         made += backup._frame(kind, body)
         at += 9 + length
     restore(made)
@@ -221,7 +221,7 @@ def backups() -> Iterator[bytes]:
     first = seal(EntryKind.BOOTSTRAPPED, 1, 1, 1000, b"", 0)
     second = seal(EntryKind.COMMAND, 2, 1, 1000, b"\x01", first.checksum)
     head = backup._frame(backup._HEAD, next(encodings(backup._heads)))
-    log = LogHead(
+    log = LogHeader(
         identity=LogIdentity(group=bytes(32), peer=bytes(32), key=bytes(32)),
         hard_state=HardState(term=1),
         last_pruned=LogId(),
@@ -230,7 +230,7 @@ def backups() -> Iterator[bytes]:
     made = backup._FILE_HEAD.pack(backup._MAGIC, backup.BACKUP_FORMAT) + head
     made += backup._frame(backup._LOG, backup._logs.encode(log))
     made += backup._frame(backup._ENTRIES, join_sealed([first, second]))
-    end = backup.BackupEnd(2, blake3(made).digest())
+    end = backup.BackupTrailer(2, blake3(made).digest())
     made += backup._frame(backup._END, backup._ends.encode(end))
     backup.check_backup(FILE.holding(made))
     yield made
@@ -285,9 +285,9 @@ PLAN: Final = recovery.RecoveryPlan(
     store="44",
     chosen="lmdb",
     new_store="22",
-    survivors=[],
-    lost=[],
-    heirs=[],
+    surviving_stores=[],
+    lost_voters=[],
+    possibly_promoted_learners=[],
     complete=True,
 )
 

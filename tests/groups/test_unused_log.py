@@ -22,8 +22,8 @@ from mosaik.tickets import Ticket
 from tests.groups.fakes import fast
 from tests.groups.test_bootstrap import AnyGroup, Nodes, nodes
 from tests.groups.test_config import KIND
+from tests.storage.backends.user.stores import DictStore
 from tests.storage.stores import require
-from tests.storage.user_stores import DictStore
 from tests.waiting import until
 
 __all__ = ["nodes"]

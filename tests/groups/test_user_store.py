@@ -20,7 +20,7 @@ from mosaik.groups import Group
 from mosaik.machines import Counter
 from mosaik.storage import InMemoryLogStore, SqliteLogStore
 from tests.groups.fakes import fast
-from tests.storage.user_stores import DictStore
+from tests.storage.backends.user.stores import DictStore
 
 KEY, OTHER_KEY = GroupKey.generate(), GroupKey.generate()
 

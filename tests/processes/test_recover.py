@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.admin.force_new.plan import apply_plan, make_plan
+from mosaik.admin.force_new.apply import apply_plan
+from mosaik.admin.force_new.plan import make_plan
 from mosaik.cli import main
 from mosaik.machines import Map
 from mosaik.storage import list_backends
@@ -48,7 +49,7 @@ async def test_one_of_three_goes_on_and_the_others_join_it(tmp_path: Path) -> No
 
     url = f"sqlite://{left.data_dir}/sqlite.db"
     plan = await asyncio.to_thread(make_plan, [url])
-    assert len(plan.lost) == 2
+    assert len(plan.lost_voters) == 2
     assert await asyncio.to_thread(apply_plan, plan, url)
 
     async with cluster:  # the disks of the others are new and empty

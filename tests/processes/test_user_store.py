@@ -9,7 +9,7 @@ from pathlib import Path
 from mosaik.errors import MosaikError
 from mosaik.machines import Counter
 from mosaik.testing import Cluster, ClusterNode, Recorder, assert_nothing_lost
-from tests.storage.foreign import ROOT
+from tests.storage.backends.example_plugin import ROOT
 
 #: Commands that are acknowledged before the nodes are killed, with more in flight.
 COMMANDS = 40

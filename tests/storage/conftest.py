@@ -12,7 +12,7 @@ from tests.storage.stores import require
 from tests.storage.support import PEER
 
 if TYPE_CHECKING:
-    from tests.storage.servers import ServerSubject
+    from tests.storage.backends.sql.servers import ServerSubject
 
 BACKENDS = ["memory", "sqlite", "lmdb", "rocksdb"]
 
@@ -69,7 +69,7 @@ def subject(request: pytest.FixtureRequest) -> Iterator[ServerSubject]:
     """Stores on a server, one for the whole session. Skips without one, unless it is required."""
     for driver in ("sqlalchemy", "psycopg", "pymysql"):
         pytest.importorskip(driver)
-    from tests.storage.servers import KINDS, ServerSubject, find_or_skip
+    from tests.storage.backends.sql.servers import KINDS, ServerSubject, find_or_skip
 
     kind = KINDS[request.param]
     made = ServerSubject(kind, *find_or_skip(kind))

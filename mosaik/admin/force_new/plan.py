@@ -25,38 +25,29 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import msgspec
 
-from mosaik.admin.backup import cut_head
-from mosaik.admin.copy import Report, good_head
+from mosaik.admin.copy import ProgressCallback, ignore_progress
 from mosaik.admin.force_new.survey import (
-    Found,
     Hex,
     ReplicaId,
-    Survivor,
+    SurveyedLog,
+    SurvivingStore,
     Text,
-    compared,
-    damage_of,
-    ids_of,
-    look_at,
-    trouble_of,
+    mark_stale,
+    replica_ids,
+    survey_store,
 )
-from mosaik.admin.offline import engine_of, opened_closed
-from mosaik.admin.restore import found_anew
-from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
-from mosaik.primitives.hard_state import LogId
+from mosaik.errors import ConfigError
 from mosaik.primitives.membership import Role, next_store_id
 from mosaik.primitives.position import Cursor
 from mosaik.storage.store.batch import STORE_ID_SIZE
-from mosaik.storage.store.store import EngineEnvironment
 
 __all__ = [
     "RecoveryPlan",
-    "Survivor",
-    "apply_plan",
-    "find_survivor",
+    "SurvivingStore",
     "make_plan",
     "plan_from_bytes",
     "plan_to_bytes",
@@ -65,10 +56,6 @@ __all__ = [
 _VERSION: Final = 2
 #: No sensible plan is longer, in bytes.
 MAX_PLAN: Final = 1024 * 1024
-
-
-def _quietly(_: int) -> None:
-    """Nobody watches the progress."""
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -96,12 +83,12 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     store: Hex
     chosen: Text
     new_store: Hex
-    survivors: Annotated[list[Survivor], msgspec.Meta(max_length=1000)]
-    lost: list[Text]
-    heirs: list[Text]
+    surviving_stores: Annotated[list[SurvivingStore], msgspec.Meta(max_length=1000)]
+    lost_voters: list[Text]
+    possibly_promoted_learners: list[Text]
     complete: bool
 
-    def goes_on(self, survivor: Survivor) -> bool:
+    def is_chosen(self, survivor: SurvivingStore) -> bool:
         """Whether this is the one whose log goes on."""
         return (survivor.peer, survivor.store) == (self.peer, self.store)
 
@@ -134,7 +121,7 @@ def plan_from_bytes(text: bytes) -> RecoveryPlan:
 def make_plan(
     urls: Sequence[str],
     choose: Callable[[list[bytes]], list[bytes]] = list,
-    report: Report = _quietly,
+    report: ProgressCallback = ignore_progress,
     *,
     restored: bool = False,
 ) -> RecoveryPlan:
@@ -150,35 +137,35 @@ def make_plan(
         ConfigError: nothing has to be recovered, or nothing can be; or the stores are not of one history.
         StorageLocked: a node runs on one of them. StorageUnavailable: one is not there, or may not be read.
     """
-    found = compared([look_at(url, choose, report) for url in urls])
+    found = mark_stale([survey_store(url, choose, report) for url in urls])
     _require_one_history(found)
     _require_no_way_back(found, restored=restored)
-    good = [each for each in found if not each.survivor.trouble]
+    good = [each for each in found if not each.survivor.problem]
     _require_nothing_to_mend(found, good)
     if not good:
         raise ConfigError(
             "none of these logs can go on: "
-            + "; ".join(f"{each.survivor.url}: {each.survivor.trouble}" for each in found)
+            + "; ".join(f"{each.survivor.url}: {each.survivor.problem}" for each in found)
             + ". `mosaik log verify` says more. With a backup, `mosaik log restore --new-cluster` begins "
             "anew; `mosaik log backup --salvage` makes one of what stands before the damage"
         )
-    best = max(good, key=lambda each: (each.survivor.last_term, each.survivor.last))
+    best = max(good, key=lambda each: (each.survivor.last_term, each.survivor.last_index))
     here = {each.survivor.id: each for each in good}
     counted = {
-        id_ for id_, each in here.items() if not (each.survivor.suspect or each.survivor.older)
+        id_ for id_, each in here.items() if not (each.survivor.suspect or each.survivor.stale)
     }
-    complete = not any(each.hidden or each.survivor.unmarked for each in good)
+    complete = not any(each.hidden or each.survivor.no_watermark for each in good)
     voters: set[ReplicaId] = set()
     lost: set[ReplicaId] = set()
     heirs: set[ReplicaId] = set()
     for configuration in best.configurations:
-        these = ids_of(configuration.voters)
+        these = replica_ids(configuration.voters)
         left = len(these & counted)
         # Whatever was acknowledged is on a majority, so on one of these if no more are missing than that.
         complete &= len(these) - left <= len(these) // 2
         voters |= these
         # With one voter more, half of these were a majority.
-        heirs |= ids_of(
+        heirs |= replica_ids(
             each.replica
             for each in configuration.members
             if each.role is Role.LEARNER and not each.observer
@@ -198,34 +185,35 @@ def make_plan(
         new_store=next_store_id(
             bytes.fromhex(best.survivor.store), os.urandom(STORE_ID_SIZE)
         ).hex(),
-        survivors=survivors,
-        lost=_named(lost),
-        heirs=_named(heirs),
+        surviving_stores=survivors,
+        lost_voters=_named(lost),
+        possibly_promoted_learners=_named(heirs),
         complete=complete and not heirs,
     )
 
 
-def _require_no_way_back(found: Sequence[Found], *, restored: bool) -> None:
+def _require_no_way_back(found: Sequence[SurveyedLog], *, restored: bool) -> None:
     """Refuses to give anything up while a majority is left, be its entries damaged here and there.
 
     Raises:
         ConfigError: the nodes need only be started.
     """
-    able = [each for each in found if each.mendable or not each.survivor.trouble]
+    able = [each for each in found if each.mendable or not each.survivor.problem]
     named = [each for each in able if each.configurations]
     if not named:
         return
     newest = max(
-        named, key=lambda each: (each.survivor.last_term, each.survivor.last, each.survivor.suspect)
+        named,
+        key=lambda each: (each.survivor.last_term, each.survivor.last_index, each.survivor.suspect),
     )
-    voters = ids_of(newest.configurations[-1].voters)
+    voters = replica_ids(newest.configurations[-1].voters)
     # A suspect end may be one that nobody else has. What is damaged before it was acknowledged.
     whole = {
         each.survivor.id: each.survivor
         for each in able
         if (each.mendable or not each.survivor.suspect)
-        and not each.survivor.older
-        and not (restored and each.survivor.unmarked)
+        and not each.survivor.stale
+        and not (restored and each.survivor.no_watermark)
     }
     left = [whole[each] for each in voters if each in whole]
     if len(left) <= len(voters) // 2:
@@ -236,7 +224,7 @@ def _require_no_way_back(found: Sequence[Found], *, restored: bool) -> None:
             ". They give each other back what is damaged, and so does `mosaik recover repair` while they are "
             "stopped; only if both fail, make the plan without these stores"
         )
-    if any(each.unmarked for each in left):
+    if any(each.no_watermark for each in left):
         further += (
             ". But if they say that their stores are of an earlier time, or lack what was acknowledged, the "
             "server was restored from a backup: stop them all again, and make the plan with --rolled-back"
@@ -249,7 +237,7 @@ def _require_no_way_back(found: Sequence[Found], *, restored: bool) -> None:
     )
 
 
-def _require_nothing_to_mend(found: Sequence[Found], good: Sequence[Found]) -> None:
+def _require_nothing_to_mend(found: Sequence[SurveyedLog], good: Sequence[SurveyedLog]) -> None:
     """Refuses to give up a log that others may make whole again; see `mosaik.admin.repair`.
 
     Raises:
@@ -270,7 +258,7 @@ def _named(replicas: set[ReplicaId]) -> list[str]:
     return sorted({f"{peer[:10]}/{store[:6]}" for peer, store, _ in replicas})
 
 
-def _require_one_history(found: Sequence[Found]) -> None:
+def _require_one_history(found: Sequence[SurveyedLog]) -> None:
     groups = {each.group for each in found if each.group}
     histories = {each.cluster_id for each in found if each.cluster_id}
     replicas = [(each.survivor.peer, each.survivor.store) for each in found if each.survivor.store]
@@ -283,148 +271,3 @@ def _require_one_history(found: Sequence[Found]) -> None:
         )
     if len({*replicas}) < len(replicas):
         raise ConfigError("two of these are one replica; name each store once, and no copies")
-
-
-# -- applying ---------------------------------------------------------------------------------------
-
-
-def find_survivor(plan: RecoveryPlan, url: str) -> Survivor:
-    """Which of the plan's stores lies at a URL, wherever it was when the plan was made.
-
-    Raises:
-        ConfigError: the plan does not speak of this store.
-        StorageMismatch: its node has another replica there by now.
-    """
-    with opened_closed(url) as environment:
-        return _identified(plan, engine_of(environment))[0]
-
-
-def apply_plan(plan: RecoveryPlan, url: str, report: Report = _quietly) -> bool:
-    """Does what the plan says to one store, whose node is stopped.
-
-    Args:
-        report: is called with the number of entries that were read since the last call.
-
-    Returns:
-        False if that was done before.
-
-    Raises:
-        ConfigError: the plan does not speak of this store.
-        StorageMismatch: the store is not what the plan saw.
-        CorruptEntry: it is to go on, and is damaged by now; nothing was done.
-    """
-    group = bytes.fromhex(plan.group)
-    with opened_closed(url) as environment:
-        engine = engine_of(environment)
-        survivor, done = _identified(plan, engine)
-        if done:
-            if plan.goes_on(survivor) or not _is_missed(engine, group):
-                return False
-            _ = engine.empty(group)
-            return True
-        if survivor.store:
-            _require_unchanged(engine, group, survivor)
-        if not plan.goes_on(survivor):
-            _ = engine.empty(group)
-            return True
-        # The plan may have read a copy, and the others are given up for this one.
-        look = engine.look(group)
-        if trouble := trouble_of(look) or damage_of(look, report):
-            raise CorruptEntry(0, f"{trouble}; make a new plan", url=engine.url)
-        _go_on(engine, group, bytes.fromhex(plan.new_store))
-    return True
-
-
-def _identified(plan: RecoveryPlan, engine: EngineEnvironment) -> tuple[Survivor, bool]:
-    """Which of the plan's stores this is, and whether what the plan says was done to it."""
-    group, peer = bytes.fromhex(plan.group), engine.record.peer.hex()
-    theirs = [each for each in plan.survivors if each.peer == peer]
-    if not theirs:
-        named = ", ".join(sorted({each.peer[:10] for each in plan.survivors if each.peer}))
-        raise ConfigError(
-            f"the plan does not speak of {engine.url}: that is a store of node {peer[:10]}, and it names "
-            f"those of {named}"
-        )
-    store, pristine = _replica(engine, group)
-    for each in theirs:
-        if each.store == store:
-            return each, False
-        if plan.goes_on(each) and store == plan.new_store:
-            return each, True
-    for each in theirs:
-        if not plan.goes_on(each) and pristine:
-            return each, True
-    raise StorageMismatch(
-        f"node {peer[:10]} has another replica there than the plan saw: a node ran on it since, or it was "
-        f"emptied. Make a new plan",
-        url=engine.url,
-    )
-
-
-def _replica(engine: EngineEnvironment, group: bytes) -> tuple[str | None, bool]:
-    """The store id of a group's log, and whether the log never held anything.
-
-    The id is None where there is no log, and empty where it cannot be read, as the plan has it then.
-    """
-    if group not in {held for held, _ in engine.survey()}:
-        return None, True
-    try:
-        hard = engine.look(group).log.hard_state
-    except CorruptEntry:
-        return "", False
-    return hard.store.hex(), not hard.cluster_id
-
-
-def _is_missed(engine: EngineEnvironment, group: bytes) -> bool:
-    """Whether a log was emptied and is still expected to hold something, since that was cut short."""
-    if group not in {held for held, _ in engine.survey()}:
-        return False
-    look = engine.look(group)
-    return bool(look.mark.index or look.lost)
-
-
-def _require_unchanged(engine: EngineEnvironment, group: bytes, survivor: Survivor) -> None:
-    log = engine.look(group).log
-    hard, tail = log.hard_state, log.tail
-    seen = (
-        hard.store.hex(),
-        hard.incarnation,
-        hard.term,
-        tail.term,
-        tail.index,
-        f"{tail.checksum:08x}",
-    )
-    planned = (
-        survivor.store,
-        survivor.incarnation,
-        survivor.term,
-        survivor.last_term,
-        survivor.last,
-        survivor.checksum,
-    )
-    if seen != planned:
-        raise StorageMismatch(
-            f"the log ends at {tail.index} of term {tail.term}, and the plan saw it end at {survivor.last} "
-            f"of term {survivor.last_term}, or it is another replica by now: a node ran on it since. Make "
-            "a new plan",
-            url=engine.url,
-        )
-
-
-def _go_on(engine: EngineEnvironment, group: bytes, store: bytes) -> None:
-    look = engine.look(group)
-    log = look.log
-    # What stood in a damaged end is named no more.
-    head = cut_head(good_head(log.identity, log), log.tail)
-    last: Any = log.get(head.tail.index)
-    alone = msgspec.structs.replace(
-        head.hard_state,
-        store=store,
-        incarnation=0,
-        voted_for=None,
-        attempt=None,
-    )
-    reborn = msgspec.structs.replace(head, hard_state=alone)
-    made, entry = found_anew(reborn, last.time_ms if last is not None else 0)
-    assert made.tail == LogId(entry.term, entry.index, entry.checksum)
-    engine.refound(group, made.hard_state, entry)

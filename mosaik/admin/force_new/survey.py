@@ -8,7 +8,7 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from mosaik.admin.copy import Report, counting_from, good_head
+from mosaik.admin.copy import ProgressCallback, index_reporter, intact_header
 from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.admin.restore import is_bootstrapped
 from mosaik.errors import ConfigError, CorruptEntry
@@ -20,16 +20,16 @@ from mosaik.storage.store.verify import find_damage_in_look
 from mosaik.storage.url import StorageURL
 
 __all__ = [
-    "Found",
+    "SurveyedLog",
     "Hex",
     "ReplicaId",
-    "Survivor",
+    "SurvivingStore",
     "Text",
-    "compared",
-    "damage_of",
-    "ids_of",
-    "look_at",
-    "trouble_of",
+    "mark_stale",
+    "find_corruption",
+    "replica_ids",
+    "survey_store",
+    "find_problem",
 ]
 
 Text = Annotated[str, msgspec.Meta(max_length=8192)]
@@ -38,7 +38,7 @@ Hex = Annotated[str, msgspec.Meta(max_length=128, pattern="^([0-9a-f][0-9a-f])*$
 ReplicaId = tuple[str, str, int]
 
 
-class Survivor(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class SurvivingStore(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A store that is left.
 
     Attributes:
@@ -59,20 +59,20 @@ class Survivor(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     incarnation: int = 0
     term: int = 0
     last_term: int = 0
-    last: int = 0
+    last_index: int = 0
     checksum: Hex = ""
     voter: bool = False
     suspect: int = 0
-    unmarked: bool = False
-    older: Text = ""
-    trouble: Text = ""
+    no_watermark: bool = False
+    stale: Text = ""
+    problem: Text = ""
 
     @property
     def id(self) -> ReplicaId:
         return self.peer, self.store, self.incarnation
 
 
-class Found(NamedTuple):
+class SurveyedLog(NamedTuple):
     """A store and its log, as they lie there.
 
     Attributes:
@@ -86,7 +86,7 @@ class Found(NamedTuple):
         floors: how far it saw others confirm what they held.
     """
 
-    survivor: Survivor
+    survivor: SurvivingStore
     group: bytes = b""
     cluster_id: bytes = b""
     configurations: Sequence[Configuration] = ()
@@ -96,7 +96,9 @@ class Found(NamedTuple):
     acked_positions: Sequence[tuple[Replica, Cursor]] = ()
 
 
-def look_at(url: str, choose: Callable[[list[bytes]], list[bytes]], report: Report) -> Found:
+def survey_store(
+    url: str, choose: Callable[[list[bytes]], list[bytes]], report: ProgressCallback
+) -> SurveyedLog:
     """A store and its log; see `mosaik.admin.force_new.plan.make_plan`."""
     shown = StorageURL.parse(url).text()
     try:
@@ -107,19 +109,23 @@ def look_at(url: str, choose: Callable[[list[bytes]], list[bytes]], report: Repo
                 raise ConfigError(f"{shown} holds {len(groups)} logs; say which --group is meant")
             return _read(shown, engine, groups[0], report)
     except CorruptEntry as error:
-        return Found(Survivor(url=shown, trouble=f"it cannot be opened: {error.reason}"))
+        return SurveyedLog(
+            SurvivingStore(url=shown, problem=f"it cannot be opened: {error.reason}")
+        )
 
 
-def _read(shown: str, engine: EngineEnvironment, group: bytes, report: Report) -> Found:
+def _read(
+    shown: str, engine: EngineEnvironment, group: bytes, report: ProgressCallback
+) -> SurveyedLog:
     configurations: Sequence[Configuration] = ()
     try:
         look = engine.look(group)
     except CorruptEntry as error:
         peer, trouble = engine.record.peer.hex(), f"damaged: {error.reason}"
-        return Found(Survivor(url=shown, peer=peer, trouble=trouble), group)
+        return SurveyedLog(SurvivingStore(url=shown, peer=peer, problem=trouble), group)
     hard, tail = look.log.hard_state, look.log.tail
-    damage = damage_of(look, report)
-    trouble = trouble_of(look)
+    damage = find_corruption(look, report)
+    trouble = find_problem(look)
     # A log that waits for a leader lies there still, and it may be the longest.
     mendable = bool(damage) and not (trouble or (look.lost and not look.awaited))
     if not trouble:
@@ -129,24 +135,24 @@ def _read(shown: str, engine: EngineEnvironment, group: bytes, report: Report) -
             configurations = [configuration_codec.decode(each.payload) for each in found if each]
             if len(configurations) < len(found):
                 trouble = "a configuration that its record names is missing"
-    survivor = Survivor(
+    survivor = SurvivingStore(
         url=shown,
         peer=bytes(look.log.identity.peer).hex(),
         store=hard.store.hex(),
         incarnation=hard.incarnation,
         term=hard.term,
         last_term=tail.term,
-        last=tail.index,
+        last_index=tail.index,
         checksum=f"{tail.checksum:08x}",
         suspect=look.log.suspect.end if look.log.suspect is not None else 0,
-        unmarked=engine.header is None,
-        trouble=trouble,
+        no_watermark=engine.header is None,
+        problem=trouble,
     )
     hidden = len(good_configs(look)) < len(hard.configs)
     reach = max(tail.cursor, look.mark.cursor)
     if look.awaited:
         reach = max(reach, Cursor(look.log.suspect_term, look.awaited))
-    return Found(
+    return SurveyedLog(
         survivor,
         group,
         hard.cluster_id,
@@ -164,41 +170,43 @@ def good_configs(look: Look) -> tuple[int, ...]:
     return tuple(i for i in look.log.hard_state.configs if suspect is None or i not in suspect)
 
 
-def damage_of(look: Look, report: Report) -> str:
+def find_corruption(look: Look, report: ProgressCallback) -> str:
     """What is damaged in a log, before its suspect end; empty when nothing is. Reads all of it."""
-    for damage in find_damage_in_look(look, counting_from(look.log.last_pruned.index, report)):
+    for damage in find_damage_in_look(look, index_reporter(look.log.last_pruned.index, report)):
         if not damage.suspect:
             return f"damaged: {damage}"
     return ""
 
 
-def trouble_of(look: Look) -> str:
+def find_problem(look: Look) -> str:
     """Why a log cannot go on, were it whole; empty when it can."""
     log, hard = look.log, look.log.hard_state
     if hard.quarantine:
         return "it is quarantined: an unfinished copy, or its disk was rolled back"
     if hard.abandon:
         return "its history was being dissolved into another"
-    return "" if is_bootstrapped(good_head(log.identity, log)) else "its history was never founded"
+    return (
+        "" if is_bootstrapped(intact_header(log.identity, log)) else "its history was never founded"
+    )
 
 
-def compared(found: Sequence[Found]) -> list[Found]:
+def mark_stale(found: Sequence[SurveyedLog]) -> list[SurveyedLog]:
     """The stores, each with what another one knows better of it."""
     seen = [(each.survivor, floor) for each in found for floor in each.acked_positions]
 
-    def older(one: Survivor) -> str:
-        here = Cursor(one.term, max(one.last, one.suspect))
+    def older(one: SurvivingStore) -> str:
+        here = Cursor(one.term, max(one.last_index, one.suspect))
         for other, (replica, floor) in seen:
-            if ids_of([replica]) == {one.id} and here.is_behind(floor):
+            if replica_ids([replica]) == {one.id} and here.is_behind(floor):
                 return f"{other.url} saw it at {floor}, and it is at {here}"
         return ""
 
     return [
-        each._replace(survivor=msgspec.structs.replace(each.survivor, older=older(each.survivor)))
+        each._replace(survivor=msgspec.structs.replace(each.survivor, stale=older(each.survivor)))
         for each in found
     ]
 
 
-def ids_of(replicas: Iterable[Replica]) -> set[ReplicaId]:
+def replica_ids(replicas: Iterable[Replica]) -> set[ReplicaId]:
     """Replicas as a plan names them."""
     return {(each.peer.hex(), each.store.hex(), each.incarnation) for each in replicas}

@@ -12,8 +12,14 @@ from typing import Any, TypeVar, cast
 import click
 
 import mosaik
-from mosaik.admin.backup import BackupHead, backup_path, cut_head, stream_backup, write_backup
-from mosaik.admin.copy import LogHead, good_head, read_head, require_finished
+from mosaik.admin.backup import (
+    BackupHeader,
+    backup_path,
+    stream_backup,
+    truncate_header,
+    write_backup,
+)
+from mosaik.admin.copy import LogHeader, intact_header, read_header, require_finished
 from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.cli.options import counted, data_dir_option, human_size, json_option
 from mosaik.cli.output import Count, counting
@@ -51,7 +57,8 @@ def backup(url: str, file: Path, data_dir: Path | None, cut: bool, as_json: bool
             _before_damage(engine_of(environment))
             if cut
             else [
-                (read_head(each, log := environment.log(each)), log) for each in environment.logs()
+                (read_header(each, log := environment.log(each)), log)
+                for each in environment.logs()
             ]
         )
         if not logs:
@@ -67,16 +74,16 @@ def backup(url: str, file: Path, data_dir: Path | None, cut: bool, as_json: bool
         click.echo(f"{path}: {total:,} entries in {counted(len(logs), 'log')}, {human_size(size)}")
 
 
-def _before_damage(engine: EngineEnvironment) -> list[tuple[LogHead, GroupLog[Any]]]:
+def _before_damage(engine: EngineEnvironment) -> list[tuple[LogHeader, GroupLog[Any]]]:
     """The logs, each up to where it is damaged; says what that is.
 
     Raises:
         CorruptEntry: a log has lost more than entries, or has nothing before its damage.
     """
-    logs: list[tuple[LogHead, GroupLog[Any]]] = []
+    logs: list[tuple[LogHeader, GroupLog[Any]]] = []
     for group, _ in engine.survey():
         look = engine.look(group)
-        head, url = good_head(look.log.identity, look.log), engine.describe().url
+        head, url = intact_header(look.log.identity, look.log), engine.describe().url
         findings = list(find_damage_in_look(look))
         if look.trouble is not None or (look.lost and not look.awaited):
             # Its last entries may be ones that were truncated, and others acknowledged in their place.
@@ -91,7 +98,7 @@ def _before_damage(engine: EngineEnvironment) -> list[tuple[LogHead, GroupLog[An
                 else head.last_pruned
             )
         # The log may end before what its record names, too.
-        head = cut_head(head, end)
+        head = truncate_header(head, end)
         for each in findings:
             click.echo(f"group {short(group)}: {each}", err=True)
         if damaged:
@@ -104,11 +111,11 @@ def _before_damage(engine: EngineEnvironment) -> list[tuple[LogHead, GroupLog[An
 
 async def _write(
     environment: Store,
-    logs: list[tuple[LogHead, GroupLog[Any]]],
+    logs: list[tuple[LogHeader, GroupLog[Any]]],
     path: Path,
     count: Count,
 ) -> int:
-    head = BackupHead(
+    head = BackupHeader(
         made_ms=time.time_ns() // 1_000_000,
         version=mosaik.__version__,
         url=environment.describe().url,

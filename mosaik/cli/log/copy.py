@@ -9,14 +9,14 @@ from pathlib import Path
 import click
 
 from mosaik.admin.copy import (
-    LogHead,
+    LogHeader,
+    activate_logs,
     begin_log,
     copy_log,
-    finish_logs,
-    read_head,
+    read_header,
+    require_empty,
     require_equal,
     require_finished,
-    require_new,
 )
 from mosaik.admin.offline import engine_of, opened_closed, require_its_user
 from mosaik.cli.options import counted, data_dir_option, json_option, require_durable, unfinished
@@ -56,7 +56,7 @@ def copy(source: str, target: str, data_dir: Path | None, as_json: bool) -> None
         ):
             for head in heads:
                 require_equal(old, new, head.identity, count)
-            finish_logs(new, heads)
+            activate_logs(new, heads)
         from_ = old.describe().url
     if as_json:
         groups = {head.identity.group.hex(): head.count for head in heads}
@@ -76,9 +76,9 @@ def _is_noted_elsewhere(environment: Store) -> bool:
         return False  # a backend of another kind keeps its own notes
 
 
-def _heads(environment: Store) -> list[LogHead]:
+def _heads(environment: Store) -> list[LogHeader]:
     """The heads of all logs: what cannot be copied is found before anything is made."""
-    heads = [read_head(each, environment.log(each)) for each in environment.logs()]
+    heads = [read_header(each, environment.log(each)) for each in environment.logs()]
     if not heads:
         raise ConfigError(
             f"{environment.describe().url} holds no logs, so there is nothing to copy"
@@ -87,13 +87,13 @@ def _heads(environment: Store) -> list[LogHead]:
     return heads
 
 
-def _owner(heads: list[LogHead]) -> bytes:
+def _owner(heads: list[LogHeader]) -> bytes:
     return heads[0].identity.peer
 
 
 def _fill(
     old: Store,
-    heads: list[LogHead],
+    heads: list[LogHeader],
     target: str,
     data_dir: Path | None,
     total: int,
@@ -105,7 +105,7 @@ def _fill(
         if new.key == old.key:
             raise ConfigError(f"{url} is the store that is to be copied; name another place")
         require_durable(new)
-        require_new(new)
+        require_empty(new)
         with unfinished(url), counting("copying", total) as count:
             for head in heads:  # all at first: a node that finds none of a group would make its own
                 begin_log(new, head)

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import click
 
-from mosaik.admin.backup import Contents, check_backup
-from mosaik.admin.copy import LogHead, begin_log, counting_from, finish_logs, require_new
+from mosaik.admin.backup import BackupContents, check_backup
+from mosaik.admin.copy import LogHeader, activate_logs, begin_log, index_reporter, require_empty
 from mosaik.admin.offline import require_its_user
-from mosaik.admin.restore import found_anew, reborn, restore_log
+from mosaik.admin.restore import as_new_replica, force_new_cluster, restore_log
 from mosaik.cli.options import (
     chosen,
     confirm,
@@ -95,7 +95,7 @@ def restore(
         closing(open_storage(url, peer=peer, data_dir=data_dir)) as environment,
     ):
         _verify(environment, made)
-        finish_logs(environment, made)
+        activate_logs(environment, made)
         if data_dir is not None:
             for head in made:
                 check = StoreCheck(data_dir.absolute(), head.identity)
@@ -108,7 +108,7 @@ def restore(
 
 
 def _founded_anew(
-    contents: Contents, wanted: Sequence[str], *, new_cluster: bool
+    contents: BackupContents, wanted: Sequence[str], *, new_cluster: bool
 ) -> Sequence[bytes]:
     """The groups that are to get a new history.
 
@@ -130,7 +130,9 @@ def _founded_anew(
             f"let in by their leaders"
         )
     for group in groups:
-        found_anew(heads[group], 0)  # what is wrong with that is said before anything is made
+        force_new_cluster(
+            heads[group], 0
+        )  # what is wrong with that is said before anything is made
     return groups
 
 
@@ -143,18 +145,18 @@ def _peer(data_dir: Path, allow_group_access: bool) -> bytes:
 def _fill(
     environment: Store,
     file: Path,
-    contents: Contents,
+    contents: BackupContents,
     peer: bytes,
     anew: Sequence[bytes],
     data_dir: Path | None,
-) -> list[LogHead]:
+) -> list[LogHeader]:
     """Makes the logs, which stay quarantined."""
     require_durable(environment)
-    require_new(environment)
+    require_empty(environment)
     total = sum(head.count for head in contents.logs)
     with unfinished(environment.describe().url), counting("restoring", total) as count:
         for head in contents.logs:  # all at first: a node that finds none of a group makes its own
-            begin_log(environment, reborn(head, peer))
+            begin_log(environment, as_new_replica(head, peer))
         return [
             restore_log(
                 environment,
@@ -169,7 +171,7 @@ def _fill(
         ]
 
 
-def _recorded_store(data_dir: Path | None, head: LogHead) -> bytes:
+def _recorded_store(data_dir: Path | None, head: LogHeader) -> bytes:
     """The store id that the node expects for this log, which may be newer than the backup's; or empty."""
     with suppress(UnexpectedStore):  # a corrupt entry is replaced after the restore
         if data_dir is not None and (entry := Manifest(data_dir).get(head.identity)) is not None:
@@ -177,15 +179,15 @@ def _recorded_store(data_dir: Path | None, head: LogHead) -> bytes:
     return b""
 
 
-def _verify(environment: Store, made: list[LogHead]) -> None:
+def _verify(environment: Store, made: list[LogHeader]) -> None:
     """Reads what was made, as the next opening finds it."""
     with counting("reading it back", sum(head.count for head in made)) as count:
         for head in made:
             log = environment.log(head.identity)
-            environment.verify(log, counting_from(log.last_pruned.index, count))
+            environment.verify(log, index_reporter(log.last_pruned.index, count))
 
 
-def _lines(made: list[LogHead]) -> Iterator[str]:
+def _lines(made: list[LogHeader]) -> Iterator[str]:
     for head in made:
         store = head.hard_state.store.hex()
         yield f"group {short(head.identity.group)}: {head.count:,} entries, store id {store}"
@@ -193,7 +195,7 @@ def _lines(made: list[LogHead]) -> Iterator[str]:
             yield "  its group was never founded, so it held nothing that was acknowledged"
 
 
-def _summary(url: str, peer: bytes, made: list[LogHead]) -> dict[str, object]:
+def _summary(url: str, peer: bytes, made: list[LogHeader]) -> dict[str, object]:
     logs = [
         {
             "group": head.identity.group.hex(),

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 import msgspec
 
-from mosaik.admin.copy import counting_from
+from mosaik.admin.copy import index_reporter
 from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.cli.options import QUARANTINED, data_dir_option, json_option
 from mosaik.cli.output import counting
@@ -83,7 +83,7 @@ def _verified(environment: EngineEnvironment, group: bytes) -> LogFindings:
     start = look.log.last_pruned.index
     total = max(look.log.tail.index, look.mark.index) - start
     with counting(f"verifying {short(group)}", total) as count:
-        findings = tuple(find_damage_in_look(look, counting_from(start, count)))
+        findings = tuple(find_damage_in_look(look, index_reporter(start, count)))
     if look.log.hard_state.quarantine:
         findings = (Finding(0, 0, QUARANTINED), *findings)
     return LogFindings(group.hex(), total, findings)

@@ -294,7 +294,7 @@ class RunningGroup:
         return self.opened.store if self.opened is not None else None
 
     async def _until_broken(self, opened: OpenedLog) -> StorageError | None:
-        if not opened.is_elsewhere:
+        if not opened.is_remote:
             return await self._broken
         looking = self._loop.create_task(self._look_after(opened))
         try:

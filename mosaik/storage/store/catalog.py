@@ -205,7 +205,7 @@ class Records:
                 return group if empty and is_unused(self.get(group)) else None
         return None
 
-    def require_new(self, identity: LogIdentity) -> None:
+    def require_empty(self, identity: LogIdentity) -> None:
         """Refuses to make a log that must not stand beside those that are there.
 
         Raises:

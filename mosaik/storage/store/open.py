@@ -33,7 +33,7 @@ from mosaik.errors import (
     StorageLocked,
     StorageUnavailable,
 )
-from mosaik.storage.backends.sql.rollback import claim_elsewhere
+from mosaik.storage.backends.sql.rollback import claim_remote_store
 from mosaik.storage.contract import Store, SyncMode
 from mosaik.storage.engine import Engine, Fenced, SavesCopy
 from mosaik.storage.plugin import EnginePlugin, Layout, Location, Probe, Schema
@@ -403,7 +403,7 @@ def engine_environment(
         engine.settle()
         watermark: Watermark | None
         if notes is not None and isinstance(engine, Fenced):
-            record, watermark = claim_elsewhere(engine, engine, peer, url, notes)
+            record, watermark = claim_remote_store(engine, engine, peer, url, notes)
         else:
             path = beside.watermark if beside is not None else None
             record, watermark = claim(engine, peer, url, engine.describe().sync, path)

@@ -107,7 +107,7 @@ class HeldEngine:
         return self._engine is None
 
     @property
-    def is_elsewhere(self) -> bool:
+    def is_remote(self) -> bool:
         """Whether it may be lost without notice, so that it has to be looked after; see `check`."""
         return isinstance(self._engine, Fenced)
 
@@ -666,7 +666,7 @@ class EngineEnvironment(HeldEngine):
 
     def _make(self, engine: Engine, identity: LogIdentity) -> LogRecord:
         """Makes a log; returns its record."""
-        self._records.require_new(identity)
+        self._records.require_empty(identity)
         record = fresh_record(identity, self._record.store)
         meta = log_record.encode(record)
         # Rows without a record are what a move that was cut short has left.

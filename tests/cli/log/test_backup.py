@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.admin.copy import read_head
+from mosaik.admin.copy import read_header
 from mosaik.cli import main
 from mosaik.errors import StorageFull
 from mosaik.primitives.hard_state import HardState, WriteBatch
@@ -20,10 +20,10 @@ from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.storage import open_existing, open_storage
 from mosaik.storage.store.store import EngineEnvironment
 from mosaik.transport.identity import Identity
+from tests.admin.test_copy_and_backup import HISTORY, IDENTITY, ME
 from tests.cli.stores import damage, lose_last_row, lose_log, made, said
 from tests.storage.stores import url_of
 from tests.storage.support import PEER, entries, identity
-from tests.storage.test_transfer import HISTORY, IDENTITY, ME
 
 Capsys = pytest.CaptureFixture[str]
 
@@ -126,7 +126,7 @@ def test_a_new_history_is_that_of_the_group_that_is_named(
     url, file, target = made("sqlite", tmp_path), tmp_path / "the.backup", url_of("lmdb", tmp_path)
     other = identity("other")
     with closing(open_storage(url, peer=PEER)) as environment:
-        whole = read_head(IDENTITY, environment.log(IDENTITY))
+        whole = read_header(IDENTITY, environment.log(IDENTITY))
         second = environment.log(other)
         run = environment.log(IDENTITY).get_range(1, 9999)
         second.write(

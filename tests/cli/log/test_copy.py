@@ -14,17 +14,17 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from mosaik.admin.copy import LogHead, copy_log, read_head
+from mosaik.admin.copy import LogHeader, copy_log, read_header
 from mosaik.cli import main
 from mosaik.storage import GroupLog, Store, open_existing, open_storage
+from tests.admin.test_copy_and_backup import IDENTITY, bootstrapped
 from tests.cli.stores import damage, lose_last_row, lose_log, made, said
-from tests.storage import foreign
+from tests.storage.backends import example_plugin
 from tests.storage.stores import url_of
 from tests.storage.support import OTHER, PEER, entries, identity
-from tests.storage.test_transfer import IDENTITY, bootstrapped
 
 if TYPE_CHECKING:
-    from tests.storage.servers import ServerSubject
+    from tests.storage.backends.sql.servers import ServerSubject
 
 Capsys = pytest.CaptureFixture[str]
 SERVERS = ["postgres", "mariadb"]
@@ -35,7 +35,7 @@ Where = Callable[[str, Path], str]
 @pytest.fixture(scope="module")
 def file_plugin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     site = tmp_path_factory.mktemp("site")
-    foreign.install(site)
+    example_plugin.install(site)
     with pytest.MonkeyPatch.context() as patch:
         # pytest leaves this one's parameter untyped.
         patch.syspath_prepend(str(site))  # pyright: ignore[reportUnknownMemberType]
@@ -56,7 +56,7 @@ def where() -> Iterator[Where]:
             variable = f"MOSAIK_TEST_{backend.upper()}_URL"
             if not (named := os.environ.get(variable)):
                 pytest.skip(f"{variable} is not set")
-            from tests.storage.servers import KINDS, ServerSubject
+            from tests.storage.backends.sql.servers import KINDS, ServerSubject
 
             subjects[backend] = ServerSubject(KINDS[backend], named)
         return subjects[backend].url(directory)
@@ -66,10 +66,10 @@ def where() -> Iterator[Where]:
         each.close()
 
 
-def content(url: str) -> tuple[LogHead, list[bytes]]:
+def content(url: str) -> tuple[LogHeader, list[bytes]]:
     with closing(open_existing(url)) as environment:
         log: GroupLog[Any] = environment.log(IDENTITY)
-        return read_head(IDENTITY, log), [each.sealed for each in log.get_range(0, 9999)]
+        return read_header(IDENTITY, log), [each.sealed for each in log.get_range(0, 9999)]
 
 
 @pytest.mark.slow_variants
@@ -233,7 +233,7 @@ def test_a_copy_that_differs_is_found(
 ) -> None:
     source, target = made("sqlite", tmp_path), url_of("lmdb", tmp_path)
 
-    def shortened(old: Store, new: Store, *rest: Any) -> LogHead:
+    def shortened(old: Store, new: Store, *rest: Any) -> LogHeader:
         head = copy_log(old, new, *rest)
         new.log(IDENTITY).truncate(1000)
         return head

@@ -12,10 +12,10 @@ from mosaik.cli.output import field_lines, printable
 from mosaik.storage import open_storage
 from mosaik.storage.registry import storage_size
 from mosaik.storage.store.open import StoreLock
+from tests.admin.test_copy_and_backup import HISTORY, IDENTITY, ME
 from tests.cli.stores import lose_last_row, made, said
 from tests.storage.stores import place_of
 from tests.storage.support import PEER, identity
-from tests.storage.test_transfer import HISTORY, IDENTITY, ME
 
 Capsys = pytest.CaptureFixture[str]
 

@@ -14,14 +14,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik.admin.copy import begin_log, read_head
+from mosaik.admin.copy import begin_log, read_header
 from mosaik.cli import main
 from mosaik.cli.log.payload import decoded, shown
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.storage import open_storage
+from tests.admin.test_copy_and_backup import IDENTITY
 from tests.cli.stores import damage, lose_log, made, said
 from tests.storage.support import PEER, entries, identity
-from tests.storage.test_transfer import IDENTITY
 
 Capsys = pytest.CaptureFixture[str]
 
@@ -213,7 +213,7 @@ def test_an_unfinished_copy_is_not_called_good(tmp_path: Path, capsys: Capsys) -
         closing(open_storage(target, peer=PEER)) as new,
     ):
         log = old.log(IDENTITY)
-        head = read_head(IDENTITY, log)
+        head = read_header(IDENTITY, log)
         copy = begin_log(new, head)
         copy.append(log.get_range(1, 500))
     for command in ("verify", "inspect"):

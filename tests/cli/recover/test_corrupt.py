@@ -8,7 +8,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from mosaik.admin.force_new.plan import apply_plan, make_plan
+from mosaik.admin.force_new.apply import apply_plan
+from mosaik.admin.force_new.plan import make_plan
 from mosaik.cli import main
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.log.open import recover
@@ -90,7 +91,7 @@ def test_a_damaged_learner_may_have_gone_on_with_the_lost_voter(
     plan = make_plan(urls)
     assert plan.chosen == urls[0]
     assert not plan.complete
-    assert len(plan.heirs) == 1
+    assert len(plan.possibly_promoted_learners) == 1
 
 
 def test_a_log_that_others_can_mend_is_not_given_up_for_a_shorter_one(tmp_path: Path) -> None:

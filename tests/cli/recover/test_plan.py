@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 
-from mosaik.admin.force_new import plan as recovery
-from mosaik.admin.force_new import survey
-from mosaik.admin.force_new.plan import apply_plan, make_plan, plan_from_bytes, plan_to_bytes
+from mosaik.admin.force_new import apply, survey
+from mosaik.admin.force_new.apply import apply_plan
+from mosaik.admin.force_new.plan import make_plan, plan_from_bytes, plan_to_bytes
 from mosaik.admin.offline import opened_closed
 from mosaik.cli import main
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
@@ -63,7 +63,7 @@ def test_the_newest_end_goes_on_and_what_may_be_lost_is_said(
     assert "lost voters: 0303030303/030303, 0404040404/040404, 0505050505/050505" in out
     plan = plan_from_bytes(output.read_bytes())
     assert plan.chosen == urls[1], "a higher term beats a longer log"
-    assert [each.voter for each in plan.survivors] == [True, True]
+    assert [each.voter for each in plan.surviving_stores] == [True, True]
     assert not plan.complete
     status = main(["recover", "plan", *urls, "-o", str(output)])
     assert status == 1, "nothing is written over"
@@ -78,7 +78,7 @@ def test_half_of_the_voters_hold_everything(tmp_path: Path, voters: tuple[int, .
         [survivor(tmp_path, number, voters=voters, learner=observer) for number in left]
     )
     assert plan.complete
-    assert len(plan.lost) == len(voters) - len(left)
+    assert len(plan.lost_voters) == len(voters) - len(left)
 
 
 @pytest.fixture
@@ -114,11 +114,14 @@ def test_half_of_the_voters_may_have_gone_on_with_a_learner(
     assert committed == [b"acknowledged"]
     plan = make_plan([left])
     assert not plan.complete
-    assert len(plan.heirs) == 1
+    assert len(plan.possibly_promoted_learners) == 1
     assert main(["recover", "plan", left, "-o", str(tmp_path / "plan.json")]) == 0
     out = capsys.readouterr().out
     assert "COMMANDS MAY BE LOST" in out
-    assert f"lost or damaged learners, which these may have made voters: {plan.heirs[0]}" in out
+    assert (
+        f"lost or damaged learners, which these may have made voters: {plan.possibly_promoted_learners[0]}"
+        in out
+    )
     with pytest.raises(ConfigError, match="2 of 3 voters are left"):
         make_plan([left, learner])
 
@@ -143,7 +146,7 @@ def test_one_that_cannot_answer_for_itself_is_not_chosen_and_does_not_count(
     urls = [survivor(tmp_path, 1, count=50), survivor(tmp_path, 2, **changes)]
     plan = make_plan(urls)
     assert plan.chosen == urls[0]
-    assert trouble in plan.survivors[1].trouble
+    assert trouble in plan.surviving_stores[1].problem
     with pytest.raises(ConfigError, match=f"none of these logs can go on.*{trouble}"):
         make_plan(urls[1:])
 
@@ -157,8 +160,8 @@ def test_a_log_with_rot_inside_is_not_chosen_over_a_good_one(
     file = str(tmp_path / "plan.json")
     planned = said(capsys, "recover", "plan", *urls, "-o", file)
     assert planned["chosen"] == urls[1]
-    assert "entry 5: its checksum" in planned["survivors"][0]["trouble"]
-    assert len(planned["lost"]) == 4, "what is damaged does not count"
+    assert "entry 5: its checksum" in planned["surviving_stores"][0]["problem"]
+    assert len(planned["lost_voters"]) == 4, "what is damaged does not count"
     for url in urls:
         assert main(["recover", "apply", file, url, "--yes"]) == 0
     assert contents(urls[1], 2)[1][:-1] == before
@@ -245,8 +248,8 @@ def test_a_plan_that_cannot_be_written_leaves_no_file(
 
 def test_a_learner_s_log_may_go_on(tmp_path: Path) -> None:
     plan = make_plan([survivor(tmp_path, 9)])
-    assert not plan.survivors[0].voter
-    assert len(plan.lost) == 3
+    assert not plan.surviving_stores[0].voter
+    assert len(plan.lost_voters) == 3
 
 
 def test_stores_that_do_not_belong_together_are_refused(tmp_path: Path) -> None:
@@ -365,7 +368,7 @@ def test_the_planted_bug_that_does_not_compare_would_lose_a_command(tmp_path: Pa
         apply_plan(plan, urls[1])
     assert len(contents(urls[1], 2)[1]) == 60
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(recovery, "_require_unchanged", unchecked)
+        patch.setattr(apply, "_require_unchanged", unchecked)
         assert apply_plan(plan, urls[1])
     assert contents(urls[1], 2)[1] == []
 
@@ -404,7 +407,7 @@ def lie_elsewhere(monkeypatch: pytest.MonkeyPatch, held: Mapping[str, str]) -> N
     def elsewhere(url: str) -> AbstractContextManager[Store]:
         return opened_closed(held[url])
 
-    for module in (recovery, survey):
+    for module in (apply, survey):
         monkeypatch.setattr(module, "opened_closed", elsewhere)
 
 

@@ -46,8 +46,8 @@ def test_what_none_of_them_has_is_named(tmp_path: Path, capsys: pytest.CaptureFi
     damage(tmp_path / "2.db", 8, 1500)
     assert main(["recover", "repair", short, long, "--json"]) == 1
     made = json.loads(capsys.readouterr().out)
-    assert [each["entries"] for each in made] == [0, 1]
-    assert [finding["first"] for finding in made[1]["left"]] == [1500]
+    assert [each["repaired"] for each in made] == [0, 1]
+    assert [finding["first"] for finding in made[1]["remaining"]] == [1500]
     assert make_plan([short]).chosen == short, "as the refused plan says"
 
 

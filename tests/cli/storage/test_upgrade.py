@@ -10,10 +10,10 @@ import pytest
 from mosaik.cli import main
 from mosaik.storage.registry import storage_format
 from tests.cli.stores import made, said
+from tests.storage.backends.sql.test_schema import FIRST, NEW, OLD, REVISION
 from tests.storage.golden.make import BACKENDS, place_of
 from tests.storage.stores import require
 from tests.storage.test_golden import GOLDEN
-from tests.storage.test_migration import FIRST, NEW, OLD, REVISION
 
 Capsys = pytest.CaptureFixture[str]
 

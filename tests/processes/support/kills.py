@@ -25,7 +25,7 @@ from mosaik.testing import Cluster, ClusterNode, Recorder, assert_nothing_lost
 from mosaik.testing.linearizability import (
     require_telling,
 )
-from tests.storage.servers import KINDS, ServerSubject, find
+from tests.storage.backends.sql.servers import KINDS, ServerSubject, find
 from tests.testing.linearizability.kinds import is_exchange, is_read
 from tests.testing.linearizability.stale import assert_linearizable_until_a_read_is_stale
 

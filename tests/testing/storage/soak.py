@@ -16,7 +16,7 @@ from mosaik.testing.storage.harness.disk import Tree
 from mosaik.testing.storage.rulebook.corruption import try_one
 from mosaik.testing.storage.rulebook.model import try_sequences
 from mosaik.testing.storage.rulebook.power import survives, survives_holes
-from tests.storage import foreign
+from tests.storage.backends import example_plugin
 
 __all__ = ["DAMAGE_ROUNDS", "MODEL_ROUNDS", "POWER_ROUNDS", "SUBJECTS", "damage", "model", "power"]
 
@@ -24,7 +24,7 @@ SUBJECTS: Mapping[str, str] = {
     "sqlite": "sqlite://{place}/store.db",
     "lmdb": "lmdb://{place}/store",
     "rocksdb": "rocksdb://{place}/store",
-    "file": foreign.URL,
+    "file": example_plugin.URL,
 }
 #: Histories that are recorded.
 POWER_ROUNDS = 20
@@ -44,7 +44,7 @@ def _ground(backend: str, number: int) -> Generator[Ground]:
     """The ground of a round. The foreign package is installed for one round only, and so is what the kit
     keeps for a subject: processes that have imported it."""
     with (
-        foreign.installed(),
+        example_plugin.installed(),
         Ground(Subject(SUBJECTS[backend]), seed=number, thorough=True) as ground,
     ):
         yield ground

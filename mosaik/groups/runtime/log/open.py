@@ -231,9 +231,9 @@ class OpenedLog:
         return self._writer.store
 
     @property
-    def is_elsewhere(self) -> bool:
+    def is_remote(self) -> bool:
         """Whether the store may be lost without notice, so that it has to be looked after; see `check`."""
-        return isinstance(self.store, EngineEnvironment) and self.store.is_elsewhere
+        return isinstance(self.store, EngineEnvironment) and self.store.is_remote
 
     async def check(self) -> None:
         """Makes sure that the store is still this node's.

@@ -40,7 +40,7 @@ import msgspec
 from mosaik._util.descriptors import close_on_exec
 from mosaik._util.fs import sync_directory, write_anew
 from mosaik.errors import ConfigError, CorruptEntry, StorageFull, StorageUnavailable
-from mosaik.storage.backends.lmdb.preflight import LMDB_CURE, check_metas
+from mosaik.storage.backends.lmdb.preflight import LMDB_REMEDY, check_meta_pages
 from mosaik.storage.contract import Capability, Description, SyncMode
 from mosaik.storage.engine import Change
 from mosaik.storage.plugin import EnginePlugin, Location
@@ -93,7 +93,7 @@ class LmdbEngine:
         self._sync = options.sync
         self._max_map_size = options.max_map_size
         self._data = path / "data.mdb"
-        check_metas(self._data, url)
+        check_meta_pages(self._data, url)
         with self._mapped():
             self._environment = self._open(options)
             try:
@@ -157,7 +157,7 @@ class LmdbEngine:
             self._lmdb.NotFoundError,
             self._lmdb.IncompatibleError,
         ) as error:
-            reason = f"LMDB reports damage: {error}; {LMDB_CURE}"
+            reason = f"LMDB reports damage: {error}; {LMDB_REMEDY}"
             raise CorruptEntry(0, reason, url=self._url) from error
         except self._lmdb.Error as error:
             if not opening:
@@ -341,7 +341,7 @@ def _inspect(place: Location) -> None:
         more = f", and {len(found) - 3} more" if len(found) > 3 else ""
         raise CorruptEntry(
             0,
-            f"LMDB's pages are damaged: {'; '.join(found[:3])}{more}; {LMDB_CURE}",
+            f"LMDB's pages are damaged: {'; '.join(found[:3])}{more}; {LMDB_REMEDY}",
             url=place.url.text(),
         )
 

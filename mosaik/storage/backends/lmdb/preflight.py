@@ -16,10 +16,10 @@ from typing import Final, NamedTuple
 
 from mosaik.errors import CorruptEntry
 
-__all__ = ["LMDB_CURE", "check_metas"]
+__all__ = ["LMDB_REMEDY", "check_meta_pages"]
 
 #: What to do about damage.
-LMDB_CURE: Final = (
+LMDB_REMEDY: Final = (
     "restore the store from a backup, or remove it and run `mosaik log reset --data-dir DIR`"
 )
 
@@ -40,7 +40,7 @@ class _Meta(NamedTuple):
     transaction: int
 
 
-def check_metas(data: Path, url: str) -> None:
+def check_meta_pages(data: Path, url: str) -> None:
     """Refuses a file whose meta pages cannot be what LMDB wrote.
 
     Says nothing of a file that is not there, or not LMDB's: LMDB tells of that.
@@ -57,7 +57,7 @@ def check_metas(data: Path, url: str) -> None:
     if wrong:
         raise CorruptEntry(
             0,
-            f"LMDB's meta pages are damaged: {wrong}; {LMDB_CURE}",
+            f"LMDB's meta pages are damaged: {wrong}; {LMDB_REMEDY}",
             url=url,
         )
 

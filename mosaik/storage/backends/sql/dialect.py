@@ -12,7 +12,7 @@ from mosaik.storage.url import Seconds, StorageURL
 if TYPE_CHECKING:
     from sqlalchemy import Connection, Engine, Executable, Table
 
-__all__ = ["Server", "ServerOptions", "Settings"]
+__all__ = ["Dialect", "ServerOptions", "ServerSettings"]
 
 
 class ServerOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -20,16 +20,16 @@ class ServerOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
     Attributes:
         store: the name of the store within the database; the node's id when it is not given.
-        patience: how long to wait for the lock of a session that may be dead.
+        lock_timeout: how long to wait for the lock of a session that may be dead.
         timeout: how long to wait for the server's answer before it is taken for lost.
     """
 
     store: str = ""
-    patience: Seconds = Seconds(3)
+    lock_timeout: Seconds = Seconds(3)
     timeout: Seconds = Seconds(30)
 
 
-class Settings(msgspec.Struct, frozen=True, kw_only=True):
+class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """What a server says of itself.
 
     Attributes:
@@ -45,7 +45,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     power_safe: bool
 
 
-class Server(Protocol):
+class Dialect(Protocol):
     """What differs between one kind of server and the next."""
 
     def connect(self, url: StorageURL, options: Any, store: str) -> Engine:
@@ -91,7 +91,7 @@ class Server(Protocol):
         """An insertion that replaces the row of the same key."""
         ...
 
-    def settings(self, connection: Connection, url: str) -> Settings:
+    def settings(self, connection: Connection, url: str) -> ServerSettings:
         """Reads the settings back, once the tables are there.
 
         Raises:

@@ -1,4 +1,4 @@
-"""MariaDB, through PyMySQL."""
+"""MariaDBDialect, through PyMySQL."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from mosaik.errors import StorageUnavailable
 from mosaik.primitives.entry import MAX_ENTRY_SIZE
-from mosaik.storage.backends.sql.dialect import ServerOptions, Settings
+from mosaik.storage.backends.sql.dialect import ServerOptions, ServerSettings
 from mosaik.storage.backends.sql.server import ServerPlugin
 from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.url import StorageURL
@@ -17,7 +17,7 @@ from mosaik.storage.url import StorageURL
 if TYPE_CHECKING:
     from sqlalchemy import Connection, Engine, Executable, Table
 
-__all__ = ["MariaDB", "MariaDBOptions", "mariadb"]
+__all__ = ["MariaDBDialect", "MariaDBOptions", "mariadb"]
 
 #: What durability rests on; https://mariadb.com/kb/en/innodb-system-variables/
 _SHOWN: Final = (
@@ -59,8 +59,8 @@ class MariaDBOptions(ServerOptions, frozen=True, kw_only=True):
     ssl_ca: str = ""
 
 
-class MariaDB:
-    """Implements `Server`."""
+class MariaDBDialect:
+    """Implements `Dialect`."""
 
     def connect(self, url: StorageURL, options: MariaDBOptions, store: str) -> Engine:
         from sqlalchemy import create_engine
@@ -143,7 +143,7 @@ class MariaDB:
         rest = {c.name: new.inserted[c.name] for c in table.columns if c.name not in keys}
         return new.on_duplicate_key_update(rest)
 
-    def settings(self, connection: Connection, url: str) -> Settings:
+    def settings(self, connection: Connection, url: str) -> ServerSettings:
         from sqlalchemy import bindparam, text
 
         shown = text("SHOW VARIABLES WHERE variable_name IN :names").bindparams(
@@ -160,8 +160,8 @@ class MariaDB:
             )
         _require_innodb(connection, url)
         version = connection.execute(text("SELECT version()")).scalar()
-        return Settings(
-            engine=f"MariaDB {version}",
+        return ServerSettings(
+            engine=f"MariaDBDialect {version}",
             values=values,
             kill_safe=values["innodb_flush_log_at_trx_commit"] != "0",
             power_safe=_is_power_safe(values),
@@ -214,7 +214,7 @@ def _short(name: str) -> str:
 mariadb: Final = ServerPlugin(
     "mariadb",
     MariaDBOptions,
-    MariaDB,
+    MariaDBDialect,
     drivers=("pymysql",),
     install="pip install 'mosaik-raft[mariadb]'",
 )

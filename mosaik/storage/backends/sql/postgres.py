@@ -14,7 +14,7 @@ from hashlib import blake2s
 from typing import TYPE_CHECKING, Any, Final
 
 from mosaik.errors import StorageUnavailable
-from mosaik.storage.backends.sql.dialect import ServerOptions, Settings
+from mosaik.storage.backends.sql.dialect import ServerOptions, ServerSettings
 from mosaik.storage.backends.sql.server import ServerPlugin
 from mosaik.storage.url import StorageURL
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     import psycopg
     from sqlalchemy import Connection, Engine, Executable, Table
 
-__all__ = ["Postgres", "PostgresOptions", "postgresql"]
+__all__ = ["PostgresDialect", "PostgresOptions", "postgresql"]
 
 #: What durability rests on; https://www.postgresql.org/docs/current/runtime-config-wal.html
 _SHOWN: Final = ("fsync", "synchronous_commit", "full_page_writes", "data_checksums")
@@ -54,8 +54,8 @@ class PostgresOptions(ServerOptions, frozen=True, kw_only=True):
     sslmode: str = ""
 
 
-class Postgres:
-    """Implements `Server`."""
+class PostgresDialect:
+    """Implements `Dialect`."""
 
     def __init__(self) -> None:
         #: The server process of the session, if it is reached through a pooler.
@@ -190,14 +190,14 @@ class Postgres:
         rest = {c.name: new.excluded[c.name] for c in table.columns if c.name not in keys}
         return new.on_conflict_do_update(index_elements=keys, set_=rest)
 
-    def settings(self, connection: Connection, url: str) -> Settings:
+    def settings(self, connection: Connection, url: str) -> ServerSettings:
         from sqlalchemy import text
 
         del url
         values = {name: str(connection.execute(text(f"SHOW {name}")).scalar()) for name in _SHOWN}
         version = connection.execute(text("SHOW server_version")).scalar()
         flushed = values["synchronous_commit"] in _FLUSHED
-        return Settings(
+        return ServerSettings(
             engine=f"PostgreSQL {version}",
             values=values,
             kill_safe=flushed,
@@ -232,7 +232,7 @@ def _pooled_backend(
     if own == driver.info.backend_pid:  # a pooler invents the process id of the startup message
         return None
     mine, theirs = {own}, set[int]()
-    # A pool without a free session does not answer; `Postgres.check_session` covers that case.
+    # A pool without a free session does not answer; `PostgresDialect.check_session` covers that case.
     with suppress(psycopg.OperationalError), closing(connect()) as second:
         for _ in range(_PROBE_ROUNDS):
             theirs |= {_backend(second), _backend(second)}  # twice, in case sessions rotate
@@ -303,7 +303,7 @@ def _number(name: str) -> int:
 postgresql: Final = ServerPlugin(
     "postgresql",
     PostgresOptions,
-    Postgres,
+    PostgresDialect,
     drivers=("psycopg",),
     install="pip install 'mosaik-raft[postgres]'",
 )

@@ -54,10 +54,10 @@ from mosaik.storage.store.format.metadata import STORE_KEY, StoreRecord, log_rec
 from mosaik.storage.store.format.watermark import Header, Watermark
 from mosaik.storage.store.ownership import claim
 
-__all__ = ["claim_elsewhere", "logs_of", "succeeded"]
+__all__ = ["claim_remote_store", "logs_of", "succeeded"]
 
 
-def claim_elsewhere(
+def claim_remote_store(
     engine: Engine, counts: Fenced, peer: bytes, url: str, path: Path
 ) -> tuple[StoreRecord, Watermark]:
     """See `mosaik.storage.store.ownership.claim`.

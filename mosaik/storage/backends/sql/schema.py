@@ -47,7 +47,7 @@ REVISIONS: Final = ("0001", "0002", "0003")
 
 metadata: Final = MetaData()
 
-# MariaDB's plain BLOB ends at 64 KiB and cannot be a key. On a server a log's key begins with the four
+# MariaDBDialect's plain BLOB ends at 64 KiB and cannot be a key. On a server a log's key begins with the four
 # bytes of its store's number.
 _KEY: Final = LargeBinary(32).with_variant(VARBINARY(36), "mysql", "mariadb")
 # A server's default collation takes "Node" and "node " for the same name.

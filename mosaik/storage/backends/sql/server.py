@@ -1,4 +1,4 @@
-"""Logs in a database server, through SQLAlchemy: PostgreSQL and MariaDB.
+"""Logs in a database server, through SQLAlchemy: PostgreSQL and MariaDBDialect.
 
 Theory of operation
 -------------------
@@ -45,7 +45,7 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.primitives.ids import short
-from mosaik.storage.backends.sql.dialect import Server, ServerOptions
+from mosaik.storage.backends.sql.dialect import Dialect, ServerOptions
 from mosaik.storage.contract import Capability, Description, Store, SyncMode
 from mosaik.storage.engine import SEGMENT_SIZE, Change
 from mosaik.storage.plugin import EnginePlugin, Layout, Location, Probe, Schema
@@ -73,7 +73,7 @@ _CONNECT_ATTEMPTS: Final = 8
 class _Statements:
     """All that the engine says to the tables of its store."""
 
-    def __init__(self, server: Server, number: int) -> None:
+    def __init__(self, server: Dialect, number: int) -> None:
         from sqlalchemy import bindparam, delete, func, select, update
 
         from mosaik.storage.backends.sql.schema import meta, rows, stores
@@ -134,7 +134,7 @@ class ServerEngine:
     """
 
     def __init__(
-        self, server: Server, url: StorageURL, options: ServerOptions, *, make: bool = True
+        self, server: Dialect, url: StorageURL, options: ServerOptions, *, make: bool = True
     ) -> None:
         self._server = server
         self._url = url.text()
@@ -147,7 +147,7 @@ class ServerEngine:
                 self._place = server.enter(self._connection, self._url)
                 self._prepare(make, options.timeout)
                 self._settings = server.settings(self._connection, self._url)
-                self._lock(options.patience)
+                self._lock(options.lock_timeout)
                 number, self.epoch, self.written = self._begin_epoch(make)
         except BaseException:  # whatever it was, the session ends, and with it the store's lock
             self.close()
@@ -180,7 +180,7 @@ class ServerEngine:
             self._connection.invalidate()
             self._connection.close()
 
-    def _prepare(self, make: bool, patience: float) -> None:
+    def _prepare(self, make: bool, lock_timeout: float) -> None:
         """Brings the tables to the newest revision, one session at a time."""
         from mosaik.storage.backends.sql import schema
 
@@ -189,7 +189,7 @@ class ServerEngine:
         if schema.is_current(self._connection):
             return
         name = f"mosaik\0{self._place}"
-        if not self._wait_for(name, patience):
+        if not self._wait_for(name, lock_timeout):
             raise StorageLocked(
                 f"{self._holder(name)} is making or migrating the tables; wait for it",
                 url=self._url,
@@ -203,10 +203,10 @@ class ServerEngine:
 
         return inspect(self._connection).has_table("mosaik_stores")
 
-    def _lock(self, patience: float) -> None:
+    def _lock(self, lock_timeout: float) -> None:
         """Gets the store's lock, which ends with the session."""
         name = f"mosaik\0{self._place}\0{self._store}"
-        if not self._wait_for(name, patience):
+        if not self._wait_for(name, lock_timeout):
             raise StorageLocked(
                 f"{self._holder(name)} has store {self._store!r} open; a store has one opener at a time. "
                 f"Close the other, or give this node a store of its own; if the other's machine is gone, "
@@ -214,9 +214,9 @@ class ServerEngine:
                 url=self._url,
             )
 
-    def _wait_for(self, name: str, patience: float) -> bool:
-        """Tries to get a lock until the patience ends: a dead session may have it still."""
-        deadline = time.monotonic() + patience
+    def _wait_for(self, name: str, lock_timeout: float) -> bool:
+        """Tries to get a lock until the lock_timeout ends: a dead session may have it still."""
+        deadline = time.monotonic() + lock_timeout
         while not self._server.lock(self._connection, name):
             if time.monotonic() >= deadline:
                 return False
@@ -435,11 +435,11 @@ def _batches(rows: Sequence[tuple[int, bytes]]) -> Generator[Sequence[tuple[int,
 _LONGEST: Final = 3600
 #: The options that say which store it is; the others say how to get there.
 _WHICH: Final = ("schema", "store", "socket", "defaults_file")
-#: How PostgreSQL, PgBouncer and MariaDB refuse a connection to a dropped database. libpq gives no error code.
+#: How PostgreSQL, PgBouncer and MariaDBDialect refuse a connection to a dropped database. libpq gives no error code.
 _NO_DATABASE: Final = re.compile(r'database ".*" does not exist|no such database|Unknown database')
 
 
-def _schema(server: Server, url: StorageURL, options: ServerOptions) -> Schema:
+def _schema(server: Dialect, url: StorageURL, options: ServerOptions) -> Schema:
     """The tables' version; an opening would migrate them."""
     from sqlalchemy.exc import SQLAlchemyError
 
@@ -456,7 +456,7 @@ def _schema(server: Server, url: StorageURL, options: ServerOptions) -> Schema:
         engine.dispose()
 
 
-def _why_missing(server: Server, url: StorageURL, options: ServerOptions) -> str:
+def _why_missing(server: Dialect, url: StorageURL, options: ServerOptions) -> str:
     """Why the database holds no such store; empty if it does. Takes no lock and writes nothing."""
     from sqlalchemy import inspect, select
     from sqlalchemy.exc import SQLAlchemyError
@@ -489,7 +489,7 @@ class ServerPlugin(EnginePlugin[Any]):
         remote: only a whole URL says where it is.
 
     Args:
-        server: makes the `Server`, importing the driver.
+        server: makes the `Dialect`, importing the driver.
     """
 
     remote: Final = True
@@ -498,7 +498,7 @@ class ServerPlugin(EnginePlugin[Any]):
         self,
         scheme: str,
         options: type[ServerOptions],
-        server: Callable[[], Server],
+        server: Callable[[], Dialect],
         *,
         drivers: Sequence[str],
         install: str,
@@ -578,9 +578,9 @@ class ServerPlugin(EnginePlugin[Any]):
         name = options.store or store
         if len(name) > STORE_NAME or not name.isprintable():
             raise ConfigError(f"a store's name has at most {STORE_NAME} printable characters")
-        if not (1 <= options.timeout <= _LONGEST and options.patience <= _LONGEST):
+        if not (1 <= options.timeout <= _LONGEST and options.lock_timeout <= _LONGEST):
             raise ConfigError(
-                f"{url}: timeout lies between 1s and {_LONGEST}s, and patience is at most that long"
+                f"{url}: timeout lies between 1s and {_LONGEST}s, and lock_timeout is at most that long"
             )
         query = {**url.query, "store": name}
         return (

@@ -22,7 +22,7 @@ from tests.storage.support import OTHER, entries, identity
 
 pytest.importorskip("sqlalchemy")
 
-from tests.storage.servers import ServerSubject, engine_of
+from tests.storage.backends.sql.servers import ServerSubject, engine_of
 
 
 def test_a_store_is_the_same_however_its_url_is_spelt(
@@ -36,7 +36,9 @@ def test_a_store_is_the_same_however_its_url_is_spelt(
         with pytest.raises(
             StorageLocked, match=r"has store .* open.*end its session at the server"
         ):
-            open_storage(url.replace("?", "/?").replace("patience=1s", "patience=0s"), peer=PEER)
+            open_storage(
+                url.replace("?", "/?").replace("lock_timeout=1s", "lock_timeout=0s"), peer=PEER
+            )
     first.close()
 
 
@@ -134,7 +136,7 @@ def test_the_stores_of_one_database_do_not_wait_for_each_other(subject: ServerSu
         each.close()
 
 
-@pytest.mark.parametrize("option", ["timeout=0", "timeout=120min", "patience=7200"])
+@pytest.mark.parametrize("option", ["timeout=0", "timeout=120min", "lock_timeout=7200"])
 @pytest.mark.parametrize("scheme", ["postgresql", "mariadb"])
 def test_times_that_nobody_can_mean_are_refused(scheme: str, option: str) -> None:
     with pytest.raises(ConfigError, match="timeout lies between"):

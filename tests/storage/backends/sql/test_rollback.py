@@ -24,7 +24,7 @@ from tests.storage.support import entries, identity
 
 pytest.importorskip("sqlalchemy")
 
-from tests.storage.servers import ServerSubject
+from tests.storage.backends.sql.servers import ServerSubject
 
 #: Of the stores, in the order in which they are put back.
 TABLES = ("rows", "meta", "stores")

@@ -18,8 +18,8 @@ from tests.storage.support import entries, identity
 
 pytest.importorskip("sqlalchemy")
 
-from tests.storage.servers import ServerSubject
-from tests.storage.test_server_watermark import Node
+from tests.storage.backends.sql.servers import ServerSubject
+from tests.storage.backends.sql.test_rollback import Node
 
 Capsys = pytest.CaptureFixture[str]
 

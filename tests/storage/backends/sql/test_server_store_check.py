@@ -13,7 +13,7 @@ from tests.storage.restarts import add, refusal, run_remedy
 
 pytest.importorskip("sqlalchemy")
 
-from tests.storage.servers import ServerSubject
+from tests.storage.backends.sql.servers import ServerSubject
 
 
 @pytest.fixture

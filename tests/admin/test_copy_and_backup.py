@@ -12,24 +12,24 @@ import msgspec
 import pytest
 
 from mosaik.admin.backup import (
-    BackupHead,
+    BackupHeader,
     backup_path,
     check_backup,
-    cut_head,
     is_backup,
     read_backup,
     stream_backup,
+    truncate_header,
     write_backup,
 )
 from mosaik.admin.copy import (
-    LogHead,
+    LogHeader,
+    activate_logs,
     begin_log,
     copy_log,
-    finish_logs,
     read_entries,
-    read_head,
+    read_header,
+    require_empty,
     require_equal,
-    require_new,
 )
 from mosaik.admin.restore import restore_log
 from mosaik.errors import (
@@ -53,7 +53,7 @@ IDENTITY = identity(speed="1")
 HISTORY = b"h" * 32
 ME = Replica(PEER, b"first store id..", 3)
 OTHERS = (Replica(OTHER, b"other store id..", 0), Replica(b"z" * 32, b"third store id..", 1))
-HEAD = BackupHead(1_790_000_000_000, "0.1.0", "memory", PEER, hot=False)
+HEAD = BackupHeader(1_790_000_000_000, "0.1.0", "memory", PEER, hot=False)
 
 
 def bootstrapped(environment: Store, count: int = 1000) -> GroupLog[Any]:
@@ -89,7 +89,8 @@ async def now(work: Callable[[], T]) -> T:
 
 
 def stream(
-    *logs: tuple[LogHead, GroupLog[Any]], call: Callable[[Callable[[], Any]], Awaitable[Any]] = now
+    *logs: tuple[LogHeader, GroupLog[Any]],
+    call: Callable[[Callable[[], Any]], Awaitable[Any]] = now,
 ) -> AsyncIterator[bytes]:
     return stream_backup(HEAD, logs, call)
 
@@ -108,7 +109,7 @@ def test_a_copy_is_the_same_replica(source: Store, durable_backend: str, tmp_pat
     for attempt in ("there", "reopened"):
         destination = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
         if attempt == "there":
-            require_new(destination)
+            require_empty(destination)
             done: list[int] = []
             head = copy_log(source, destination, IDENTITY, done.append)
             assert sum(done) == 998
@@ -116,19 +117,19 @@ def test_a_copy_is_the_same_replica(source: Store, durable_backend: str, tmp_pat
             assert destination.log(IDENTITY).hard_state.quarantine, (
                 "it was read back before it is live"
             )
-            finish_logs(destination, [head])
+            activate_logs(destination, [head])
         require_equal(source, destination, IDENTITY)
         copy = destination.log(IDENTITY)
         assert copy.hard_state == log.hard_state
         assert copy.snapshot == log.snapshot
         assert copy.term_starts == ((3, 2),)
         with pytest.raises(StorageMismatch, match="holds logs already"):
-            require_new(destination)
+            require_empty(destination)
         destination.close()
 
 
 def test_an_interrupted_copy_takes_no_part(source: Store) -> None:
-    head = read_head(IDENTITY, bootstrapped(source))
+    head = read_header(IDENTITY, bootstrapped(source))
     destination = open_storage("memory", peer=PEER)
     log = begin_log(destination, head)
     run = next(read_entries(source.log(IDENTITY), head))
@@ -148,7 +149,7 @@ def test_a_difference_is_found(source: Store, difference: str) -> None:
         log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=6)))
     elif difference == "parts":
         log.retire()
-        head = read_head(IDENTITY, source.log(IDENTITY))
+        head = read_header(IDENTITY, source.log(IDENTITY))
         other = identity(speed="2")
         begin_log(destination, msgspec.structs.replace(head, identity=other))
     else:
@@ -163,9 +164,9 @@ def test_a_difference_is_found(source: Store, difference: str) -> None:
 # -- backups ----------------------------------------------------------------------------------------
 
 
-async def make_backup(source: Store, path: Path) -> LogHead:
+async def make_backup(source: Store, path: Path) -> LogHeader:
     log = source.log(IDENTITY)
-    head = read_head(IDENTITY, log)
+    head = read_header(IDENTITY, log)
     written: list[int] = []
     size = await write_backup(path, stream((head, log)), written.append)
     assert size == path.stat().st_size == sum(written)
@@ -188,7 +189,10 @@ async def test_a_backup_holds_everything(source: Store, tmp_path: Path) -> None:
 async def test_two_logs_share_a_backup(source: Store, tmp_path: Path) -> None:
     first, second = bootstrapped(source), source.log(identity("other"))
     second.append(entries(5))
-    heads = [(read_head(IDENTITY, first), first), (read_head(identity("other"), second), second)]
+    heads = [
+        (read_header(IDENTITY, first), first),
+        (read_header(identity("other"), second), second),
+    ]
     path = tmp_path / "log.backup"
     await write_backup(path, stream(*heads))
     assert check_backup(path).logs == tuple(head for head, _ in heads)
@@ -200,12 +204,12 @@ async def test_two_logs_share_a_backup(source: Store, tmp_path: Path) -> None:
 
 async def test_it_ends_where_it_was_cut(source: Store, tmp_path: Path) -> None:
     log = bootstrapped(source)
-    whole = read_head(IDENTITY, log)
+    whole = read_header(IDENTITY, log)
     entry = log.get(500)
     assert entry is not None
-    head = cut_head(whole, LogId(entry.term, 500, entry.checksum))
+    head = truncate_header(whole, LogId(entry.term, 500, entry.checksum))
     assert head.term_starts == whole.term_starts
-    assert cut_head(whole, LogId()).hard_state.configs == ()
+    assert truncate_header(whole, LogId()).hard_state.configs == ()
     path = tmp_path / "log.backup"
     await write_backup(path, stream((head, log)))
     assert check_backup(path).logs == (head,)
@@ -263,7 +267,7 @@ async def test_nothing_is_written_over_and_nothing_left_behind(
         log.prune_prefix(900)
         return work()
 
-    head = read_head(IDENTITY, log)
+    head = read_header(IDENTITY, log)
     with pytest.raises(CorruptEntry, match="missing"):
         await write_backup(path, stream((head, log), call=pruned))
     assert not list(tmp_path.iterdir())
@@ -317,7 +321,7 @@ async def test_a_restored_log_is_another_replica(
     for attempt in ("there", "reopened"):
         store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
         if attempt == "there":
-            finish_logs(store, [restore_log(store, tmp_path / "backup", head, PEER)])
+            activate_logs(store, [restore_log(store, tmp_path / "backup", head, PEER)])
         restored = store.log(IDENTITY)
         hard_state = restored.hard_state
         assert hard_state.store != ME.store
@@ -353,7 +357,7 @@ async def test_what_was_never_founded_comes_back_empty(source: Store, tmp_path: 
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, bootstrapped=0)))
     head = await make_backup(source, tmp_path / "backup")
     store = open_storage("memory", peer=PEER)
-    finish_logs(store, [restore_log(store, tmp_path / "backup", head, PEER)])
+    activate_logs(store, [restore_log(store, tmp_path / "backup", head, PEER)])
     restored = store.log(IDENTITY)
     assert restored.last() == (0, 0)
     assert restored.hard_state == HardState(

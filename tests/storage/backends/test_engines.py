@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from mosaik.storage import Capability, Change, Description, SyncMode
 from mosaik.storage.engine import Engine
-from tests.storage.engines import ENGINES, LOG, OTHER_LOG, opened
+from tests.storage.backends.engines import ENGINES, LOG, OTHER_LOG, opened
 
 # A history that fails is shown whole, rows of kilobytes included.
 pytestmark = pytest.mark.filterwarnings("ignore:Generating overly large repr")

@@ -15,20 +15,20 @@ from mosaik.network import Network
 from mosaik.storage import Capability, list_backends, open_storage
 from mosaik.testing.storage import Mark, Outcome, Rule, Subject, rules, try_rule
 from tests.groups.test_durable import join
-from tests.storage import foreign
+from tests.storage.backends import example_plugin
 from tests.storage.support import PEER, entries, identity
 
 RULES = rules()
 #: What a new file for every commit makes harder.
 HARDER = rules(Mark.POWER_SAFE)
 #: One for all rules, since each subject has a process started that forks for it.
-STORE, ANEW = Subject(foreign.URL), Subject(foreign.ALWAYS_ANEW)
+STORE, ANEW = Subject(example_plugin.URL), Subject(example_plugin.ALWAYS_COMPACTING)
 
 
 @pytest.fixture(scope="module", autouse=True)
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     site = tmp_path_factory.mktemp("site")
-    foreign.install(site)
+    example_plugin.install(site)
     with pytest.MonkeyPatch.context() as patch:
         # pytest leaves this one's parameter untyped.
         patch.syspath_prepend(str(site))  # pyright: ignore[reportUnknownMemberType]
@@ -97,7 +97,7 @@ def test_its_own_tests_pass() -> None:
         "tests/test_engine.py",
     ]
     done = subprocess.run(
-        command, cwd=foreign.PACKAGE, capture_output=True, text=True, timeout=50, check=False
+        command, cwd=example_plugin.PACKAGE, capture_output=True, text=True, timeout=50, check=False
     )
     assert done.returncode == 0, done.stdout
 

@@ -26,7 +26,7 @@ pytest.importorskip("psycopg")
 
 import psycopg
 
-from tests.storage.servers import KINDS, ServerSubject, find_or_skip
+from tests.storage.backends.sql.servers import KINDS, ServerSubject, find_or_skip
 
 PGBOUNCER = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
 pytestmark = pytest.mark.skipif(PGBOUNCER is None, reason="pgbouncer is not installed")
@@ -95,7 +95,7 @@ def test_session_pooling_finds_the_log_in_its_schema(
 def test_session_pooling_keeps_durability_and_the_lock(
     server: ServerSubject, tmp_path: Path
 ) -> None:
-    direct = server.url(tmp_path).replace("patience=1s", "patience=0s")
+    direct = server.url(tmp_path).replace("lock_timeout=1s", "lock_timeout=0s")
     with pooled(direct) as url, closing(open_storage(url, peer=PEER)) as store:
         assert store.describe().settings["synchronous_commit"] == "on"
         assert Capability.KILL_SAFE in store.describe().capabilities

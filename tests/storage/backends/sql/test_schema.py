@@ -229,7 +229,7 @@ def test_the_last_revision_is_the_newest_script() -> None:
 LOADED = """
 import sys
 from pathlib import Path
-from tests.storage.test_migration import open_here
+from tests.storage.backends.sql.test_schema import open_here
 open_here(Path(sys.argv[1])).close()
 print(sorted({name.partition(".")[0] for name in sys.modules} & {"alembic", "sqlalchemy", "mako"}))
 """

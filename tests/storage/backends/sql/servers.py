@@ -351,10 +351,10 @@ class ServerSubject(Subject):
         self._drop = f"DROP {thing} {self.space}" + (" CASCADE" if thing == "SCHEMA" else "")
         self.say(f"CREATE {thing} {self.space}")
         if thing == "SCHEMA":
-            self.base = f"{url}?schema={self.space}&patience=1s"
+            self.base = f"{url}?schema={self.space}&lock_timeout=1s"
         else:
             mine = address.set(drivername=kind.scheme, database=self.space)
-            self.base = f"{mine.render_as_string(hide_password=False)}?patience=1s"
+            self.base = f"{mine.render_as_string(hide_password=False)}?lock_timeout=1s"
         super().__init__(self.base + "&store={name}")
 
     def say(self, statement: str, **values: object) -> Sequence[Any]:

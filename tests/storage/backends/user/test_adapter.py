@@ -39,9 +39,9 @@ from mosaik.storage import (
 )
 from mosaik.storage.backends.user import adapter
 from mosaik.testing.storage import Outcome, Rule, Subject, rules, try_rule
-from tests.storage.foreign import ROOT
+from tests.storage.backends.example_plugin import ROOT
+from tests.storage.backends.user.stores import DictStore, NeverSyncs
 from tests.storage.support import OTHER, PEER, entries, identity
-from tests.storage.user_stores import DictStore, NeverSyncs
 
 
 def opened(store: Any, data_dir: Path | None = None) -> closing[Store]:

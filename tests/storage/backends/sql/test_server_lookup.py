@@ -10,8 +10,8 @@ import pytest
 pytest.importorskip("sqlalchemy")
 pytest.importorskip("testcontainers")
 
-from tests.storage import servers
-from tests.storage.servers import KINDS, Kind, find_or_skip
+from tests.storage.backends.sql import servers
+from tests.storage.backends.sql.servers import KINDS, Kind, find_or_skip
 
 
 @pytest.fixture(params=sorted(KINDS))

@@ -9,7 +9,7 @@ import pytest
 pytest.importorskip("sqlalchemy")
 
 from tests.cli.log.test_rebind import Node
-from tests.storage.servers import ServerSubject
+from tests.storage.backends.sql.servers import ServerSubject
 
 
 def test_the_settings_need_not_name_the_store(

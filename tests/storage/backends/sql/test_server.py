@@ -34,12 +34,12 @@ from sqlalchemy.exc import DBAPIError
 
 from mosaik.storage.backends.sql import schema
 from mosaik.storage.backends.sql import server as sql_server
-from mosaik.storage.backends.sql.mariadb import MariaDB
-from mosaik.storage.backends.sql.postgres import Postgres
+from mosaik.storage.backends.sql.mariadb import MariaDBDialect
+from mosaik.storage.backends.sql.postgres import PostgresDialect
 from mosaik.storage.backends.sql.server import ServerEngine
 from mosaik.storage.store import pool
 from mosaik.storage.store.store import EngineEnvironment
-from tests.storage.servers import ServerSubject, engine_of
+from tests.storage.backends.sql.servers import ServerSubject, engine_of
 
 
 @pytest.mark.slow
@@ -95,7 +95,7 @@ def test_without_the_lock_two_would_open_it(url: str, monkeypatch: pytest.Monkey
     def always(*_: object) -> bool:
         return True
 
-    for server in (Postgres, MariaDB):
+    for server in (PostgresDialect, MariaDBDialect):
         monkeypatch.setattr(server, "lock", always)
     first = open_storage(url, peer=PEER)
     log = first.log(identity(peer=PEER))

@@ -10,13 +10,13 @@ from contextlib import contextmanager
 from importlib import invalidate_caches
 from pathlib import Path
 
-__all__ = ["ALWAYS_ANEW", "PACKAGE", "URL", "install", "installed"]
+__all__ = ["ALWAYS_COMPACTING", "PACKAGE", "URL", "install", "installed"]
 
-ROOT = Path(__file__).resolve().parent.parent.parent
+ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = ROOT / "examples" / "mosaik-storage-file"
 URL = "file://{place}/store.log"
 #: The same, with a new file for every commit.
-ALWAYS_ANEW = f"{URL}?compact_at=1&compact_above=0"
+ALWAYS_COMPACTING = f"{URL}?compact_at=1&compact_above=0"
 
 
 def install(site: Path) -> None:

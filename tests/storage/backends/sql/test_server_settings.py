@@ -15,15 +15,22 @@ import pytest
 from mosaik.errors import StoragePoisoned, StorageUnavailable
 from mosaik.storage import Capability, open_storage
 from mosaik.storage.backends.sql import mariadb
-from mosaik.storage.backends.sql.mariadb import MariaDB
-from mosaik.storage.backends.sql.postgres import Postgres
+from mosaik.storage.backends.sql.mariadb import MariaDBDialect
+from mosaik.storage.backends.sql.postgres import PostgresDialect
 from mosaik.testing.storage import Outcome, rules, try_rule
 from mosaik.testing.storage.backend import PEER
 from tests.storage.support import entries, identity
 
 pytest.importorskip("sqlalchemy")
 
-from tests.storage.servers import KINDS, NoServer, Own, ServerSubject, engine_of, start_own
+from tests.storage.backends.sql.servers import (
+    KINDS,
+    NoServer,
+    Own,
+    ServerSubject,
+    engine_of,
+    start_own,
+)
 
 #: What an administrator may have set against us.
 HOSTILE: Mapping[str, list[str]] = {
@@ -122,7 +129,7 @@ def test_a_server_that_does_not_answer_is_given_up(
                 log.append(entries(1, log.tail))
     environment.close()
     # It has yet to find out that the session is over.
-    environment = open_storage(url.replace("patience=1s", "patience=20s"), peer=PEER)
+    environment = open_storage(url.replace("lock_timeout=1s", "lock_timeout=20s"), peer=PEER)
     assert environment.log(identity(peer=PEER)).last().index == 3
     environment.close()
 
@@ -238,11 +245,11 @@ def test_mariadb_is_power_safe_when_all_of_it_is_synced(
     ],
 )
 def test_mariadb_says_in_several_ways_that_there_is_no_room(error: Any, full: bool) -> None:
-    assert MariaDB().is_full(Exception(*error)) is full
+    assert MariaDBDialect().is_full(Exception(*error)) is full
 
 
 def test_postgres_says_in_one_way_that_there_is_no_room() -> None:
     from psycopg import errors
 
-    assert Postgres().is_full(errors.DiskFull())
-    assert not Postgres().is_full(errors.OutOfMemory())
+    assert PostgresDialect().is_full(errors.DiskFull())
+    assert not PostgresDialect().is_full(errors.OutOfMemory())

@@ -22,8 +22,8 @@ from mosaik.storage import (
     open_storage,
 )
 from mosaik.storage.backends.user.adapter import WINDOW
+from tests.storage.backends.user.stores import CountingLmdb
 from tests.storage.support import PEER, entries, identity
-from tests.storage.user_stores import CountingLmdb
 
 CLASSES: dict[str, Callable[[Path], Storage[Any]]] = {
     "memory": lambda _: InMemoryLogStore(),

@@ -2,7 +2,7 @@
 
 Database servers take part where ``MOSAIK_TEST_POSTGRES_URL`` and ``MOSAIK_TEST_MARIADB_URL`` name them.
 
-``python -m tests.storage.million DIRECTORY`` does it once, with another length if one follows.
+``python -m tests.admin.million DIRECTORY`` does it once, with another length if one follows.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from mosaik.admin.copy import copy_log, require_equal
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import open_storage
 from mosaik.testing.storage import PEER, Subject, entries, hard_state, identity
-from tests.storage import foreign
+from tests.storage.backends import example_plugin
 from tests.storage.stores import ROOT
 
 __all__ = ["FILES", "LENGTH", "around", "open_once"]
@@ -52,7 +52,7 @@ def around(directory: Path, length: int = LENGTH) -> Mapping[str, int]:
         StorageError: a copy is not what was copied.
     """
     shutil.rmtree(directory, ignore_errors=True)
-    with foreign.installed(), _subjects() as subjects:
+    with example_plugin.installed(), _subjects() as subjects:
         ring = [*subjects, FILES[0]]
         urls = [subjects[name].url(directory / f"{at}-{name}") for at, name in enumerate(ring)]
         took = _seconds(_fill, urls[0], length)
@@ -80,7 +80,7 @@ def _subjects() -> Generator[Mapping[str, Subject]]:
         servers: dict[str, Subject] = {}
         for name in ("postgres", "mariadb"):
             if url := os.environ.get(f"MOSAIK_TEST_{name.upper()}_URL"):
-                from tests.storage.servers import KINDS, ServerSubject
+                from tests.storage.backends.sql.servers import KINDS, ServerSubject
 
                 servers[name] = subject = ServerSubject(KINDS[name], url)
                 opened.callback(subject.close)
@@ -151,7 +151,7 @@ def _median(measure: Callable[[], float]) -> float:
 
 def _open_in_process(url: str, end: str, length: int) -> float:
     """Milliseconds; the process begins anew, but what it imports is not counted."""
-    command = [sys.executable, "-m", "tests.storage.million", end, url, str(length)]
+    command = [sys.executable, "-m", "tests.admin.million", end, url, str(length)]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
     done = subprocess.run(
         command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False, env=environment
