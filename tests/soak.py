@@ -87,7 +87,7 @@ def _simulate(number: int) -> Mapping[str, int]:
     command = [sys.executable, "-m", "mosaik", "simulate"]
     run = [*command, "--seed", str(number * seeds), "--seeds", str(seeds)]
     subprocess.run(run, cwd=ROOT, check=True)
-    run = [*command, "--beyond", "--seed", str(number * beyond), "--seeds", str(beyond)]
+    run = [*command, "--quorum-loss", "--seed", str(number * beyond), "--seeds", str(beyond)]
     subprocess.run(run, cwd=ROOT, check=True)
     return {"seeds": seeds, "beyond": beyond}
 

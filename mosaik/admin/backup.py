@@ -53,17 +53,17 @@ from mosaik.storage.contract import GroupLog
 
 __all__ = [
     "BACKUP_FORMAT",
-    "BackupTrailer",
-    "BackupHeader",
-    "BlockingRunner",
     "BackupContents",
+    "BackupHeader",
+    "BackupTrailer",
+    "BlockingRunner",
     "backup_path",
     "check_backup",
-    "truncate_header",
     "is_backup",
     "read_backup",
     "read_runs",
     "stream_backup",
+    "truncate_header",
     "write_backup",
 ]
 

@@ -29,20 +29,20 @@ from mosaik.storage.contract import GroupLog, LogIdentity, Store
 __all__ = [
     "LogHeader",
     "ProgressCallback",
-    "ignore_progress",
+    "activate_logs",
     "begin_log",
     "complete_log",
     "copy_log",
-    "index_reporter",
     "fill_log",
-    "activate_logs",
     "follow",
+    "ignore_progress",
+    "index_reporter",
     "intact_header",
     "read_entries",
     "read_header",
+    "require_empty",
     "require_equal",
     "require_finished",
-    "require_empty",
 ]
 
 #: Sealed bytes that are read, and written in one transaction, at a time.

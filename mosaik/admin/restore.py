@@ -44,7 +44,7 @@ from mosaik.primitives.membership import (
 from mosaik.storage.contract import LogIdentity, Store
 from mosaik.storage.store.batch import STORE_ID_SIZE
 
-__all__ = ["force_new_cluster", "is_bootstrapped", "as_new_replica", "restore_log"]
+__all__ = ["as_new_replica", "force_new_cluster", "is_bootstrapped", "restore_log"]
 
 
 def is_bootstrapped(head: LogHeader) -> bool:

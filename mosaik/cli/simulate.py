@@ -26,26 +26,28 @@ __all__ = ["simulate"]
     "--seeds", type=click.IntRange(1), help="How many; 50, or 1 with --seed.", show_default=False
 )
 @click.option("--seed", type=click.IntRange(0), help="The first; 0 when not given.")
-@click.option("--beyond", is_flag=True, help="Destroy too much, and expect a refusal.")
+@click.option("--quorum-loss", is_flag=True, help="Destroy too much, and expect a refusal.")
 @click.option("--trace", is_flag=True, help="Of one seed: print everything that happens.")
 @click.option("--shrink/--no-shrink", default=True, help="Look for the least that still fails.")
 @click.option("--faults", help="Of one seed: only these, separated by commas.")
 @click.option("--seconds", type=click.FloatRange(1), help="Of one seed: virtual seconds.")
 @click.option("--nodes", type=click.IntRange(3, 9), help="Of one seed: how many found the group.")
-@click.option("--newcomers", type=click.IntRange(0, 9), help="Of one seed: how many join later.")
+@click.option("--joiners", type=click.IntRange(0, 9), help="Of one seed: how many join later.")
 @click.option("--clients", type=click.IntRange(1, 99), help="Of one seed: how many ask.")
 @click.option(
-    "--commands", type=click.IntRange(0), help="Of one seed: go on until so many are acknowledged."
+    "--min-commands",
+    type=click.IntRange(0),
+    help="Of one seed: go on until so many are acknowledged.",
 )
 @click.option(
-    "--faults-at-least", type=click.IntRange(0), help="Of one seed: and so many faults happened."
+    "--min-faults", type=click.IntRange(0), help="Of one seed: and so many faults happened."
 )
 @click.option("--workers", type=click.IntRange(1), help="Processes; one a core when not given.")
 @click.option("--json", "as_json", is_flag=True, help="Print the outcome as JSON.")
 def simulate(
     seeds: int | None,
     seed: int | None,
-    beyond: bool,
+    quorum_loss: bool,
     trace: bool,
     shrink: bool,
     workers: int | None,
@@ -59,7 +61,7 @@ def simulate(
     broken, or if fifty seeds or more reached so little that they show nothing; fewer are not asked for that.
     """
     changes = {name: value for name, value in changes.items() if value is not None}
-    from mosaik.testing.simulation.seeds import ENOUGH
+    from mosaik.testing.simulation.seeds import MIN_SEEDS
 
     if trace or changes:
         if seed is None:
@@ -72,30 +74,32 @@ def simulate(
             )
         seeds = None
     if seed is not None and seeds is None:
-        passed = _one(seed, beyond, trace, shrink and not trace, changes, as_json)
+        passed = _one(seed, quorum_loss, trace, shrink and not trace, changes, as_json)
     else:
         workers = workers or os.cpu_count() or 1
-        passed = _many(seed or 0, seeds or ENOUGH, beyond, shrink, workers, as_json)
+        passed = _many(seed or 0, seeds or MIN_SEEDS, quorum_loss, shrink, workers, as_json)
     if not passed:
         raise click.exceptions.Exit(1)
 
 
-def _many(first: int, seeds: int, beyond: bool, shrunk: bool, workers: int, as_json: bool) -> bool:
+def _many(
+    first: int, seeds: int, quorum_loss: bool, shrunk: bool, workers: int, as_json: bool
+) -> bool:
     from mosaik.testing.simulation import Summary, run_seeds
     from mosaik.testing.simulation.runner import (
-        REQUIRED,
+        MIN_COVERAGE,
         replay_command,
-        run_beyond,
+        run_quorum_loss,
         run_seed,
-        scenario_of,
+        scenario_for_seed,
     )
 
     def replay(seed: int) -> str:
-        return replay_command(seed, beyond=beyond)
+        return replay_command(seed, quorum_loss=quorum_loss)
 
-    summary, began = Summary({} if beyond else REQUIRED, replay), time.monotonic()
+    summary, began = Summary({} if quorum_loss else MIN_COVERAGE, replay), time.monotonic()
     with counting("simulating", seeds, "seeds") as count:
-        run = run_beyond if beyond else run_seed
+        run = run_quorum_loss if quorum_loss else run_seed
         for outcome in run_seeds(run, first, seeds, workers=workers):
             summary.add(outcome)
             if outcome.violation:  # a long run may be interrupted before its summary
@@ -109,14 +113,14 @@ def _many(first: int, seeds: int, beyond: bool, shrunk: bool, workers: int, as_j
     lines = list(summary.lines())
     if shrunk and summary.failures:
         seed = summary.failures[0].seed
-        least = _least(seed, scenario_of(seed, beyond=beyond), beyond)
+        least = _least(seed, scenario_for_seed(seed, quorum_loss=quorum_loss), quorum_loss)
         report |= least
         lines += _shown(least)
     click.echo(json.dumps(report, indent=2) if as_json else "\n".join(lines))
     return summary.passed
 
 
-def _least(seed: int, scenario: Scenario, beyond: bool) -> dict[str, dict[str, str]]:
+def _least(seed: int, scenario: Scenario, quorum_loss: bool) -> dict[str, dict[str, str]]:
     """What to add to a report: the least of a failing scenario that still fails."""
     from mosaik.testing.simulation.runner import replay_command, shrink
 
@@ -124,7 +128,7 @@ def _least(seed: int, scenario: Scenario, beyond: bool) -> dict[str, dict[str, s
         least = shrink(seed, scenario, progress=lambda: count(1))
     if least is None:
         return {}
-    command = replay_command(seed, least.scenario, beyond=beyond)
+    command = replay_command(seed, least.scenario, quorum_loss=quorum_loss)
     return {"shrunk": {"replay": command, "violation": least.outcome.violation}}
 
 
@@ -133,14 +137,14 @@ def _shown(least: dict[str, dict[str, str]]) -> list[str]:
 
 
 def _one(
-    seed: int, beyond: bool, trace: bool, shrunk: bool, changes: dict[str, Any], as_json: bool
+    seed: int, quorum_loss: bool, trace: bool, shrunk: bool, changes: dict[str, Any], as_json: bool
 ) -> bool:
-    from mosaik.testing.simulation.runner import replay_command, run_seed, scenario_of
+    from mosaik.testing.simulation.runner import replay_command, run_seed, scenario_for_seed
 
-    scenario = _changed(scenario_of(seed, beyond=beyond), changes)
+    scenario = _changed(scenario_for_seed(seed, quorum_loss=quorum_loss), changes)
     outcome = run_seed(seed, scenario, trace=_trace_to(as_json) if trace else None)
-    replay = replay_command(seed, scenario, beyond=beyond)
-    least = _least(seed, scenario, beyond) if shrunk and outcome.violation else {}
+    replay = replay_command(seed, scenario, quorum_loss=quorum_loss)
+    least = _least(seed, scenario, quorum_loss) if shrunk and outcome.violation else {}
     if as_json:
         report = {
             "seed": seed,
@@ -179,5 +183,5 @@ def _changed(scenario: Scenario, changes: dict[str, Any]) -> Scenario:
         changes |= {"faults": faults}
     if changes:
         # What is changed need not reach what a whole run must, unless that is said.
-        changes = {"commands": 0, "faults_at_least": 0, **changes}
+        changes = {"min_commands": 0, "min_faults": 0, **changes}
     return replace(scenario, **changes)

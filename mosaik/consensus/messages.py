@@ -19,13 +19,13 @@ from mosaik.primitives.position import Count, Cursor
 
 __all__ = [
     "NOT_A_MEMBER",
+    "AbandonedNotice",
     "AppendEntries",
     "AppendReply",
     "Body",
     "ClientClass",
-    "AbandonedNotice",
-    "Envelope",
     "ClusterInfo",
+    "Envelope",
     "InstallSnapshot",
     "JoinReply",
     "JoinRequest",

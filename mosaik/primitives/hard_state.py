@@ -17,8 +17,8 @@ from mosaik.primitives.position import Count, Cursor
 
 __all__ = [
     "ABANDONED_KEPT",
-    "LogId",
     "HardState",
+    "LogId",
     "SnapshotRef",
     "WriteBatch",
     "hard_state_codec",

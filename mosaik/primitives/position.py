@@ -7,7 +7,7 @@ from typing import Annotated, Any, Final, Generic, NamedTuple, Self, TypeVar
 
 import msgspec
 
-__all__ = ["Applied", "Count", "Cursor", "Index", "IndexRange", "MAX_COUNT", "Term"]
+__all__ = ["MAX_COUNT", "Applied", "Count", "Cursor", "Index", "IndexRange", "Term"]
 
 R = TypeVar("R")
 

@@ -26,9 +26,9 @@ from mosaik.primitives.position import Cursor, IndexRange
 __all__ = [
     "Capability",
     "Description",
+    "GroupLog",
     "LogIdentity",
     "Repairable",
-    "GroupLog",
     "Store",
     "SyncMode",
 ]

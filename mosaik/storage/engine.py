@@ -24,7 +24,7 @@ import msgspec
 
 from mosaik.storage.contract import Description
 
-__all__ = ["SEGMENT_SIZE", "Change", "Fenced", "Engine", "SavesCopy"]
+__all__ = ["SEGMENT_SIZE", "Change", "Engine", "Fenced", "SavesCopy"]
 
 #: Entries are packed into rows of at most this many bytes, unless a single entry is larger.
 SEGMENT_SIZE: Final = 64 * 1024

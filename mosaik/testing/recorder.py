@@ -39,7 +39,7 @@ class Recorder:
         recorder = Recorder()
         await recorder.execute(node, Map.Insert("colour", "red"))
         assert await recorder.query(other, Map.Get("colour")) == "red"
-        assert_linearizable(recorder.history.operations(), MapEntry())
+        assert_linearizable(recorder.history.operations(), MapModel())
 
     What was certainly not done is not in the history. What nobody knows the end of stays open in it. Commands
     and answers are copied: whoever asked may go on to change them.
@@ -51,7 +51,7 @@ class Recorder:
     Attributes:
         history: for `assert_linearizable`.
         acknowledged: in the order in which the answers came, for `assert_nothing_lost`.
-        changes: when leaders changed, for `require_telling`.
+        changes: when leaders changed, for `assert_not_vacuous`.
     """
 
     def __init__(self, key_of: Callable[[Any], Hashable] | None = None) -> None:
@@ -84,7 +84,9 @@ class Recorder:
                 applied = await through.execute(command)
                 index, result = int(applied), applied.result
         except BaseException as error:  # a cancelled call, too, may have been done
-            (self.history.drop if _certainly_not_done(error) else self.history.lose)(number)
+            (self.history.discard if _certainly_not_done(error) else self.history.mark_unknown)(
+                number
+            )
             raise
         self.history.end(number, deepcopy(result), entry=index)
         self.acknowledged.append(Acknowledged(index, command))
@@ -103,7 +105,7 @@ class Recorder:
         try:
             answer = await through.query(query)
         except BaseException:  # a question without an answer says nothing, whatever ended it
-            self.history.drop(number)
+            self.history.discard(number)
             raise
         self.history.end(number, deepcopy(answer))
         return answer

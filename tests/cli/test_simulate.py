@@ -67,7 +67,7 @@ def test_many_seeds_in_two_processes_and_in_one(run: Run) -> None:
     assert reports[0] == reports[1]
     assert reports[0]["seeds"] == 4
     assert reports[0]["failures"] == []
-    assert reports[0]["too_few"], "it passed, and nobody looked whether it reached anything"
+    assert reports[0]["too_few_seeds"], "it passed, and nobody looked whether it reached anything"
     status, out, _ = run("--seeds", "2")
     assert status == 0
     assert out.startswith("2 seeds, ")
@@ -192,7 +192,7 @@ def test_who_is_interrupted_begins_no_other_seed() -> None:
 
 @pytest.mark.slow
 def test_too_much_destroyed_is_refused(run: Run) -> None:
-    status, out, _ = run("--seed", "3", "--beyond")
+    status, out, _ = run("--seed", "3", "--quorum-loss")
     assert status == 0
     assert "no rule was broken" in out
 

@@ -38,9 +38,9 @@ ELSEWHERE = {
     Property.LINEARIZABLE,
     Property.WEAK_READ,
     Property.MACHINES_EQUAL,
-    Property.REFUSED,
-    Property.KEPT,
-    Property.TOLD,
+    Property.STOPS_ON_QUORUM_LOSS,
+    Property.SESSION_RESULT_KEPT,
+    Property.CONFIRMED_CHANGE,
 }
 
 

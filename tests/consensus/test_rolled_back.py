@@ -120,7 +120,7 @@ def test_a_status_that_names_no_history_ends_no_life() -> None:
 def back_in_an_earlier_life() -> Transcript:
     """Both propose where the other does not hear it, give that up, and found in their second lives. Then the
     second's disk is put back as it was in its first: before it hears of that, it asks to join."""
-    transcript = Transcript(frozenset({Property.INCARNATION_INCREASES, Property.ONE_HISTORY}))
+    transcript = Transcript(frozenset({Property.INCARNATION_INCREASES, Property.ONE_CLUSTER}))
     play(
         transcript,
         *(

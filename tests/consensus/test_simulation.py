@@ -21,9 +21,9 @@ from tests.consensus.mutants import counts_old_terms, scenarios
 from tests.consensus.mutants.registry import nothing
 from tests.consensus.simulation import Property, Scenario, Simulation, Violation
 from tests.consensus.simulation.runner import (
-    ENOUGH,
-    REQUIRED,
-    Outcome,
+    MIN_COVERAGE,
+    MIN_SEEDS,
+    SeedResult,
     run_seed,
     run_seeds,
 )
@@ -104,12 +104,12 @@ def test_a_failing_seed_says_how_to_see_it_again() -> None:
     assert any(replay in line for line in summary.lines())
 
 
-@pytest.mark.parametrize("missing", REQUIRED)
+@pytest.mark.parametrize("missing", MIN_COVERAGE)
 def test_a_run_that_reaches_too_little_fails(missing: str) -> None:
     summary = new_summary()
-    for seed in range(ENOUGH):
-        reached = Counter({name: 1 for name in REQUIRED if name != missing or seed})
-        summary.add(Outcome(seed, 0, 1, reached))
+    for seed in range(MIN_SEEDS):
+        reached = Counter({name: 1 for name in MIN_COVERAGE if name != missing or seed})
+        summary.add(SeedResult(seed, 0, 1, reached))
     assert not summary.passed
     assert any(missing in line for line in summary.lines() if "too tame" in line)
 

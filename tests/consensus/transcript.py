@@ -307,7 +307,7 @@ class Transcript(Simulation):
     def _damage(self, words: list[str]) -> None:
         node = self._one(words[0])
         assert not node.up, "crash it first"
-        node.store.damage(int(words[1]))
+        node.store.corrupt_from(int(words[1]))
 
     def _cut(self, words: list[str]) -> None:
         inside, outside = (

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-__all__ = ["PAGE", "commands", "is_of_a_file", "files"]
+__all__ = ["PAGE", "commands", "files", "is_of_a_file"]
 
 PAGE: Final = Path(__file__).resolve().parent.parent.parent / "docs" / "storage-backends.md"
 #: The line above a block that is part of a file.

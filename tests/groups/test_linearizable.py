@@ -16,14 +16,14 @@ from mosaik.groups import Consistency, Group
 from mosaik.machines import Map
 from mosaik.testing.linearizability import (
     History,
-    MapEntry,
+    MapModel,
     Operation,
+    assert_not_vacuous,
     check_linearizable,
-    require_telling,
 )
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
 from tests.testing.linearizability.kinds import is_exchange, is_read
-from tests.testing.linearizability.stale import assert_linearizable_until_a_read_is_stale
+from tests.testing.linearizability.stale import assert_linearizable_and_stale_read_caught
 from tests.waiting import until
 
 KEYS = ("a", "b", "c")
@@ -83,9 +83,9 @@ class Recorder:
                 else:
                     found = (await group.execute(asked)).result
             except OutcomeUnknown:
-                self.history.lose(operation)
+                self.history.mark_unknown(operation)
             except MosaikError:
-                self.history.drop(operation)
+                self.history.discard(operation)
                 await asyncio.sleep(0.005)  # nobody to ask; not to spin while there is none
             else:
                 self.history.end(operation, found)
@@ -131,8 +131,8 @@ async def recorded(world: World, seed: int) -> tuple[list[Operation], list[tuple
 async def test_every_history_has_an_order(world: World, seed: int) -> None:
     operations, changes = await recorded(world, seed)
     print(f"{len(operations)} operations, {sum(e.ended is None for e in operations)} unknown")
-    require_telling(operations, changes, reads=is_read, exchanges=is_exchange)
-    assert_linearizable_until_a_read_is_stale(operations)
+    assert_not_vacuous(operations, changes, is_read=is_read, is_exchange=is_exchange)
+    assert_linearizable_and_stale_read_caught(operations)
 
 
 async def test_the_planted_bug_that_reads_from_its_own_copy_is_found(world: World) -> None:
@@ -146,6 +146,6 @@ async def test_the_planted_bug_that_reads_from_its_own_copy_is_found(world: Worl
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(Group, "query", weak)
             operations, _ = await recorded(world, seed + 10)
-        if check_linearizable(operations, MapEntry()):
+        if check_linearizable(operations, MapModel()):
             return
     raise AssertionError("five histories of stale reads, and none was found")

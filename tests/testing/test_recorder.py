@@ -11,7 +11,7 @@ import pytest
 from mosaik.errors import MosaikError, Offline, OutcomeUnknown
 from mosaik.machines import Map
 from mosaik.testing import Acknowledged, Cluster, ClusterNode, NotRunning, Recorder, RequestFailed
-from mosaik.testing.linearizability import UNKNOWN, MapEntry, NotLinearizable, assert_linearizable
+from mosaik.testing.linearizability import UNKNOWN, MapModel, NotLinearizable, assert_linearizable
 
 SET = Map.Insert("colour", "red")
 GET = Map.Get("colour")
@@ -45,7 +45,7 @@ async def test_what_was_done_is_kept_with_where() -> None:
     assert (read.input, read.output) == (GET, "red")
     assert (write.entry, read.entry) == (7, None)
     assert recorder.acknowledged == [Acknowledged(7, SET)]
-    assert_linearizable([write, read], MapEntry())
+    assert_linearizable([write, read], MapModel())
 
 
 async def test_what_is_changed_afterwards_is_kept_as_it_was() -> None:
@@ -130,10 +130,10 @@ async def test_nan_may_be_read() -> None:
     recorder = Recorder()
     await recorder.execute(Node((1, None)), Map.Insert("colour", float("nan")))
     await recorder.query(Node(float("nan")), GET)
-    assert_linearizable(recorder.history, MapEntry())
+    assert_linearizable(recorder.history, MapModel())
     await recorder.query(Node(1.5), GET)
     with pytest.raises(NotLinearizable):
-        assert_linearizable(recorder.history, MapEntry())
+        assert_linearizable(recorder.history, MapModel())
 
 
 async def test_a_node_that_does_not_run_was_asked_nothing(tmp_path: Path) -> None:

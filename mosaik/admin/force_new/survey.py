@@ -20,16 +20,16 @@ from mosaik.storage.store.verify import find_damage_in_look
 from mosaik.storage.url import StorageURL
 
 __all__ = [
-    "SurveyedLog",
     "Hex",
     "ReplicaId",
+    "SurveyedLog",
     "SurvivingStore",
     "Text",
-    "mark_stale",
     "find_corruption",
+    "find_problem",
+    "mark_stale",
     "replica_ids",
     "survey_store",
-    "find_problem",
 ]
 
 Text = Annotated[str, msgspec.Meta(max_length=8192)]

@@ -41,10 +41,10 @@ __all__ = [
     "broadcast",
     "heartbeat",
     "holders",
+    "is_there",
     "on_append_reply",
     "on_busy",
     "on_fetched",
-    "is_there",
     "quorum_heard",
     "start_round",
 ]

@@ -58,7 +58,7 @@ from mosaik.primitives.membership import (
 )
 from mosaik.primitives.position import Cursor
 
-__all__ = ["Core", "GREETING", "Standing", "status_of"]
+__all__ = ["GREETING", "Core", "Standing", "status_of"]
 
 
 Answer = Accepted | Refused | ReadReady | Done

@@ -31,7 +31,7 @@ from weakref import WeakValueDictionary
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 
-__all__ = ["AT_ONCE", "IDLE", "Lane", "Lanes", "REST", "Search"]
+__all__ = ["AT_ONCE", "IDLE", "REST", "Lane", "Lanes", "Search"]
 
 
 #: Fewer than a node lets one peer leave half open (`mosaik.groups.manager`).

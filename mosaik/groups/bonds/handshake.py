@@ -28,7 +28,7 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["HandshakeFailed", "Handshake", "read_start"]
+__all__ = ["Handshake", "HandshakeFailed", "read_start"]
 
 
 class HandshakeFailed(GroupError):

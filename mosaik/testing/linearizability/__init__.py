@@ -10,10 +10,10 @@ from mosaik.testing.linearizability.checker import (
     check_linearizable,
 )
 from mosaik.testing.linearizability.history import UNKNOWN, History, Operation
-from mosaik.testing.linearizability.map import MapEntry
+from mosaik.testing.linearizability.map_model import MapModel
 from mosaik.testing.linearizability.model import (
     ABSENT,
-    REFUSED,
+    ILLEGAL,
     Append,
     CompareExchange,
     Model,
@@ -21,17 +21,17 @@ from mosaik.testing.linearizability.model import (
     Register,
     Write,
 )
-from mosaik.testing.linearizability.telling import Vacuous, require_telling, with_stale_read
+from mosaik.testing.linearizability.vacuity import Vacuous, assert_not_vacuous, with_stale_read
 
 __all__ = [
     "ABSENT",
-    "REFUSED",
+    "ILLEGAL",
     "UNKNOWN",
     "Append",
     "CompareExchange",
     "Failure",
     "History",
-    "MapEntry",
+    "MapModel",
     "Model",
     "NotLinearizable",
     "Operation",
@@ -41,7 +41,7 @@ __all__ = [
     "Vacuous",
     "Write",
     "assert_linearizable",
+    "assert_not_vacuous",
     "check_linearizable",
-    "require_telling",
     "with_stale_read",
 ]

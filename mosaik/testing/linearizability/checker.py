@@ -39,9 +39,9 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from mosaik.testing.linearizability.history import UNKNOWN, Operation
-from mosaik.testing.linearizability.map import MapEntry
-from mosaik.testing.linearizability.model import REFUSED, Model
-from mosaik.testing.linearizability.telling import Vacuous
+from mosaik.testing.linearizability.map_model import MapModel
+from mosaik.testing.linearizability.model import ILLEGAL, Model
+from mosaik.testing.linearizability.vacuity import Vacuous
 
 __all__ = [
     "Failure",
@@ -61,7 +61,7 @@ _GROWTH = 10
 #: So many comparisons of what was reached take as long as a step.
 _COMPARISONS = 8
 #: What answers where nobody says what does: the machine that `mosaik.testing.Cluster` runs.
-_MAP: Final = MapEntry()
+_MAP: Final = MapModel()
 
 
 class Failure(NamedTuple):
@@ -322,7 +322,7 @@ def _check(
     event, number, steps = head.next, 0, 0
 
     def leads_on(operation: Operation, after: Any) -> bool:
-        return after is not REFUSED and (not taken or taken[-1].needed(operation, after, model))
+        return after is not ILLEGAL and (not taken or taken[-1].needed(operation, after, model))
 
     while left and event is not None:
         steps += 1
@@ -331,7 +331,7 @@ def _check(
         operation = _operation_of(event)
         if event.bit:
             free = done & event.after == event.after
-            after = model.step(state, operation.input, operation.output) if free else REFUSED
+            after = model.step(state, operation.input, operation.output) if free else ILLEGAL
             if not leads_on(operation, after) or not memory.is_new(done | event.bit, after, used):
                 event = event.next
                 continue
@@ -346,7 +346,7 @@ def _check(
         if number < len(endless) and endless[number].call <= operation.ended:
             bit, other = 1 << number, endless[number]
             free = not used & bit and used & twins[number] == twins[number]
-            after = _unanswered(state, other, model) if free else REFUSED
+            after = _unanswered(state, other, model) if free else ILLEGAL
             if not leads_on(other, after) or not memory.is_new(done, after, used | bit):
                 number += 1
                 continue
@@ -393,7 +393,7 @@ def _asks_the_same(one: Operation, other: Operation) -> bool:
 def _unanswered(state: Any, operation: Operation, model: Model[Any]) -> Any:
     """The state after an operation that has no end."""
     after = model.step(state, operation.input, operation.output)
-    if after is REFUSED:
+    if after is ILLEGAL:
         raise TypeError(
             f"{type(model).__name__}.step refuses {operation.input!r} with the output UNKNOWN in the state "
             f"{state!r}; nobody knows what it was answered, so answer the state after it whatever that was"

@@ -86,11 +86,11 @@ class History:
         operation = self._open.pop(number)
         self._closed.append(operation._replace(output=output, ended=self.mark(), entry=entry))
 
-    def lose(self, number: int) -> None:
+    def mark_unknown(self, number: int) -> None:
         """Its outcome is unknown: it stays open for ever."""
         self._closed.append(self._open.pop(number))
 
-    def drop(self, number: int) -> None:
+    def discard(self, number: int) -> None:
         """It was certainly not done."""
         del self._open[number]
 

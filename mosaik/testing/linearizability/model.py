@@ -7,23 +7,23 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from mosaik.testing.linearizability.history import UNKNOWN
 
-__all__ = ["ABSENT", "REFUSED", "Append", "CompareExchange", "Model", "Read", "Register", "Write"]
+__all__ = ["ABSENT", "ILLEGAL", "Append", "CompareExchange", "Model", "Read", "Register", "Write"]
 
 S = TypeVar("S", bound=Hashable)
 
 
-class _Refused:
+class _Illegal:
     """No state."""
 
     def __repr__(self) -> str:
         return "refused"
 
     def __reduce__(self) -> str:
-        return "REFUSED"
+        return "ILLEGAL"
 
 
 #: What a model answers when an output cannot be.
-REFUSED: Final[Any] = _Refused()
+ILLEGAL: Final[Any] = _Illegal()
 
 
 class Model(Protocol[S]):
@@ -34,7 +34,7 @@ class Model(Protocol[S]):
         ...
 
     def step(self, state: S, input: Any, output: Any) -> S:
-        """The state after an operation; `REFUSED` when it could not have had this output in that state.
+        """The state after an operation; `ILLEGAL` when it could not have had this output in that state.
 
         Args:
             output: `UNKNOWN` fits every state.
@@ -96,7 +96,7 @@ class Register:
     def step(self, state: Hashable, input: Any, output: Any) -> Any:
         match input:
             case Read():
-                return state if output is UNKNOWN or output == state else REFUSED
+                return state if output is UNKNOWN or output == state else ILLEGAL
             case Write(value):
                 return value
             case Append(text):
@@ -104,7 +104,7 @@ class Register:
             case CompareExchange(expected, new):
                 done = state == expected
                 if output is not UNKNOWN and output is not done:
-                    return REFUSED
+                    return ILLEGAL
                 return new if done else state
             case _:
                 raise TypeError(f"a register knows no {input!r}")

@@ -8,16 +8,16 @@ from __future__ import annotations
 from mosaik.testing.simulation.checks import Property, Violation
 from mosaik.testing.simulation.runner import run_seed, shrink
 from mosaik.testing.simulation.scenario import FAULTS, Scenario, draw
-from mosaik.testing.simulation.seeds import Outcome, Summary, run_seeds
+from mosaik.testing.simulation.seeds import SeedResult, Summary, run_seeds
 from mosaik.testing.simulation.simulation import Simulation
-from mosaik.testing.simulation.world.network import Quality
+from mosaik.testing.simulation.world.network import NetworkQuality
 
 __all__ = [
     "FAULTS",
-    "Outcome",
+    "NetworkQuality",
     "Property",
-    "Quality",
     "Scenario",
+    "SeedResult",
     "Simulation",
     "Summary",
     "Violation",

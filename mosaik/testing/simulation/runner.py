@@ -11,35 +11,35 @@ from typing import Final, NamedTuple, TextIO
 
 from mosaik.testing.simulation.checks import Property, Violation
 from mosaik.testing.simulation.scenario import Scenario, draw
-from mosaik.testing.simulation.seeds import Outcome
+from mosaik.testing.simulation.seeds import SeedResult
 from mosaik.testing.simulation.simulation import Simulation
 
 __all__ = [
-    "REQUIRED",
+    "MIN_COVERAGE",
     "Shrunk",
     "replay_command",
-    "run_beyond",
+    "run_quorum_loss",
     "run_seed",
-    "scenario_of",
+    "scenario_for_seed",
     "shrink",
 ]
 
 #: What must happen so often in a seed, on average.
-REQUIRED: Final = {
+MIN_COVERAGE: Final = {
     **dict.fromkeys(("elections", "truncations", "changes", "restarts", "suspect tails"), 1.0),
     **dict.fromkeys(("in sessions", "given again"), 1.0),
     **dict.fromkeys(("left", "told: somebody else leads", "told: a node is removed"), 0.05),
 }
 
 
-def scenario_of(seed: int, *, beyond: bool = False) -> Scenario:
+def scenario_for_seed(seed: int, *, quorum_loss: bool = False) -> Scenario:
     """The scenario that a seed draws."""
-    return draw(random.Random(seed), beyond=beyond)
+    return draw(random.Random(seed), quorum_loss=quorum_loss)
 
 
 def run_seed(
     seed: int, scenario: Scenario | None = None, *, trace: TextIO | None = None
-) -> Outcome:
+) -> SeedResult:
     """Runs one seed to its end.
 
     Args:
@@ -52,7 +52,7 @@ def run_seed(
 class _Attempt(NamedTuple):
     """What a run came to, which rule it broke, if any, and how many seconds its storm lasted."""
 
-    outcome: Outcome
+    outcome: SeedResult
     broken: Property | None
     storm: float
 
@@ -72,41 +72,43 @@ def _attempt(seed: int, scenario: Scenario | None, trace: TextIO | None = None) 
     if violation:
         violation = f"after {simulation.scheduler.now:.3f} s: {violation}"
     counts = simulation.ledger.counts
-    outcome = Outcome(seed, simulation.hash, simulation.steps, counts, violation)
+    outcome = SeedResult(seed, simulation.hash, simulation.steps, counts, violation)
     return _Attempt(outcome, broken, simulation.storm)
 
 
-def run_beyond(seed: int) -> Outcome:
+def run_quorum_loss(seed: int) -> SeedResult:
     """Runs one seed whose faults destroy more than the group can stand; it must refuse."""
-    return run_seed(seed, scenario_of(seed, beyond=True))
+    return run_seed(seed, scenario_for_seed(seed, quorum_loss=True))
 
 
-def replay_command(seed: int, scenario: Scenario | None = None, *, beyond: bool = False) -> str:
+def replay_command(
+    seed: int, scenario: Scenario | None = None, *, quorum_loss: bool = False
+) -> str:
     """How a person sees one seed's trace.
 
     Args:
         scenario: the one that is run; the options say what differs from the one that the seed draws.
     """
-    drawn = scenario_of(seed, beyond=beyond)
+    drawn = scenario_for_seed(seed, quorum_loss=quorum_loss)
     words = ["mosaik simulate", f"--seed {seed}"]
-    if beyond:
-        words.append("--beyond")
+    if quorum_loss:
+        words.append("--quorum-loss")
     if scenario is not None:
         if set(scenario.faults) != set(drawn.faults):
             words.append("--faults '" + ",".join(scenario.faults) + "'")
-        for name in ("nodes", "newcomers", "clients", "seconds"):
+        for name in ("nodes", "joiners", "clients", "seconds"):
             value = getattr(scenario, name)
             if value != getattr(drawn, name):
                 words.append(f"--{name} {value!r}")  # to the last bit, or it is another run
         if scenario != drawn:
             # What is changed need not reach what a whole run must, unless it is said.
             words += [f"--{name} {value}" for name, value in _goals(scenario).items() if value]
-            words += [] if len(words) > 2 + beyond else ["--commands 0"]
+            words += [] if len(words) > 2 + quorum_loss else ["--min-commands 0"]
     return " ".join([*words, "--trace"])
 
 
 def _goals(scenario: Scenario) -> dict[str, int]:
-    return {"commands": scenario.commands, "faults-at-least": scenario.faults_at_least}
+    return {"min-commands": scenario.min_commands, "min-faults": scenario.min_faults}
 
 
 class Shrunk(NamedTuple):
@@ -118,7 +120,7 @@ class Shrunk(NamedTuple):
     """
 
     scenario: Scenario
-    outcome: Outcome
+    outcome: SeedResult
     tries: int
 
 
@@ -154,7 +156,7 @@ def _smaller(least: Scenario, storm: float) -> Generator[Scenario, bool | None, 
     """
     # The same run, whose length is given: with fewer faults and clients it might never reach its goals, which
     # is no failure of the group. If it failed for that very reason there is nothing to take away.
-    timed = replace(least, commands=0, faults_at_least=0, seconds=max(least.seconds, storm))
+    timed = replace(least, min_commands=0, min_faults=0, seconds=max(least.seconds, storm))
     if timed != least:
         if not (yield timed):
             return
@@ -172,7 +174,7 @@ def _smaller(least: Scenario, storm: float) -> Generator[Scenario, bool | None, 
             else:
                 at += part
         part //= 2
-    for name, fewest in (("newcomers", 0), ("clients", 1), ("nodes", 3)):
+    for name, fewest in (("joiners", 0), ("clients", 1), ("nodes", 3)):
         while (value := getattr(least, name)) > fewest:
             less = replace(least, **{name: value - 1})
             if not (yield less):

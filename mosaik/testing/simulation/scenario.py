@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from mosaik.testing.simulation.world.network import PERFECT, Quality
+from mosaik.testing.simulation.world.network import PERFECT, NetworkQuality
 
 __all__ = ["FAULTS", "Scenario", "draw"]
 
@@ -15,31 +15,31 @@ __all__ = ["FAULTS", "Scenario", "draw"]
 FAULTS: Final[Mapping[str, float]] = {
     "crash": 12.0,
     "crash leader": 15.0,
-    "blackout": 60.0,
-    "shut down": 30.0,
+    "power failure": 60.0,
+    "shutdown": 30.0,
     "torn write": 6.0,
     "partition": 20.0,
     "isolate leader": 8.0,
-    "one way": 25.0,
-    "slow wire": 25.0,
-    "break link": 15.0,
+    "one-way partition": 25.0,
+    "slow network": 25.0,
+    "connection reset": 15.0,
     "pause": 20.0,
     "pause leader": 20.0,
-    "drift": 30.0,
-    "jump": 30.0,
+    "clock drift": 30.0,
+    "clock jump": 30.0,
     "slow disk": 20.0,
-    "failed sync": 20.0,
-    "full disk": 30.0,
-    "flipped bit": 40.0,
-    "rotten tail": 14.0,
-    "forgotten change": 20.0,
-    "wipe": 40.0,
-    "roll back": 40.0,
-    "lost commits": 40.0,
-    "transfer": 15.0,
+    "sync failure": 20.0,
+    "disk full": 30.0,
+    "bit flip": 40.0,
+    "corrupt tail": 14.0,
+    "corrupt config change": 20.0,
+    "disk wipe": 40.0,
+    "disk rollback": 40.0,
+    "lost writes": 40.0,
+    "leadership transfer": 15.0,
     "leave": 40.0,
-    "remove": 40.0,
-    "newcomer": 20.0,
+    "remove member": 40.0,
+    "join": 20.0,
 }
 
 #: More than there can be.
@@ -52,14 +52,14 @@ class Scenario:
 
     Attributes:
         nodes: how many start together; one more if fewer than three of them would be voters.
-        newcomers: at most so many join later.
+        joiners: at most so many join later.
         observers: how many of these never vote.
-        volatile: how many of the last nodes keep their log in memory, and how many of the last newcomers.
+        volatile: how many of the last nodes keep their log in memory, and how many of the last joiners.
             With as many as ``nodes`` the group is volatile. Otherwise it is durable, and these are learners.
         clients: how many ask, each one thing at a time.
         think_seconds: mean pause of a client between an answer and the next question.
         seconds: the least virtual time that faults and load last; longer until there were enough of both.
-        commands, faults_at_least: how many are enough.
+        commands, min_faults: how many are enough.
         faults: by name, the mean seconds between two of the kind; one that is not named does not happen.
         quality: of the wires, while faults last.
         max_voters: of the group; as many as found it, if these are more, since every founder votes.
@@ -67,28 +67,28 @@ class Scenario:
             store.
         pieces: writes and messages hold a few entries, as if the load were large.
         apart: at first nobody sees everybody, and any node may found a history by itself.
-        beyond: the faults destroy more than the group can stand: a majority of the voters' disks. It must
+        quorum_loss: the faults destroy more than the group can stand: a majority of the voters' disks. It must
             refuse from then on.
-        rots: it is the newest entries on these disks, so that the group may go on if nobody was told of them.
+        corrupt_tails: it is the newest entries on these disks, so that the group may go on if nobody was told of them.
     """
 
     nodes: int = 3
-    newcomers: int = 2
+    joiners: int = 2
     observers: int = 0
     volatile: int = 0
     clients: int = 6
     think_seconds: float = 0.4
     seconds: float = 30.0
-    commands: int = 200
-    faults_at_least: int = 5
+    min_commands: int = 200
+    min_faults: int = 5
     faults: Mapping[str, float] = field(default_factory=lambda: FAULTS)
-    quality: Quality = PERFECT
+    quality: NetworkQuality = PERFECT
     max_voters: int = 5
     tail_entries: int = 16_384
     pieces: bool = False
     apart: bool = False
-    beyond: bool = False
-    rots: bool = False
+    quorum_loss: bool = False
+    corrupt_tails: bool = False
 
     @property
     def in_memory(self) -> bool:
@@ -110,10 +110,10 @@ class Scenario:
         object.__setattr__(self, "max_voters", max(self.max_voters, self.nodes))
 
 
-def draw(chance: random.Random, *, beyond: bool = False) -> Scenario:
+def draw(chance: random.Random, *, quorum_loss: bool = False) -> Scenario:
     """A scenario by chance."""
-    quality = Quality(
-        seconds=chance.choice((Quality().seconds, Quality().seconds, (0.001, 0.02))),
+    quality = NetworkQuality(
+        seconds=chance.choice((NetworkQuality().seconds, NetworkQuality().seconds, (0.001, 0.02))),
         loss=chance.choice((0.0, 0.0, 0.01, 0.05)),
         duplicate=chance.choice((0.0, 0.0, 0.01, 0.05)),
         overtaken=chance.choice((0.0, 0.0, 0.02, 0.1)),
@@ -125,11 +125,11 @@ def draw(chance: random.Random, *, beyond: bool = False) -> Scenario:
         if chance.random() < 0.7
     }
     # Without these a seed shows little: divergent logs, restarts, tails that nobody can vouch for.
-    for name in ("isolate leader", "torn write", "newcomer"):
+    for name in ("isolate leader", "torn write", "join"):
         faults.setdefault(name, FAULTS[name])
     return Scenario(
         nodes=chance.choice((3, 3, 3, 3, 4, 5)),
-        newcomers=chance.choice((1, 2, 2)),
+        joiners=chance.choice((1, 2, 2)),
         observers=chance.choice((0, 0, 1)),
         clients=chance.choice((3, 4)),
         think_seconds=chance.choice((0.2, 0.4)),
@@ -139,7 +139,7 @@ def draw(chance: random.Random, *, beyond: bool = False) -> Scenario:
         tail_entries=chance.choice((24, 24, 16_384)),
         pieces=chance.random() < 0.3,
         apart=chance.random() < 0.1,
-        beyond=beyond,
-        rots=beyond and chance.random() < 0.5,
-        volatile=0 if beyond else chance.choice((0, 0, 0, 0, 0, 0, 1, 2, 2, _ALL)),
+        quorum_loss=quorum_loss,
+        corrupt_tails=quorum_loss and chance.random() < 0.5,
+        volatile=0 if quorum_loss else chance.choice((0, 0, 0, 0, 0, 0, 1, 2, 2, _ALL)),
     )

@@ -16,16 +16,16 @@ from typing import Any, Final
 
 from mosaik.testing.simulation.world.scratch import remove_those_of
 
-__all__ = ["ENOUGH", "Outcome", "Summary", "run_seeds"]
+__all__ = ["MIN_SEEDS", "SeedResult", "Summary", "run_seeds"]
 
 #: Fewer seeds than this are too few for means.
-ENOUGH: Final = 50
+MIN_SEEDS: Final = 50
 #: More failures than this tell a person nothing new.
 _SHOWN: Final = 10
 
 
 @dataclass
-class Outcome:
+class SeedResult:
     """What one seed came to.
 
     Attributes:
@@ -58,9 +58,9 @@ class Summary:
     steps: int = 0
     seconds: float = 0.0
     counts: Counter[str] = field(default_factory=Counter[str])
-    failures: list[Outcome] = field(default_factory=list[Outcome])
+    failures: list[SeedResult] = field(default_factory=list[SeedResult])
 
-    def add(self, outcome: Outcome) -> None:
+    def add(self, outcome: SeedResult) -> None:
         """Takes one more."""
         self.seeds += 1
         self.steps += outcome.steps
@@ -69,14 +69,14 @@ class Summary:
             self.failures.append(outcome)
 
     @property
-    def too_few(self) -> bool:
-        """There are too few seeds to say whether they reach enough: `too_tame` is empty whatever happened."""
-        return bool(self.required) and self.seeds < ENOUGH
+    def too_few_seeds(self) -> bool:
+        """There are too few seeds to say whether they reach enough: `low_coverage` is empty whatever happened."""
+        return bool(self.required) and self.seeds < MIN_SEEDS
 
     @property
-    def too_tame(self) -> list[str]:
+    def low_coverage(self) -> list[str]:
         """What happened more seldom than it must."""
-        if self.too_few:
+        if self.too_few_seeds:
             return []
         least = self.required.items()
         return [name for name, often in least if self.counts[name] < often * self.seeds]
@@ -84,7 +84,7 @@ class Summary:
     @property
     def passed(self) -> bool:
         """No rule was broken, and enough happened."""
-        return not self.failures and not self.too_tame
+        return not self.failures and not self.low_coverage
 
     @property
     def means(self) -> dict[str, float]:
@@ -97,9 +97,9 @@ class Summary:
         yield f"{self.seeds} seeds, {self.steps} steps, {rate:.1f} seeds/s; means per seed:"
         for name, mean in self.means.items():
             yield f"  {name:<26}{mean:8.2f}"
-        if self.too_few:
-            yield f"too few seeds to say whether they reach enough: that takes {ENOUGH}"
-        for name in self.too_tame:
+        if self.too_few_seeds:
+            yield f"too few seeds to say whether they reach enough: that takes {MIN_SEEDS}"
+        for name in self.low_coverage:
             yield f"too tame: {name} happened less than {self.required[name]:g} times a seed"
         for failure in self.failures[:_SHOWN]:
             yield f"seed {failure.seed}: {failure.violation}"
@@ -114,8 +114,8 @@ class Summary:
             "steps": self.steps,
             "seconds": round(self.seconds, 3),
             "means": {name: round(mean, 3) for name, mean in self.means.items()},
-            "too_few": self.too_few,
-            "too_tame": self.too_tame,
+            "too_few_seeds": self.too_few_seeds,
+            "low_coverage": self.low_coverage,
             "failures": [
                 {
                     "seed": failure.seed,
@@ -130,13 +130,13 @@ class Summary:
 
 
 def run_seeds(
-    run: Callable[[int], Outcome],
+    run: Callable[[int], SeedResult],
     start: int,
     seeds: int | None,
     *,
     seconds: float | None = None,
     workers: int = 2,
-) -> Iterator[Outcome]:
+) -> Iterator[SeedResult]:
     """Runs consecutive seeds, in order.
 
     Args:
@@ -230,10 +230,10 @@ def _until(start: int, seeds: int | None, deadline: float) -> Iterator[int]:
 
 def _lazily(
     pool: ProcessPoolExecutor,
-    run: Callable[[int], Outcome],
+    run: Callable[[int], SeedResult],
     numbers: Iterator[int],
     workers: int,
-) -> Iterator[Outcome]:
+) -> Iterator[SeedResult]:
     """Keeps a few seeds under way per worker, and no more."""
     under_way = [pool.submit(run, seed) for seed in islice(numbers, 4 * workers)]
     while under_way:

@@ -135,7 +135,7 @@ class Simulation:
         self.applications: Final = Applications(self)
         self.operator: Final = Operator(self)
         self.faults: Final = Faults(self)
-        self.beyond: Final = Beyond(self)
+        self.quorum_loss: Final = Beyond(self)
         #: Nodes may found histories by themselves.
         self.apart = self.scenario.apart
         self.core: Final[Callable[..., Consensus]] = _ObservedCore
@@ -173,8 +173,8 @@ class Simulation:
         self.wires.quality = scenario.quality
         self.clients.begin(scenario.clients)
         self.faults.begin()
-        if scenario.beyond:
-            self.beyond.begin()
+        if scenario.quorum_loss:
+            self.quorum_loss.begin()
         self.run_for(scenario.seconds)
         while not self._enough():
             self.ledger.require(
@@ -197,11 +197,11 @@ class Simulation:
 
     def _enough(self) -> bool:
         scenario = self.scenario
-        if scenario.beyond:
-            return self.beyond.struck
+        if scenario.quorum_loss:
+            return self.quorum_loss.struck
         return (
-            len(self.clients.answers.acknowledged) >= scenario.commands
-            and self.faults.count >= scenario.faults_at_least
+            len(self.clients.answers.acknowledged) >= scenario.min_commands
+            and self.faults.count >= scenario.min_faults
         )
 
     def run_for(self, seconds: float) -> None:
@@ -279,7 +279,7 @@ class Simulation:
             node.disk.contents.hard_state.cluster_id for node in self.nodes if node.disk.contents
         }
         there = any(
-            self.ledger.histories[each].bootstrapped for each in held & self.ledger.histories.keys()
+            self.ledger.clusters[each].bootstrapped for each in held & self.ledger.clusters.keys()
         )
         expect = _NOBODY if there else self.scenario.initial_voters
         changed = msgspec.structs.replace(

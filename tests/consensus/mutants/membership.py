@@ -71,21 +71,21 @@ def _accepts_again(patch: pytest.MonkeyPatch) -> None:
     patch.setitem(step._HANDLERS, Propose, on_propose)
 
 
-@mutant(Property.ONE_HISTORY, scenario=OVERLAP)
+@mutant(Property.ONE_CLUSTER, scenario=OVERLAP)
 def a_store_accepts_two_attempts(patch: pytest.MonkeyPatch) -> None:
     _accepts_again(patch)
 
 
 @mutant(
-    Property.S3_SHARED_STORE,
+    Property.DISJOINT_CLUSTERS,
     scenario=OVERLAP,
     ignoring=(
-        Property.ONE_HISTORY,
+        Property.ONE_CLUSTER,
         Property.ONE_VOTE,
         Property.DURABLE_ACCEPT,
         Property.NO_BUG_REPORTED,
-        Property.DEAD_STAYS_DEAD,
-        Property.LAWFUL_END,
+        Property.DEAD_PROPOSAL,
+        Property.SAFE_INCARNATION_END,
     ),
 )
 def a_store_founds_two_histories(patch: pytest.MonkeyPatch) -> None:
@@ -96,31 +96,31 @@ def a_store_founds_two_histories(patch: pytest.MonkeyPatch) -> None:
     Property.NO_BUG_REPORTED,
     scenario=OVERLAP,
     ignoring=(
-        Property.ONE_HISTORY,
+        Property.ONE_CLUSTER,
         Property.ONE_VOTE,
         Property.DURABLE_ACCEPT,
-        Property.DEAD_STAYS_DEAD,
-        Property.LAWFUL_END,
-        Property.S3_SHARED_STORE,
+        Property.DEAD_PROPOSAL,
+        Property.SAFE_INCARNATION_END,
+        Property.DISJOINT_CLUSTERS,
     ),
 )
 def a_founder_hears_that_its_founded_history_is_dead(patch: pytest.MonkeyPatch) -> None:
     _accepts_again(patch)
 
 
-@mutant(Property.FOUNDED_BY_ALL, scenario=GENESIS)
+@mutant(Property.UNANIMOUS_BOOTSTRAP, scenario=GENESIS)
 def founded_with_a_majority_of_accepts(patch: pytest.MonkeyPatch) -> None:
     founds_with_a_majority(patch)
 
 
 @mutant(
-    Property.S3_SHARED_STORE,
+    Property.DISJOINT_CLUSTERS,
     scenario=GENESIS,
     ignoring=(
-        Property.FOUNDED_BY_ALL,
-        Property.DEAD_STAYS_DEAD,
+        Property.UNANIMOUS_BOOTSTRAP,
+        Property.DEAD_PROPOSAL,
         Property.NO_BUG_REPORTED,
-        Property.LAWFUL_END,
+        Property.SAFE_INCARNATION_END,
     ),
 )
 def a_majority_of_accepts_founds_two_histories(patch: pytest.MonkeyPatch) -> None:
@@ -128,14 +128,14 @@ def a_majority_of_accepts_founds_two_histories(patch: pytest.MonkeyPatch) -> Non
 
 
 @mutant(
-    Property.DEAD_STAYS_DEAD,
+    Property.DEAD_PROPOSAL,
     scenario=GENESIS,
     seeds=400,
     ignoring=(
-        Property.FOUNDED_BY_ALL,
+        Property.UNANIMOUS_BOOTSTRAP,
         Property.NO_BUG_REPORTED,
-        Property.LAWFUL_END,
-        Property.S3_SHARED_STORE,
+        Property.SAFE_INCARNATION_END,
+        Property.DISJOINT_CLUSTERS,
     ),
 )
 def a_majority_of_accepts_founds_what_is_dead(patch: pytest.MonkeyPatch) -> None:
@@ -168,7 +168,7 @@ def giving_up_is_answered_but_not_recorded(patch: pytest.MonkeyPatch) -> None:
     patch.setitem(step._HANDLERS, Propose, on_propose)
 
 
-@mutant(Property.LAWFUL_END, scenario=GENESIS)
+@mutant(Property.SAFE_INCARNATION_END, scenario=GENESIS)
 def an_accepted_attempt_is_given_up_by_a_timer(patch: pytest.MonkeyPatch) -> None:
     def push(core: Core) -> None:
         if core.now >= core.attempt_since + core.parameters.bootstrap_timeout:
@@ -180,7 +180,7 @@ def an_accepted_attempt_is_given_up_by_a_timer(patch: pytest.MonkeyPatch) -> Non
     patch.setattr(genesis, "_push", push)
 
 
-@mutant(Property.LAWFUL_END, scenario=GENESIS)
+@mutant(Property.SAFE_INCARNATION_END, scenario=GENESIS)
 def an_attempt_is_left_before_its_dissolve_commits(patch: pytest.MonkeyPatch) -> None:
     def apply_dissolve(core: Core) -> None:
         if core.fenced and core.cluster_id:
@@ -201,10 +201,10 @@ def _wiped_keeps_id(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    Property.ONE_HISTORY,
+    Property.ONE_CLUSTER,
     Property.ONE_VOTE,
     Property.INCARNATION_INCREASES,
-    Property.LAWFUL_END,  # what it says in its next life is taken for a proof
+    Property.SAFE_INCARNATION_END,  # what it says in its next life is taken for a proof
     scenario=GENESIS,
 )
 def a_wiped_store_keeps_its_id_in_genesis(patch: pytest.MonkeyPatch) -> None:
@@ -215,9 +215,9 @@ def a_wiped_store_keeps_its_id_in_genesis(patch: pytest.MonkeyPatch) -> None:
     Property.ONE_VOTE,
     Property.ELECTION_SAFETY,
     Property.LEADER_COMPLETENESS,
-    Property.S3_SHARED_STORE,
+    Property.DISJOINT_CLUSTERS,
     scenario=replace(CHURN, faults={"wipe": 3, "isolate leader": 3, "crash leader": 2}),
-    ignoring=(Property.ONE_HISTORY, Property.LAWFUL_END, Property.INCARNATION_INCREASES),
+    ignoring=(Property.ONE_CLUSTER, Property.SAFE_INCARNATION_END, Property.INCARNATION_INCREASES),
 )
 def a_wiped_store_keeps_its_id_in_raft(patch: pytest.MonkeyPatch) -> None:
     _wiped_keeps_id(patch)
@@ -226,7 +226,7 @@ def a_wiped_store_keeps_its_id_in_raft(patch: pytest.MonkeyPatch) -> None:
 # -- dissolving -------------------------------------------------------------------------------------
 
 
-@mutant(Property.S4_DISSOLVED, Property.FENCED, scenario=MEETING_UNDER_LOAD)
+@mutant(Property.ABANDONED_IS_EMPTY, Property.ABANDON_IS_FINAL, scenario=MEETING_UNDER_LOAD)
 def a_command_is_appended_after_dissolve(patch: pytest.MonkeyPatch) -> None:
     def submit(core: Core, item: Submit) -> None:
         if core.is_leader and core.fenced:
@@ -239,7 +239,7 @@ def a_command_is_appended_after_dissolve(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(step, "_submit", submit)
 
 
-@mutant(Property.S4_DISSOLVED, scenario=MEETING_UNDER_LOAD)
+@mutant(Property.ABANDONED_IS_EMPTY, scenario=MEETING_UNDER_LOAD)
 def dissolve_over_an_uncommitted_command(patch: pytest.MonkeyPatch) -> None:
     def must_yield(core: Core, info: ClusterInfo) -> bool:
         if core.fenced or core.client_class is ClientClass.SOME:
@@ -249,7 +249,7 @@ def dissolve_over_an_uncommitted_command(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(histories, "must_yield", must_yield)
 
 
-@mutant(Property.S4_CYCLE, scenario=MEETING)
+@mutant(Property.NO_ABANDON_CYCLE, scenario=MEETING)
 def dissolve_in_any_direction(patch: pytest.MonkeyPatch) -> None:
     def must_yield(core: Core, info: ClusterInfo) -> bool:
         return not core.fenced and core.client_class is ClientClass.NONE
@@ -257,7 +257,7 @@ def dissolve_in_any_direction(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(histories, "must_yield", must_yield)
 
 
-@mutant(Property.ONE_HISTORY, scenario=MEETING)
+@mutant(Property.ONE_CLUSTER, scenario=MEETING)
 def an_erased_store_keeps_its_life(patch: pytest.MonkeyPatch) -> None:
     def erase(core: Core, reborn: Replica) -> None:
         del reborn

@@ -195,7 +195,7 @@ def the_old_configuration_decides(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    Property.COMMITS_STAY,
+    Property.COMMIT_IS_FINAL,
     Property.DURABLE_ACK,
     Property.STATE_MACHINE_SAFETY,
     Property.COMMIT_QUORUM,

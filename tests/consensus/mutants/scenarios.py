@@ -51,7 +51,7 @@ GROWTH = replace(
         "crash leader": 2,
         "isolate leader": 2,
     },
-    newcomers=3,
+    joiners=3,
 )
 #: Histories begin amid faults: attempts overlap, fail, and are given up.
 GENESIS = Scenario(

@@ -84,7 +84,7 @@ def a_read_is_answered_without_confirmation(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(reads, "start", start)
 
 
-@mutant(Property.READ_LINEARIZABLE, ignoring=(Property.FOUNDED_FIRST,))
+@mutant(Property.READ_LINEARIZABLE, ignoring=(Property.BOOTSTRAP_FIRST,))
 def a_read_index_before_the_first_commit_of_the_term(patch: pytest.MonkeyPatch) -> None:
     """Confirmed by a quorum, at a commit index that a new leader does not know to be old."""
 
@@ -101,7 +101,7 @@ def a_read_index_before_the_first_commit_of_the_term(patch: pytest.MonkeyPatch) 
 # -- what may follow what ---------------------------------------------------------------------------
 
 
-@mutant(Property.FOUNDED_FIRST, scenario=EARLY)
+@mutant(Property.BOOTSTRAP_FIRST, scenario=EARLY)
 def commands_are_taken_before_the_founding_is_committed(patch: pytest.MonkeyPatch) -> None:
     def established(core: Core) -> bool:
         return core.bootstrapped
@@ -109,7 +109,7 @@ def commands_are_taken_before_the_founding_is_committed(patch: pytest.MonkeyPatc
     patch.setattr(Core, "established", property(established))
 
 
-@mutant(Property.FENCED, Property.S4_DISSOLVED, scenario=MEETING)
+@mutant(Property.ABANDON_IS_FINAL, Property.ABANDONED_IS_EMPTY, scenario=MEETING)
 def a_dissolving_history_goes_on_changing(patch: pytest.MonkeyPatch) -> None:
     def fenced(core: Core) -> bool:
         del core

@@ -226,7 +226,7 @@ def an_earlier_life_is_over() -> None:
     attempt = draft.attempt(core)
     given_up = Propose(attempt, giving_up=True)
     # The simulator's rule has to know the attempt: n2 has accepted it.
-    transcript.ledger.cluster_id(attempt.cluster_id).attempt = attempt
+    transcript.ledger.cluster(attempt.cluster_id).attempt = attempt
     tell(transcript, 2, 1, given_up)
     assert core.me.incarnation == 1
     answers = tell(transcript, 2, 1, Propose(attempt), incarnation=0)
@@ -265,7 +265,7 @@ def one_attempt_in_a_life() -> None:
     first = draft.attempt(core)
     second = replace(draft, proposer=draft.members[0].replica).attempt(core)
     for attempt in (first, second):
-        transcript.ledger.cluster_id(attempt.cluster_id).attempt = attempt
+        transcript.ledger.cluster(attempt.cluster_id).attempt = attempt
     tell(transcript, 2, 1, Propose(first))
     answers = tell(transcript, 2, 1, Propose(second))
     assert ProposeReply(second.cluster_id, ProposeVerdict.DEAD) in answers

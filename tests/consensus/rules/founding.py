@@ -152,7 +152,7 @@ def to_be_busy_is_not_to_accept() -> None:
 )
 def an_attempt_is_left_when_it_is_dead() -> None:
     # No founder has said so on its disk, as the simulator's rule would have it.
-    transcript = attempt_without_the_third(frozenset({Property.LAWFUL_END}))
+    transcript = attempt_without_the_third(frozenset({Property.SAFE_INCARNATION_END}))
     core = core_of(transcript, 1)
     tell(transcript, 3, 1, ProposeReply(bytes(32), ProposeVerdict.DEAD))
     tell(transcript, 3, 1, ProposeReply(bytes(32), ProposeVerdict.ABANDONED))

@@ -432,7 +432,7 @@ def a_cut_tail_is_not_taken_for_a_rollback() -> None:
     ),
 )
 def an_only_member_forgets_what_it_cut() -> None:
-    lost = {Property.LEADER_COMPLETENESS, Property.STATE_MACHINE_SAFETY, Property.COMMITS_STAY}
+    lost = {Property.LEADER_COMPLETENESS, Property.STATE_MACHINE_SAFETY, Property.COMMIT_IS_FINAL}
     transcript = group(
         1, ignored=frozenset(lost)
     )  # what it acknowledged is gone, with its only disk

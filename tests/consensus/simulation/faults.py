@@ -257,7 +257,7 @@ class Faults:
         if shared and node.store.last > 1:
             # A few, or so many that it takes several writes to replace them.
             lost = self.chance.randrange(1, min(self.chance.choice((5, 50)), node.store.last))
-            node.store.damage(node.store.last - lost + 1)
+            node.store.corrupt_from(node.store.last - lost + 1)
         self._while(0.05, 2.0, lambda: self.simulation.start(node))
 
     # -- what callers ask for now and then ----------------------------------------------------------
@@ -292,7 +292,7 @@ class Faults:
             node.left = True
 
     def _newcomer(self) -> None:
-        if self._newcomers < self.simulation.scenario.newcomers:
+        if self._newcomers < self.simulation.scenario.joiners:
             self._newcomers += 1
             volatile = self.chance.random() < 0.2
             self.simulation.add(NodePlan(volatile=volatile))

@@ -6,12 +6,12 @@ import random
 from collections.abc import Sequence
 
 from mosaik.consensus import Consensus, Effects, Input, Parameters, Write
-from mosaik.testing.simulation.checks import PlainStore, Watched
+from mosaik.testing.simulation.checks import MonitoredNode, PlainStore
 
 __all__ = ["SimNode"]
 
 
-class SimNode(Watched):
+class SimNode(MonitoredNode):
     """A node, up or down.
 
     Attributes:

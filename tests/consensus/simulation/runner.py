@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from typing import Final, TextIO
 
 from mosaik.testing.simulation.checks import Violation
-from mosaik.testing.simulation.seeds import ENOUGH, Outcome, Summary, run_seeds
+from mosaik.testing.simulation.seeds import MIN_SEEDS, SeedResult, Summary, run_seeds
 from tests.consensus.simulation.simulation import Simulation
 
 __all__ = [
-    "ENOUGH",
-    "REQUIRED",
-    "Outcome",
+    "MIN_COVERAGE",
+    "MIN_SEEDS",
+    "SeedResult",
     "Summary",
     "replay_command",
     "run_seed",
@@ -21,7 +21,7 @@ __all__ = [
 ]
 
 #: What a run must reach once a seed, on average; less, and it proves too little.
-REQUIRED: Final[Mapping[str, float]] = dict.fromkeys(
+MIN_COVERAGE: Final[Mapping[str, float]] = dict.fromkeys(
     ("elections", "truncations", "changes", "restarts"), 1.0
 )
 
@@ -33,10 +33,10 @@ def replay_command(seed: int) -> str:
 
 def summary() -> Summary:
     """One that nothing was added to."""
-    return Summary(REQUIRED, replay_command)
+    return Summary(MIN_COVERAGE, replay_command)
 
 
-def run_seed(seed: int, trace: TextIO | None = None) -> Outcome:
+def run_seed(seed: int, trace: TextIO | None = None) -> SeedResult:
     """Runs one seed to its end."""
     simulation = Simulation(seed, trace=trace)
     violation = ""
@@ -44,4 +44,4 @@ def run_seed(seed: int, trace: TextIO | None = None) -> Outcome:
         simulation.run()
     except Violation as found:
         violation = f"after {simulation.now:.3f} s: {found}"
-    return Outcome(seed, simulation.hash, simulation.steps, simulation.ledger.counts, violation)
+    return SeedResult(seed, simulation.hash, simulation.steps, simulation.ledger.counts, violation)

@@ -55,7 +55,7 @@ class Scenario:
     """One run.
 
     Attributes:
-        nodes: those that take part from the start; faults may add newcomers.
+        nodes: those that take part from the start; faults may add joiners.
         expect: ``bootstrap_expect``.
         seconds: how long faults and load last.
         fault_every: mean seconds between faults; 0 for none.
@@ -65,7 +65,7 @@ class Scenario:
         hidden: pairs of nodes that do not see each other until ``hidden_until``.
         submit_every: mean seconds between submissions.
         message_bytes, write_bytes, tail_entries, tail_bytes, window: of `Parameters`.
-        newcomers: at most so many.
+        joiners: at most so many.
         jitter: of election timers, seconds; without, votes split.
     """
 
@@ -87,7 +87,7 @@ class Scenario:
     window: int = 64
     max_voters: int = 5
     jitter: float = 0.5
-    newcomers: int = 2
+    joiners: int = 2
     reset_on_state_loss: bool = False
 
     def parameters(self, plan: NodePlan) -> Parameters:

@@ -82,7 +82,7 @@ class Settling:
                 view = node.core.view
                 if not (view.leading and view.bootstrapped) or not cluster_id:
                     continue
-                chain = self.simulation.ledger.cluster_id(cluster_id).chain
+                chain = self.simulation.ledger.cluster(cluster_id).chain
                 if len(chain) > self.probed.get(cluster_id, len(chain)):
                     continue
                 if view.commit == view.last and view.commit == len(chain):
@@ -117,11 +117,11 @@ class Settling:
         return len(founders) < self.simulation.scenario.expect
 
     def _has_command(self, cluster_id: bytes) -> bool:
-        chain = self.simulation.ledger.cluster_id(cluster_id).chain
+        chain = self.simulation.ledger.cluster(cluster_id).chain
         return any(entry.kind is EntryKind.COMMAND for entry in chain)
 
     def _unsettled_history(self, cluster_id: bytes, nodes: list[SimNode]) -> str:
-        ledger = self.simulation.ledger.cluster_id(cluster_id)
+        ledger = self.simulation.ledger.cluster(cluster_id)
         views = [node.core.view for node in nodes if node.core is not None]
         leaders = [node for node in nodes if node.core is not None and node.core.view.leading]
         if len(leaders) != 1:
@@ -179,7 +179,7 @@ class Settling:
         known = [view.configuration for view in views if view.configuration.members]
         # Those who only asked to join know no configuration yet: the last committed one tells.
         return any(gone(configuration) for configuration in known) or (
-            not known and cluster_id in self.simulation.ledger.histories
+            not known and cluster_id in self.simulation.ledger.clusters
         )
 
     # -- is everything there? -----------------------------------------------------------------------
@@ -189,11 +189,11 @@ class Settling:
         simulation = self.simulation
         ledger = simulation.ledger
         for name, index, payload in simulation.workload.acknowledged:
-            entry = ledger.cluster_id(name).chain[index - 1]
+            entry = ledger.cluster(name).chain[index - 1]
             ledger.require(
                 entry.payload == payload, Property.ACKNOWLEDGED, f"{payload!r} became {entry}"
             )
-        for cluster_id in ledger.histories.values():
+        for cluster_id in ledger.clusters.values():
             payloads = [e.payload for e in cluster_id.chain if e.kind is EntryKind.COMMAND]
             ledger.require(
                 len(payloads) == len(set(payloads)),
@@ -203,10 +203,10 @@ class Settling:
         for node in simulation.nodes.values():
             if not node.up or not node.cluster_id:
                 continue
-            chain = ledger.cluster_id(node.cluster_id).chain
+            chain = ledger.cluster(node.cluster_id).chain
             for entry in node.entries(1, node.commit):
                 if entry.sealed != chain[entry.index - 1].sealed:
-                    ledger.broken(
+                    ledger.fail(
                         Property.STATE_MACHINE_SAFETY,
                         f"{node.name} holds {entry}; {chain[entry.index - 1]} is committed",
                     )

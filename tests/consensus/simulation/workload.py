@@ -84,7 +84,7 @@ class Workload:
         token = self._token(node)
         item = Read(token)
         request = self._ask(node, token, item, 0.0)
-        request.floor = len(self.ledger.cluster_id(node.cluster_id).chain) if node.cluster_id else 0
+        request.floor = len(self.ledger.cluster(node.cluster_id).chain) if node.cluster_id else 0
         return item
 
     def transfer(self, node: SimNode, peer: bytes | None = None) -> Transfer:
@@ -160,7 +160,7 @@ class Workload:
     def _conclude(
         self, node: SimNode, cluster_id: bytes, submit: Submit, accepted: Accepted
     ) -> None:
-        chain = self.ledger.cluster_id(cluster_id).chain
+        chain = self.ledger.cluster(cluster_id).chain
         for offset, payload in enumerate(submit.payloads):
             entry = chain[accepted.first + offset - 1]
             if entry.term != accepted.term:

@@ -23,11 +23,11 @@ from mosaik.errors import MosaikError
 from mosaik.machines import Map
 from mosaik.testing import Cluster, ClusterNode, Recorder, assert_nothing_lost
 from mosaik.testing.linearizability import (
-    require_telling,
+    assert_not_vacuous,
 )
 from tests.storage.backends.sql.servers import KINDS, ServerSubject, find
 from tests.testing.linearizability.kinds import is_exchange, is_read
-from tests.testing.linearizability.stale import assert_linearizable_until_a_read_is_stale
+from tests.testing.linearizability.stale import assert_linearizable_and_stale_read_caught
 
 __all__ = ["Kills", "run"]
 
@@ -173,7 +173,7 @@ async def run(storage: str, kills: int, seed: int, directory: Path) -> dict[str,
         recorder = killing.recorder
         # Without the reads at the end, which ask the last leader for everything.
         under_load = recorder.history.operations()
-        require_telling(under_load, killing.changes, reads=is_read, exchanges=is_exchange)
+        assert_not_vacuous(under_load, killing.changes, is_read=is_read, is_exchange=is_exchange)
         last = max(each.index for each in recorder.acknowledged)
         await asyncio.gather(*map(_kill, cluster.nodes))
         await cluster.start()  # cold: what they hold is what their disks hold
@@ -182,7 +182,7 @@ async def run(storage: str, kills: int, seed: int, directory: Path) -> dict[str,
         await _reads_all(recorder, cluster.nodes)
     assert_nothing_lost(recorder.acknowledged, await cluster.logs(MACHINE.command_type))
     operations = recorder.history.operations()
-    assert_linearizable_until_a_read_is_stale(operations)
+    assert_linearizable_and_stale_read_caught(operations)
     return {
         "kills": killing.kills,
         "leaders killed": len(killing.changes),

@@ -59,12 +59,12 @@ def read_jepsen(path: Path) -> list[Operation]:
             output = _value(value) if what == "read" else True if what == "cas" else None
             history.end(running.pop(process), output)
         elif kind == "info":
-            history.lose(running.pop(process))
+            history.mark_unknown(running.pop(process))
         elif what == "cas":
             # The comparison failed, which is an answer.
             history.end(running.pop(process), False)
         else:
-            history.drop(running.pop(process))
+            history.discard(running.pop(process))
     return history.operations()
 
 

@@ -12,10 +12,10 @@ from mosaik.testing.linearizability import (
 )
 from tests.testing.linearizability.kinds import inserted, is_read
 
-__all__ = ["assert_linearizable_until_a_read_is_stale"]
+__all__ = ["assert_linearizable_and_stale_read_caught"]
 
 
-def assert_linearizable_until_a_read_is_stale(operations: Sequence[Operation]) -> None:
+def assert_linearizable_and_stale_read_caught(operations: Sequence[Operation]) -> None:
     """The history has an order, and a copy with one stale read has none.
 
     Both are asked here, of the same operations: a history from which writes were left out is rejected
@@ -26,5 +26,5 @@ def assert_linearizable_until_a_read_is_stale(operations: Sequence[Operation]) -
         Vacuous: no read can be made stale.
     """
     assert_linearizable(operations)
-    stale = with_stale_read(operations, reads=is_read, written=inserted)
+    stale = with_stale_read(operations, is_read=is_read, written=inserted)
     assert check_linearizable(stale), "the checker let a stale read pass"

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from mosaik.testing.linearizability import (
     ABSENT,
-    REFUSED,
+    ILLEGAL,
     UNKNOWN,
     CompareExchange,
     History,
@@ -168,7 +168,7 @@ def _fits(order: tuple[Operation, ...], model: Register) -> bool:
     state = model.initial(K)
     for each in order:
         state = model.step(state, each.input, each.output)
-        if state is REFUSED:
+        if state is ILLEGAL:
             return False
     return True
 
@@ -245,8 +245,8 @@ class Sum:
 
     def step(self, state: int, input: Any, output: Any) -> Any:
         if isinstance(input, Read):
-            return state if output == state else REFUSED
-        return state + input.value if output in (None, UNKNOWN) else REFUSED
+            return state if output == state else ILLEGAL
+        return state + input.value if output in (None, UNKNOWN) else ILLEGAL
 
 
 def test_many_unknown_outcomes_of_the_same_take_no_time() -> None:
@@ -308,7 +308,7 @@ def test_a_model_is_told_what_it_does_wrong() -> None:
 
     class Strict(Sum):
         def step(self, state: int, input: Any, output: Any) -> Any:
-            return REFUSED if output is UNKNOWN else super().step(state, input, output)
+            return ILLEGAL if output is UNKNOWN else super().step(state, input, output)
 
     with pytest.raises(
         TypeError, match=r"Strict.step refuses Write\(value=1\) with the output UNKN"
@@ -405,8 +405,8 @@ def test_a_history_keeps_what_nobody_ended() -> None:
     history = History()
     done, lost, undone, running = (history.begin(K, Write(n), client=n) for n in range(4))
     history.end(done, None)
-    history.lose(lost)
-    history.drop(undone)
+    history.mark_unknown(lost)
+    history.discard(undone)
     found = history.operations()
     assert [(each.input.value, each.ended is None, each.output) for each in found] == [
         (0, False, None),

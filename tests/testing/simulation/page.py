@@ -27,8 +27,10 @@ def _added(bug: Bug) -> str:
     added = [f"{name} every {mean:g} s" for name, mean in bug.faults.items()]
     if bug.clients is not None:
         added.append(f"{bug.clients} clients")
-    if bug.beyond:
-        added.append("`--beyond`, by rot" if bug.rots else "`--beyond`, by lost disks")
+    if bug.quorum_loss:
+        added.append(
+            "`--quorum-loss`, by rot" if bug.corrupt_tails else "`--quorum-loss`, by lost disks"
+        )
     if len(bug.ignoring) > 3:
         added.append("no other rule looks")
     else:

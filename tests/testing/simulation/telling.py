@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TextIO
 
-from mosaik.testing.linearizability import Operation, require_telling
+from mosaik.testing.linearizability import Operation, assert_not_vacuous
 from mosaik.testing.simulation import Scenario, Simulation
 from mosaik.testing.simulation.world.node import SimNode
 from tests.testing.linearizability.kinds import is_exchange, is_read
-from tests.testing.linearizability.stale import assert_linearizable_until_a_read_is_stale
+from tests.testing.linearizability.stale import assert_linearizable_and_stale_read_caught
 
 __all__ = ["Watched", "asked_under_load", "busier"]
 
@@ -54,8 +54,8 @@ class Watched(Simulation):
             if self._leader is not None and self._ended is not None:
                 self.changes.append((self._ended, self.clients.recorded.mark()))
 
-    def require_telling(self) -> None:
+    def assert_not_vacuous(self) -> None:
         """Raises `Vacuous` unless there was something to get wrong, and the checker would have seen it."""
         operations = asked_under_load(self)
-        require_telling(operations, self.changes, reads=is_read, exchanges=is_exchange)
-        assert_linearizable_until_a_read_is_stale(operations)
+        assert_not_vacuous(operations, self.changes, is_read=is_read, is_exchange=is_exchange)
+        assert_linearizable_and_stale_read_caught(operations)

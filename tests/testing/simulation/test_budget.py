@@ -14,7 +14,7 @@ from mosaik.primitives.membership import Configuration, Member, Replica, Role
 from mosaik.testing.simulation import Property, Simulation, Violation
 from mosaik.testing.simulation.checks import membership
 from mosaik.testing.simulation.checks.ledger import Ledger
-from mosaik.testing.simulation.checks.monitored import Watched
+from mosaik.testing.simulation.checks.node import MonitoredNode
 from mosaik.testing.simulation.checks.store import PlainStore
 from mosaik.testing.simulation.faults import split_bootstrap
 from mosaik.testing.simulation.faults.budget import Budget
@@ -46,7 +46,7 @@ def test_what_a_disk_has_confirmed_is_not_taken_back_unless_others_hold_it(
     first = seal(EntryKind.NOOP, 1, 1, 0, b"", 0)
     second = seal(EntryKind.COMMAND, 2, 1, 0, b"", first.checksum)
     ledger = Ledger()
-    ledger.cluster_id(b"cluster_id").chain.extend([first, second][:committed])
+    ledger.cluster(b"cluster_id").chain.extend([first, second][:committed])
     nodes: list[SimpleNamespace] = []
     for number, held in enumerate((confirmed, 2, 1 if third == "lacks it" else 2)):
         contents = PlainStore(bytes([number]))
@@ -82,11 +82,11 @@ def test_only_one_whose_disk_was_put_back_may_forget_what_it_confirmed(
     founder: bool, rolled_back: bool
 ) -> None:
     """A learner that is back before its first entry gives up its history. A founder accepted it with one."""
-    ledger, node = Ledger(), Watched("n1", b"peer", PlainStore(b"store"))
+    ledger, node = Ledger(), MonitoredNode("n1", b"peer", PlainStore(b"store"))
     node.store.hard_state = HardState(store=b"store", cluster_id=b"cluster_id")
     membership.written(ledger, node, node.store.hard_state)
     replica = node.replica
-    cluster_id = ledger.cluster_id(b"cluster_id")
+    cluster_id = ledger.cluster(b"cluster_id")
     cluster_id.acked[1] = {replica: 41}
     if founder:
         cluster_id.accepted.add(replica)
@@ -94,5 +94,9 @@ def test_only_one_whose_disk_was_put_back_may_forget_what_it_confirmed(
         ledger.rolled_back.add(replica)
     node.store.hard_state = HardState(store=b"store", incarnation=1)
     lawful = rolled_back and not founder
-    with nullcontext() if lawful else pytest.raises(Violation, match=Property.LAWFUL_END.value):
+    with (
+        nullcontext()
+        if lawful
+        else pytest.raises(Violation, match=Property.SAFE_INCARNATION_END.value)
+    ):
         membership.written(ledger, node, node.store.hard_state)

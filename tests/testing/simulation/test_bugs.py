@@ -8,20 +8,22 @@ import pytest
 
 from mosaik.errors import MosaikError
 from mosaik.testing.simulation import Property, Scenario, Simulation, Violation
-from mosaik.testing.simulation.runner import scenario_of
+from mosaik.testing.simulation.runner import scenario_for_seed
 from tests.testing.simulation.bugs import BUGS, COMMANDS, Bug
 from tests.testing.simulation.test_seeds import PARTS, SEEDS
 
 
 def scenario(bug: Bug, seed: int) -> Scenario:
-    drawn = replace(scenario_of(seed, beyond=bug.beyond), rots=bug.rots)
+    drawn = replace(
+        scenario_for_seed(seed, quorum_loss=bug.quorum_loss), corrupt_tails=bug.corrupt_tails
+    )
     if not bug.faults and bug.clients is None:
         return drawn  # the very run of `mosaik simulate`
     return replace(
         drawn,
         faults={**drawn.faults, **bug.faults},
         clients=bug.clients or drawn.clients,
-        commands=COMMANDS,
+        min_commands=COMMANDS,
     )
 
 
@@ -48,7 +50,7 @@ def test_a_planted_bug_is_found(bug: Bug) -> None:
         seed = hunt(bug)
     assert seed is not None, f"{bug.seeds} seeds did not show that {bug.name}"
     # The correct group survives the very same faults. What the seed itself draws, `test_seeds` runs.
-    if scenario(bug, seed) != scenario_of(seed) or seed >= PARTS * SEEDS:
+    if scenario(bug, seed) != scenario_for_seed(seed) or seed >= PARTS * SEEDS:
         Simulation(seed, scenario(bug, seed)).run()
 
 
@@ -64,7 +66,7 @@ def test_the_rules_about_callers_are_each_seen_to_catch_something() -> None:
         Property.LINEARIZABLE,
         Property.WEAK_READ,
         Property.MACHINES_EQUAL,
-        Property.REFUSED,
+        Property.STOPS_ON_QUORUM_LOSS,
         Property.LIVENESS,
         Property.STORE_CONTRACT,
     }

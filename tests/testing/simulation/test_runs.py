@@ -24,17 +24,17 @@ from mosaik.errors import ClusterLost, GroupTerminated, MosaikError
 from mosaik.groups import Bonds, Group
 from mosaik.testing.linearizability import Vacuous
 from mosaik.testing.simulation import (
-    Outcome,
     Property,
     Scenario,
+    SeedResult,
     Simulation,
     Summary,
     Violation,
     run_seed,
 )
 from mosaik.testing.simulation.checks import convergence, monitor
-from mosaik.testing.simulation.runner import REQUIRED, replay_command, scenario_of, shrink
-from mosaik.testing.simulation.seeds import ENOUGH
+from mosaik.testing.simulation.runner import MIN_COVERAGE, replay_command, scenario_for_seed, shrink
+from mosaik.testing.simulation.seeds import MIN_SEEDS
 from mosaik.testing.simulation.workload.clients import PASSING
 from mosaik.testing.simulation.world.node import SimNode
 from mosaik.testing.simulation.world.scheduler import Scheduler
@@ -47,20 +47,20 @@ ROOT = Path(__file__).resolve().parents[3]
 @pytest.mark.slow
 def test_a_fault_that_does_nothing_does_not_count() -> None:
     """Newcomers that the scenario does not have are drawn, and never come."""
-    drawn = replace(scenario_of(1), faults={"newcomer": 1.0, "crash": 4.0}, newcomers=1)
+    drawn = replace(scenario_for_seed(1), faults={"join": 1.0, "crash": 4.0}, joiners=1)
     counts = run_seed(1, drawn).counts
-    assert counts["fault: newcomer"] == 1
+    assert counts["fault: join"] == 1
 
 
 @pytest.mark.slow
 def test_replicas_read_what_has_left_their_memory() -> None:
-    drawn = replace(scenario_of(1), tail_entries=24)
+    drawn = replace(scenario_for_seed(1), tail_entries=24)
     assert run_seed(1, drawn).counts["fetches"]
 
 
 @pytest.mark.slow
 def test_each_client_asks_for_one_thing_at_a_time() -> None:
-    drawn = replace(scenario_of(3), faults={"isolate leader": 3.0})
+    drawn = replace(scenario_for_seed(3), faults={"isolate leader": 3.0})
     simulation = Simulation(3, drawn).run()
     last: dict[object, float] = {}
     passing = 0
@@ -116,27 +116,27 @@ def test_a_trace_does_not_change_what_happens() -> None:
     assert any("crash" in line for line in lines)
 
 
-@pytest.mark.parametrize("missing", REQUIRED)
+@pytest.mark.parametrize("missing", MIN_COVERAGE)
 def test_a_run_that_reaches_too_little_fails(missing: str) -> None:
-    summary = Summary(REQUIRED, replay_command)
-    for seed in range(ENOUGH):
-        seldom = seed >= REQUIRED[missing] * ENOUGH - 1
-        reached = Counter({name: 1 for name in REQUIRED if name != missing or not seldom})
-        summary.add(Outcome(seed, 0, 1, reached))
-    assert summary.too_tame == [missing]
+    summary = Summary(MIN_COVERAGE, replay_command)
+    for seed in range(MIN_SEEDS):
+        seldom = seed >= MIN_COVERAGE[missing] * MIN_SEEDS - 1
+        reached = Counter({name: 1 for name in MIN_COVERAGE if name != missing or not seldom})
+        summary.add(SeedResult(seed, 0, 1, reached))
+    assert summary.low_coverage == [missing]
     assert not summary.passed
-    least = f"{REQUIRED[missing]:g}"
+    least = f"{MIN_COVERAGE[missing]:g}"
     assert f"too tame: {missing} happened less than {least} times a seed" in summary.lines()
 
 
 def test_a_run_that_is_too_short_to_reach_enough_says_so() -> None:
-    summary = Summary(REQUIRED, replay_command)
-    for seed in range(ENOUGH):
-        assert summary.too_few
-        assert summary.report()["too_few"]
+    summary = Summary(MIN_COVERAGE, replay_command)
+    for seed in range(MIN_SEEDS):
+        assert summary.too_few_seeds
+        assert summary.report()["too_few_seeds"]
         assert summary.passed
-        summary.add(Outcome(seed, 0, 1, Counter()))
-    assert not summary.too_few
+        summary.add(SeedResult(seed, 0, 1, Counter()))
+    assert not summary.too_few_seeds
     assert not summary.passed
 
 
@@ -149,7 +149,7 @@ def test_a_failing_seed_is_shown_again_and_shrunk() -> None:
         bug.plant(patch)
         failing = next(o for o in map(run_seed, range(20)) if o.violation)
         assert run_seed(failing.seed) == failing
-        drawn = scenario_of(failing.seed)
+        drawn = scenario_for_seed(failing.seed)
         tries: list[None] = []
         least = shrink(failing.seed, drawn, progress=lambda: tries.append(None))
         assert least is not None
@@ -170,7 +170,7 @@ def test_a_failing_seed_is_shown_again_and_shrunk() -> None:
 @pytest.mark.slow
 def test_a_run_that_only_misses_its_goals_is_not_shrunk_to_one_that_must() -> None:
     """With no faults left it could never have enough of them."""
-    failing = replace(scenario_of(0), seconds=3.0, commands=10**6)
+    failing = replace(scenario_for_seed(0), seconds=3.0, min_commands=10**6)
     least = shrink(0, failing)
     assert least is not None
     assert least.scenario == failing
@@ -188,22 +188,26 @@ def test_what_fails_while_a_run_goes_on_for_its_goals_is_shrunk(
 
     stepped = Simulation.stepped
     monkeypatch.setattr(Simulation, "stepped", late)
-    least = shrink(0, replace(scenario_of(0), seconds=3.0))
+    least = shrink(0, replace(scenario_for_seed(0), seconds=3.0))
     assert least is not None
     assert not least.scenario.faults
-    assert least.scenario.commands == 0
+    assert least.scenario.min_commands == 0
 
 
 @pytest.mark.parametrize(
     ("goals", "words"),
-    [({}, ""), ({"commands": 0, "faults_at_least": 0}, " --commands 0"), ({"commands": 9}, None)],
+    [
+        ({}, ""),
+        ({"min_commands": 0, "min_faults": 0}, " --min-commands 0"),
+        ({"min_commands": 9}, None),
+    ],
 )
 def test_the_command_that_shows_a_seed_again_says_what_the_run_has_to_reach(
     goals: dict[str, Any], words: str | None
 ) -> None:
-    command = replay_command(3, replace(scenario_of(3), **goals))
+    command = replay_command(3, replace(scenario_for_seed(3), **goals))
     if words is None:
-        words = " --commands 9 --faults-at-least 5"
+        words = " --min-commands 9 --min-faults 5"
     assert command == f"mosaik simulate --seed 3{words} --trace"
 
 
@@ -222,7 +226,7 @@ def test_a_rule_that_breaks_while_a_batch_is_written_ends_the_run() -> None:
 @pytest.mark.slow
 def test_damage_is_found_by_whoever_reads_it() -> None:
     """Opening scans nothing: a replica meets a flipped bit when it applies the entry, or sends it."""
-    flipping = replace(scenario_of(1), faults={"flipped bit": 3.0}, tail_entries=24, volatile=0)
+    flipping = replace(scenario_for_seed(1), faults={"bit flip": 3.0}, tail_entries=24, volatile=0)
     simulation = Simulation(1, flipping).run()
     assert simulation.ledger.counts["opened with damage inside"]
     # Peers gave it back: the observer, who reads all of a log that is opened, found nothing missing last.
@@ -233,14 +237,14 @@ def test_damage_is_found_by_whoever_reads_it() -> None:
 @pytest.mark.parametrize(
     ("seed", "faults"),
     [
-        (1, {"jump": 2.0, "wipe": 5.0, "crash": 4.0}),
-        (2, {"jump": 0.5, "isolate leader": 2.0}),
-        (4, {"jump": 0.5, "isolate leader": 2.0}),
+        (1, {"clock jump": 2.0, "disk wipe": 5.0, "crash": 4.0}),
+        (2, {"clock jump": 0.5, "isolate leader": 2.0}),
+        (4, {"clock jump": 0.5, "isolate leader": 2.0}),
     ],
 )
 def test_clocks_are_set_right_in_the_end(seed: int, faults: dict[str, float]) -> None:
     """Else some are a year apart for good, and who has forgotten the others does not find them again."""
-    drawn = replace(scenario_of(seed), faults=faults, seconds=10.0)
+    drawn = replace(scenario_for_seed(seed), faults=faults, seconds=10.0)
     assert not run_seed(seed, drawn).violation
 
 
@@ -248,7 +252,10 @@ def test_clocks_are_set_right_in_the_end(seed: int, faults: dict[str, float]) ->
 def test_a_group_that_holds_together_by_its_leader_alone_is_noticed() -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Group, "bonds", Mock(return_value=Bonds()))
-        assert "is not bonded with" in run_seed(5, replace(scenario_of(5), seconds=10.0)).violation
+        assert (
+            "is not bonded with"
+            in run_seed(5, replace(scenario_for_seed(5), seconds=10.0)).violation
+        )
 
 
 @pytest.mark.parametrize("error", [GroupTerminated, ClusterLost])
@@ -267,7 +274,7 @@ def test_a_node_that_takes_no_command_yet_is_asked_again(error: type[MosaikError
 def test_a_group_that_stays_dead_is_noticed() -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(election, "start_pre_vote", Core.reset_election_timer)
-        drawn = replace(scenario_of(5), faults={"crash leader": 4.0}, seconds=10.0)
+        drawn = replace(scenario_for_seed(5), faults={"crash leader": 4.0}, seconds=10.0)
         assert Property.LIVENESS.value in run_seed(5, drawn).violation
     assert not run_seed(5, drawn).violation
 
@@ -276,22 +283,22 @@ def test_a_group_that_stays_dead_is_noticed() -> None:
 def test_where_no_leader_changes_a_history_shows_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     # Of two nodes none can be missed, so that no leader has to go at the end; nor do both lose entries then.
     monkeypatch.setattr(convergence, "_SCATTERED", 0.0)
-    calm = Scenario(nodes=2, faults={}, faults_at_least=0, seconds=10.0, commands=200, clients=24)
+    calm = Scenario(nodes=2, faults={}, min_faults=0, seconds=10.0, min_commands=200, clients=24)
     simulation = Watched(1, calm)
     simulation.run()
     assert not simulation.ledger.counts["elections"]
     with pytest.raises(Vacuous, match="during any of 0 changes of leaders"):
-        simulation.require_telling()
+        simulation.assert_not_vacuous()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_the_history_of_a_seed_shows_something(seed: int) -> None:
     """The clients' history is checked in each run; here it is shown that there is something to check."""
-    simulation = Watched(seed, busier(scenario_of(seed)))
+    simulation = Watched(seed, busier(scenario_for_seed(seed)))
     simulation.run()
     operations = asked_under_load(simulation)
-    simulation.require_telling()
+    simulation.assert_not_vacuous()
     assert sum(each.ended is None for each in operations) >= 5, "outcomes that nobody knows"
 
 
@@ -307,6 +314,8 @@ def test_beyond_with_two_voters_ends_the_storm_and_strikes_once_there_are_three(
                 careful.append(self.operator._is_careful)
                 self.operator.newcomer(lambda: None)  # the scenario allows one
 
-    scenario = Scenario(nodes=2, newcomers=1, clients=2, faults={"break link": 5.0}, beyond=True)
-    assert LateThirdVoter(1, scenario).run().beyond.struck
+    scenario = Scenario(
+        nodes=2, joiners=1, clients=2, faults={"connection reset": 5.0}, quorum_loss=True
+    )
+    assert LateThirdVoter(1, scenario).run().quorum_loss.struck
     assert careful == [False, True, True], "when the storm ends early, at the strike, at the end"

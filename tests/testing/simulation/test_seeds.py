@@ -16,8 +16,8 @@ from mosaik.testing.simulation import (
     run_seeds,
     runner,
 )
-from mosaik.testing.simulation.runner import REQUIRED, replay_command, run_beyond
-from mosaik.testing.simulation.seeds import ENOUGH
+from mosaik.testing.simulation.runner import MIN_COVERAGE, replay_command, run_quorum_loss
+from mosaik.testing.simulation.seeds import MIN_SEEDS
 from tests.testing.simulation.telling import Watched, busier
 
 PARTS, SEEDS = 6, 50
@@ -33,7 +33,7 @@ class Counted(Watched):
     def run(self) -> Simulation:
         super().run()
         try:
-            self.require_telling()
+            self.assert_not_vacuous()
         except Vacuous:
             self._run_busier()
         else:
@@ -44,9 +44,11 @@ class Counted(Watched):
         again = Watched(self.seed, busier(self.scenario))
         try:
             again.run()
-            again.require_telling()
+            again.assert_not_vacuous()
         except (Violation, Vacuous) as found:  # the seed's own replay would show nothing of it
-            raise AssertionError(f"only with busier(scenario_of({self.seed})): {found}") from found
+            raise AssertionError(
+                f"only with busier(scenario_for_seed({self.seed})): {found}"
+            ) from found
 
 
 @pytest.mark.slow
@@ -56,11 +58,11 @@ def test_no_seed_breaks_a_rule(
     part: int, record_property: Callable[[str, object], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runner, "Simulation", Counted)  # the same runs, looked at more closely
-    summary = Summary(REQUIRED, replay_command)
+    summary = Summary(MIN_COVERAGE, replay_command)
     for outcome in run_seeds(run_seed, part * SEEDS, SEEDS, workers=1):
         summary.add(outcome)
     record_property("simulation", (summary.seeds, summary.steps, dict(summary.counts)))
-    assert summary.seeds >= ENOUGH, "too few to say whether they reach anything"
+    assert summary.seeds >= MIN_SEEDS, "too few to say whether they reach anything"
     assert summary.passed, "\n".join(summary.lines())
     assert summary.counts["telling histories"] >= TELLING * SEEDS, "too many histories are vacuous"
     # A fault that is drawn and never done would prove nothing.
@@ -72,7 +74,7 @@ def test_no_seed_breaks_a_rule(
 @pytest.mark.timeout(240)
 def test_what_nothing_could_survive_is_refused_and_never_answered_wrongly() -> None:
     summary = Summary({}, replay_command)
-    for outcome in run_seeds(run_beyond, 0, BEYOND, workers=1):
+    for outcome in run_seeds(run_quorum_loss, 0, BEYOND, workers=1):
         summary.add(outcome)
     assert summary.passed, "\n".join(summary.lines())
     assert summary.counts["acknowledged"] > BEYOND, "it served until then"

@@ -17,7 +17,7 @@ from mosaik.primitives.ids import PeerId
 from mosaik.storage.engine import Change
 from mosaik.testing.simulation.world.disk import SimDisk, SimEngine
 from mosaik.testing.simulation.world.loop import VirtualLoop
-from mosaik.testing.simulation.world.network import Quality, SimTransport, Wires
+from mosaik.testing.simulation.world.network import NetworkQuality, SimTransport, Wires
 from mosaik.testing.simulation.world.scheduler import Scheduler
 from mosaik.transport.contract import Link
 
@@ -231,7 +231,7 @@ def test_who_mends_one_cut_leaves_the_others(scheduler: Scheduler) -> None:
 def test_only_consensus_is_lost_doubled_and_overtaken(scheduler: Scheduler) -> None:
     ends = Ends(scheduler)
     link = ends.connect()
-    ends.wires.quality = Quality(loss=0.2, duplicate=0.2, overtaken=0.2)
+    ends.wires.quality = NetworkQuality(loss=0.2, duplicate=0.2, overtaken=0.2)
     for number in range(250):
         link.send(raft(number))
         link.send(other(number))

@@ -22,7 +22,7 @@ from mosaik.groups.bonds.wire import Lack, Lent
 from mosaik.primitives.entry import Entry, join_sealed, split_sealed
 from mosaik.storage import SEGMENT_SIZE
 
-__all__ = ["LONGEST", "PATIENCE", "Loans", "Found"]
+__all__ = ["LONGEST", "PATIENCE", "Found", "Loans"]
 
 #: Seconds for which peers are asked while one of them takes part, and the longest that they are.
 PATIENCE: Final = 3.0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from mosaik.testing.simulation.checks.ledger import ClusterLedger, Leadership, Ledger
-from mosaik.testing.simulation.checks.monitored import Watched
+from mosaik.testing.simulation.checks.node import MonitoredNode
 from mosaik.testing.simulation.checks.store import PlainStore
 from mosaik.testing.simulation.checks.violation import Property, Violation
 
@@ -11,8 +11,8 @@ __all__ = [
     "ClusterLedger",
     "Leadership",
     "Ledger",
+    "MonitoredNode",
     "PlainStore",
     "Property",
     "Violation",
-    "Watched",
 ]

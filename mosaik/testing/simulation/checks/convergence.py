@@ -47,9 +47,9 @@ def settle(simulation: Simulation) -> None:
     """
     simulation.faults.stop()
     refused = 0
-    if simulation.scenario.beyond:
+    if simulation.scenario.quorum_loss:
         # Clients go on asking: a group that nobody asks refuses nobody.
-        simulation.beyond.healed()
+        simulation.quorum_loss.healed()
         simulation.run_for(LIMIT / 2)
         simulation.clients.stop()
     else:
@@ -65,12 +65,12 @@ def settle(simulation: Simulation) -> None:
             _come_back(simulation)
         refused = _ask_last(simulation)
     unanswered = simulation.clients.hear_the_last()
-    if not simulation.scenario.beyond:
+    if not simulation.scenario.quorum_loss:
         unanswered += simulation.waiting.unanswered()
     # First what was answered wrongly: it says more than what was not answered.
     simulation.clients.answers.judge(simulation.clients.recorded.operations())
-    if simulation.scenario.beyond:
-        simulation.beyond.require_refusal()
+    if simulation.scenario.quorum_loss:
+        simulation.quorum_loss.require_refusal()
     simulation.ledger.require(
         not unanswered,
         Property.ANSWERED,
@@ -172,7 +172,7 @@ def _why_not(simulation: Simulation, probes: dict[SimNode, int]) -> str:
     histories = {node.cluster_id for node in staying}
     if len(histories) > 1:
         return f"{len(histories)} histories"
-    chain = simulation.ledger.cluster_id(staying[0].cluster_id).chain
+    chain = simulation.ledger.cluster(staying[0].cluster_id).chain
     for node in staying:
         assert node.group is not None
         if node.group.committed != len(chain) or node.log.last_index != len(chain):

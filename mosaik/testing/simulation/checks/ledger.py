@@ -90,7 +90,7 @@ class Ledger:
 
     def __init__(self, ignored: frozenset[Property] = frozenset()) -> None:
         self.ignored = ignored
-        self.histories: dict[bytes, ClusterLedger] = {}
+        self.clusters: dict[bytes, ClusterLedger] = {}
         #: The life of every store, and the history of every life.
         self.incarnations: dict[tuple[bytes, bytes], int] = {}
         self.bound: dict[Replica, bytes] = {}
@@ -98,18 +98,18 @@ class Ledger:
         self.rolled_back: set[Replica] = set()
         self.counts: Counter[str] = Counter()
 
-    def cluster_id(self, cluster_id: bytes) -> ClusterLedger:
-        found = self.histories.get(cluster_id)
+    def cluster(self, cluster_id: bytes) -> ClusterLedger:
+        found = self.clusters.get(cluster_id)
         if found is None:
-            found = self.histories[cluster_id] = ClusterLedger(cluster_id)
+            found = self.clusters[cluster_id] = ClusterLedger(cluster_id)
         return found
 
     def require(self, condition: bool, which: Property, detail: str) -> None:
         """Raises a `Violation` unless the condition holds."""
         if not condition:
-            self.broken(which, detail)
+            self.fail(which, detail)
 
-    def broken(self, which: Property, detail: str) -> None:
+    def fail(self, which: Property, detail: str) -> None:
         """Raises a `Violation`. For rules that are asked so often that words cost too much."""
         if which not in self.ignored:
             raise Violation(which, detail)

@@ -15,9 +15,9 @@ from mosaik.consensus.messages import (
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.membership import Configuration, Replica, Role
-from mosaik.testing.simulation.checks import properties
+from mosaik.testing.simulation.checks import raft
 from mosaik.testing.simulation.checks.ledger import ClusterLedger, Ledger
-from mosaik.testing.simulation.checks.monitored import Watched
+from mosaik.testing.simulation.checks.node import MonitoredNode
 from mosaik.testing.simulation.checks.violation import Property
 
 __all__ = [
@@ -31,7 +31,7 @@ __all__ = [
 ]
 
 
-def written(ledger: Ledger, node: Watched, hard: HardState) -> None:
+def written(ledger: Ledger, node: MonitoredNode, hard: HardState) -> None:
     """Rules for a hard state that became durable."""
     place = (node.peer, hard.store)
     incarnation = ledger.incarnations.setdefault(place, hard.incarnation)
@@ -46,30 +46,30 @@ def written(ledger: Ledger, node: Watched, hard: HardState) -> None:
     if not hard.cluster_id:
         ledger.require(
             node.replica not in ledger.bound,
-            Property.ONE_HISTORY,
+            Property.ONE_CLUSTER,
             f"{node.name} forgets its history and keeps its life",
         )
         return
     bound = ledger.bound.setdefault(node.replica, hard.cluster_id)
     ledger.require(
         bound == hard.cluster_id,
-        Property.ONE_HISTORY,
+        Property.ONE_CLUSTER,
         f"{node.replica} serves {bound[:3].hex()} and {hard.cluster_id[:3].hex()}",
     )
     if hard.attempt is not None and hard.attempt.cluster_id == hard.cluster_id:
-        cluster_id = ledger.cluster_id(hard.cluster_id)
+        cluster_id = ledger.cluster(hard.cluster_id)
         cluster_id.attempt = hard.attempt
         durable_voters(ledger, cluster_id, node, hard.attempt.founders)
         if node.store.last:
             cluster_id.accepted.add(node.replica)
 
 
-def _lawful_end(ledger: Ledger, node: Watched, ended: Replica) -> None:
+def _lawful_end(ledger: Ledger, node: MonitoredNode, ended: Replica) -> None:
     """A life that served a history ends only when that history can do without what it vouched for."""
     bound = ledger.bound.get(ended)
     if bound is None:
         return
-    cluster_id = ledger.cluster_id(bound)
+    cluster_id = ledger.cluster(bound)
     vouched = ended in cluster_id.accepted or (
         # One that was put back to before its first entry cannot know that there ever was one.
         ended not in ledger.rolled_back
@@ -77,12 +77,12 @@ def _lawful_end(ledger: Ledger, node: Watched, ended: Replica) -> None:
     )
     ledger.require(
         cluster_id.dead or cluster_id.abandoned_for is not None or not vouched,
-        Property.LAWFUL_END,
+        Property.SAFE_INCARNATION_END,
         f"{node.name} leaves {cluster_id.name}, which is neither dead nor dissolved",
     )
 
 
-def identity_is_durable(ledger: Ledger, node: Watched, envelope: Envelope) -> None:
+def identity_is_durable(ledger: Ledger, node: MonitoredNode, envelope: Envelope) -> None:
     """A replica speaks as a life, of a history and in a term, that its disk knows of."""
     hard = node.store.hard_state
     sender = envelope.sender
@@ -96,39 +96,39 @@ def identity_is_durable(ledger: Ledger, node: Watched, envelope: Envelope) -> No
     other = getattr(body, "pre", False) or isinstance(body, ClusterInfo)
     term = 0 if other else getattr(body, "term", 0)
     if not durable or term > hard.term:
-        ledger.broken(
+        ledger.fail(
             Property.DURABLE_TERM,
             f"{node.name} speaks as life {sender.incarnation} of {envelope.cluster_id[:3].hex()} in term "
             f"{term}; its disk says {hard.incarnation}, {hard.cluster_id[:3].hex()}, {hard.term}",
         )
 
 
-def on_propose(ledger: Ledger, node: Watched, envelope: Envelope, _: bytes) -> None:
+def on_propose(ledger: Ledger, node: MonitoredNode, envelope: Envelope, _: bytes) -> None:
     """A founder that proposes has accepted, durably."""
     body = envelope.body
     assert isinstance(body, Propose)
     _accepted(ledger, node, body.attempt.cluster_id)
 
 
-def _accepted(ledger: Ledger, node: Watched, attempt: bytes) -> None:
-    cluster_id = ledger.cluster_id(attempt)
+def _accepted(ledger: Ledger, node: MonitoredNode, attempt: bytes) -> None:
+    cluster_id = ledger.cluster(attempt)
     ledger.require(
         node.replica in cluster_id.accepted and node.store.hard_state.cluster_id == attempt,
         Property.DURABLE_ACCEPT,
         f"{node.name} says that it accepted {cluster_id.name}; its disk does not",
     )
     if cluster_id.attempt is not None:
-        properties.one_vote(ledger, cluster_id, 1, node.replica, cluster_id.attempt.proposer)
+        raft.one_vote(ledger, cluster_id, 1, node.replica, cluster_id.attempt.proposer)
 
 
-def on_propose_reply(ledger: Ledger, node: Watched, envelope: Envelope, _: bytes) -> None:
+def on_propose_reply(ledger: Ledger, node: MonitoredNode, envelope: Envelope, _: bytes) -> None:
     """``ACCEPTED`` is durable; ``DEAD`` is a proof, and stays true."""
     body = envelope.body
     assert isinstance(body, ProposeReply)
     if body.verdict is ProposeVerdict.ACCEPTED:
         _accepted(ledger, node, body.cluster_id)
     elif body.verdict is ProposeVerdict.DEAD:
-        cluster_id = ledger.cluster_id(body.cluster_id)
+        cluster_id = ledger.cluster(body.cluster_id)
         hard = node.store.hard_state
         cited = [
             founder.incarnation
@@ -152,12 +152,12 @@ def dead_is_never_founded(ledger: Ledger, cluster_id: ClusterLedger) -> None:
     living = cluster_id.bootstrapped and cluster_id.abandoned_for is None
     ledger.require(
         not (cluster_id.dead and living),
-        Property.DEAD_STAYS_DEAD,
+        Property.DEAD_PROPOSAL,
         f"{cluster_id.name} was declared dead and is founded",
     )
 
 
-def founded_by_all(ledger: Ledger, cluster_id: ClusterLedger, node: Watched) -> None:
+def founded_by_all(ledger: Ledger, cluster_id: ClusterLedger, node: MonitoredNode) -> None:
     """``BOOTSTRAPPED`` is appended only when every founder has accepted."""
     founders: set[Replica] = (
         set(cluster_id.attempt.founders.voters) if cluster_id.attempt else set()
@@ -165,13 +165,13 @@ def founded_by_all(ledger: Ledger, cluster_id: ClusterLedger, node: Watched) -> 
     missing = founders - cluster_id.accepted
     ledger.require(
         bool(founders) and not missing,
-        Property.FOUNDED_BY_ALL,
+        Property.UNANIMOUS_BOOTSTRAP,
         f"{node.name} founds {cluster_id.name} without {len(missing)} of its founders",
     )
 
 
 def durable_voters(
-    ledger: Ledger, cluster_id: ClusterLedger, node: Watched, configuration: Configuration
+    ledger: Ledger, cluster_id: ClusterLedger, node: MonitoredNode, configuration: Configuration
 ) -> None:
     """A group with a durable initial voter has only durable voters, and no group changes its kind."""
     if cluster_id.attempt is None:
@@ -209,7 +209,7 @@ def entry_committed(ledger: Ledger, cluster_id: ClusterLedger, entry: Entry[Any]
         ledger.counts["changes"] += 1
     ledger.require(
         cluster_id.abandoned_for is None or not cluster_id.has_command,
-        Property.S4_DISSOLVED,
+        Property.ABANDONED_IS_EMPTY,
         f"{cluster_id.name} is dissolved and has committed a command",
     )
 
@@ -218,7 +218,7 @@ def no_shared_store(ledger: Ledger) -> None:
     """Two histories that are founded and not dissolved have no founder in common (S3)."""
     living = [
         (cluster_id, {founder[:2] for founder in cluster_id.attempt.founders.voters})
-        for cluster_id in ledger.histories.values()
+        for cluster_id in ledger.clusters.values()
         if cluster_id.bootstrapped
         and cluster_id.abandoned_for is None
         and cluster_id.attempt is not None
@@ -227,7 +227,7 @@ def no_shared_store(ledger: Ledger) -> None:
         shared = stores & others
         ledger.require(
             not shared,
-            Property.S3_SHARED_STORE,
+            Property.DISJOINT_CLUSTERS,
             f"{one.name} and {other.name} are both founded by {len(shared)} stores",
         )
 
@@ -237,9 +237,11 @@ def no_cycle(ledger: Ledger, cluster_id: ClusterLedger) -> None:
     seen, at = {cluster_id.id}, cluster_id
     while at.abandoned_for:
         ledger.require(
-            at.abandoned_for not in seen, Property.S4_CYCLE, f"{at.name} is dissolved in a circle"
+            at.abandoned_for not in seen,
+            Property.NO_ABANDON_CYCLE,
+            f"{at.name} is dissolved in a circle",
         )
         if at.abandoned_for in seen:
             return
         seen.add(at.abandoned_for)
-        at = ledger.cluster_id(at.abandoned_for)
+        at = ledger.cluster(at.abandoned_for)

@@ -21,42 +21,42 @@ from mosaik.consensus.messages import (
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import Configuration, configuration_codec
-from mosaik.testing.simulation.checks import membership, properties
+from mosaik.testing.simulation.checks import membership, raft
 from mosaik.testing.simulation.checks.ledger import ClusterLedger, Leadership, Ledger
-from mosaik.testing.simulation.checks.monitored import Watched
+from mosaik.testing.simulation.checks.node import MonitoredNode
 from mosaik.testing.simulation.checks.violation import Property
 
-__all__ = ["after_step", "before_write", "after_write"]
+__all__ = ["after_step", "after_write", "before_write"]
 
-_SPOKEN: Final[dict[type, Callable[[Ledger, Watched, Envelope, bytes], None]]] = {
-    VoteReply: properties.on_vote_reply,
-    VoteRequest: properties.on_vote_request,
-    AppendReply: properties.acknowledgement_is_durable,
+_SPOKEN: Final[dict[type, Callable[[Ledger, MonitoredNode, Envelope, bytes], None]]] = {
+    VoteReply: raft.on_vote_reply,
+    VoteRequest: raft.on_vote_request,
+    AppendReply: raft.acknowledgement_is_durable,
     Propose: membership.on_propose,
     ProposeReply: membership.on_propose_reply,
 }
 
 
-def before_write(ledger: Ledger, node: Watched, batch: WriteBatch[Any]) -> None:
+def before_write(ledger: Ledger, node: MonitoredNode, batch: WriteBatch[Any]) -> None:
     """A batch is about to become durable."""
     if batch.truncate_from is not None and batch.reset_to is None:
-        cluster_id = ledger.cluster_id(node.store.hard_state.cluster_id)
-        properties.committed_entries_stay(ledger, cluster_id, node, batch)
+        cluster_id = ledger.cluster(node.store.hard_state.cluster_id)
+        raft.committed_entries_stay(ledger, cluster_id, node, batch)
         if batch.truncate_from <= node.store.last:
             ledger.counts["truncations"] += 1
 
 
-def after_write(ledger: Ledger, node: Watched, batch: WriteBatch[Any]) -> None:
+def after_write(ledger: Ledger, node: MonitoredNode, batch: WriteBatch[Any]) -> None:
     """A batch became durable."""
     hard = node.store.hard_state
     if batch.hard_state is not None:
         membership.written(ledger, node, hard)
-        properties.written_vote(ledger, node, hard)
+        raft.written_vote(ledger, node, hard)
     if batch.entries:
-        properties.log_matching(ledger, ledger.cluster_id(hard.cluster_id), batch.entries)
+        raft.log_matching(ledger, ledger.cluster(hard.cluster_id), batch.entries)
 
 
-def after_step(ledger: Ledger, node: Watched, effects: Effects, before: View) -> View:
+def after_step(ledger: Ledger, node: MonitoredNode, effects: Effects, before: View) -> View:
     """A core was stepped.
 
     Args:
@@ -90,13 +90,13 @@ def after_step(ledger: Ledger, node: Watched, effects: Effects, before: View) ->
     return view
 
 
-def _leadership(ledger: Ledger, node: Watched, view: View) -> Leadership | None:
+def _leadership(ledger: Ledger, node: MonitoredNode, view: View) -> Leadership | None:
     """It leads, in its own eyes. It counts as a leader once that is durable: until then it says
     nothing, and a crash undoes it."""
     hard = node.store.hard_state
     if (hard.cluster_id, hard.term, hard.voted_for) != (view.cluster_id, view.term, node.replica):
         return None
-    cluster_id = ledger.cluster_id(view.cluster_id)
+    cluster_id = ledger.cluster(view.cluster_id)
     known = cluster_id.leaders.get(view.term)
     if known is None:
         return _take_office(ledger, cluster_id, node, view)
@@ -107,12 +107,12 @@ def _leadership(ledger: Ledger, node: Watched, view: View) -> Leadership | None:
     )
     if known.replica != node.replica:
         return None
-    properties.leader_append_only(ledger, node, known)
+    raft.leader_append_only(ledger, node, known)
     return known
 
 
 def _take_office(
-    ledger: Ledger, cluster_id: ClusterLedger, node: Watched, view: View
+    ledger: Ledger, cluster_id: ClusterLedger, node: MonitoredNode, view: View
 ) -> Leadership:
     log = [(entry.term, entry.checksum) for entry in node.entries(1, view.last)]
     inherited = sum(1 for term, _ in log if term < view.term) if view.term > 1 else 1
@@ -124,13 +124,13 @@ def _take_office(
         len(cluster_id.leaders) > 1
     ):  # the first leader is the founder, and nobody was asked for a vote
         ledger.counts["elections"] += 1
-    properties.leader_is_complete(ledger, cluster_id, node, view.term, leadership.log)
+    raft.leader_is_complete(ledger, cluster_id, node, view.term, leadership.log)
     electors = _configuration_at(node, inherited)[1]
-    properties.election_quorum(ledger, cluster_id, node, view.term, electors)
+    raft.election_quorum(ledger, cluster_id, node, view.term, electors)
     return leadership
 
 
-def _configuration_at(node: Watched, index: int) -> tuple[int, Configuration]:
+def _configuration_at(node: MonitoredNode, index: int) -> tuple[int, Configuration]:
     """The newest configuration up to an index of a node's log."""
     for entry in reversed(node.entries(1, index)):
         if entry.kind is EntryKind.CONFIG:
@@ -138,25 +138,25 @@ def _configuration_at(node: Watched, index: int) -> tuple[int, Configuration]:
     return 0, Configuration()
 
 
-def _grow(ledger: Ledger, node: Watched, leadership: Leadership) -> None:
+def _grow(ledger: Ledger, node: MonitoredNode, leadership: Leadership) -> None:
     """A leader's log has new entries."""
-    cluster_id = ledger.cluster_id(node.cluster_id)
+    cluster_id = ledger.cluster(node.cluster_id)
     entries = node.entries(len(leadership.log) + 1, node.log.last_index)
-    properties.log_matching(ledger, cluster_id, entries)
+    raft.log_matching(ledger, cluster_id, entries)
     # A step that commits BOOTSTRAPPED may take what waited for it: the commit of now counts.
     assert node.core is not None
     commit = node.core.view.commit
     for entry in entries:
         leadership.log.append((entry.term, entry.checksum))
-        properties.founded_first(ledger, node, commit, leadership, entry)
-        properties.fenced(ledger, node, leadership, entry)
+        raft.founded_first(ledger, node, commit, leadership, entry)
+        raft.fenced(ledger, node, leadership, entry)
         leadership.note(entry)
         if entry.kind is EntryKind.BOOTSTRAPPED:
             membership.founded_by_all(ledger, cluster_id, node)
         elif entry.kind is EntryKind.CONFIG:
             new = configuration_codec.decode(entry.payload)
             membership.durable_voters(ledger, cluster_id, node, new)
-            properties.one_change(
+            raft.one_change(
                 ledger,
                 cluster_id,
                 node,
@@ -167,17 +167,17 @@ def _grow(ledger: Ledger, node: Watched, leadership: Leadership) -> None:
 
 def _commit(
     ledger: Ledger,
-    node: Watched,
+    node: MonitoredNode,
     view: View,
     entries: Sequence[Entry[Any]],
     in_force: tuple[Configuration, ...],
 ) -> None:
     """Its commit index rose over these entries."""
-    cluster_id = ledger.cluster_id(view.cluster_id)
+    cluster_id = ledger.cluster(view.cluster_id)
     new: list[Entry[Any]] = []
     for entry in entries:
         if entry.index <= len(cluster_id.chain):
-            properties.state_machine_safety(ledger, cluster_id, node, entry)
+            raft.state_machine_safety(ledger, cluster_id, node, entry)
         else:
             new.append(entry)
     node.commit = entries[-1].index
@@ -188,20 +188,20 @@ def _commit(
         Property.STATE_MACHINE_SAFETY,
         f"{node.name} commits {new[-1]}, which no leader has committed",
     )
-    properties.commit_rule(ledger, node, view.term, new[-1])
-    properties.commit_quorum(ledger, cluster_id, node, view.term, new[-1], in_force)
+    raft.commit_rule(ledger, node, view.term, new[-1])
+    raft.commit_quorum(ledger, cluster_id, node, view.term, new[-1], in_force)
     cluster_id.chain.extend(new)
     cluster_id.committed_in.extend([view.term] * len(new))
     for entry in new:
         membership.entry_committed(ledger, cluster_id, entry)
-    properties.later_leaders_are_complete(ledger, cluster_id, view.term, new[-1])
+    raft.later_leaders_are_complete(ledger, cluster_id, view.term, new[-1])
 
 
-def _committed_and_gone(ledger: Ledger, node: Watched, before: View) -> None:
+def _committed_and_gone(ledger: Ledger, node: MonitoredNode, before: View) -> None:
     """A leader that commits ``ABANDON`` ends its life in the same step; its disk still shows what it
     held. Without a majority for it, it ended for another reason."""
     voters = before.configuration.voters
-    acked = ledger.cluster_id(before.cluster_id).acked.get(before.term, {})
+    acked = ledger.cluster(before.cluster_id).acked.get(before.term, {})
     held = node.store.range(node.commit + 1, node.store.last)
     while held and held[-1].term == before.term:
         end = held[-1].index

@@ -13,7 +13,7 @@ from mosaik.machines import ApplyContext, Map
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.position import Applied
 from mosaik.primitives.session_header import unwrap
-from mosaik.testing.linearizability import MapEntry, Operation, check_linearizable
+from mosaik.testing.linearizability import MapModel, Operation, check_linearizable
 from mosaik.testing.simulation.checks import Property
 from mosaik.testing.simulation.checks.replay import Replay
 from mosaik.testing.simulation.world.node import NotingMap, SimNode
@@ -123,7 +123,7 @@ class Answers:
 
     def _require_committed(self, told: _Acknowledged) -> None:
         ledger = self.simulation.ledger
-        chain = ledger.cluster_id(told.cluster_id).chain
+        chain = ledger.cluster(told.cluster_id).chain
         entry = chain[told.at - 1] if told.at <= len(chain) else None
         ledger.require(
             entry is not None
@@ -147,7 +147,7 @@ class Answers:
 
         def replay(cluster_id: bytes) -> Replay:
             if cluster_id not in replayed:
-                replayed[cluster_id] = Replay(self.simulation.ledger.cluster_id(cluster_id).chain)
+                replayed[cluster_id] = Replay(self.simulation.ledger.cluster(cluster_id).chain)
             return replayed[cluster_id]
 
         ledger = self.simulation.ledger
@@ -170,7 +170,7 @@ class Answers:
         for node in self.simulation.nodes:
             if node.machine is not None and node.group is not None and node.cluster_id:
                 self._require_equal(node, node.machine, node.group, replay(node.cluster_id))
-        failures = check_linearizable(operations, MapEntry())
+        failures = check_linearizable(operations, MapModel())
         ledger.require(
             not failures,
             Property.LINEARIZABLE,
@@ -206,7 +206,7 @@ class Answers:
         ledger = self.simulation.ledger
         for cluster_id, payloads in self._unique.items():
             # A session's commands have a header, so their retries are not counted.
-            copies = Counter(entry.payload for entry in ledger.cluster_id(cluster_id).chain)
+            copies = Counter(entry.payload for entry in ledger.cluster(cluster_id).chain)
             for payload in payloads:
                 ledger.require(
                     copies[payload] <= 1,

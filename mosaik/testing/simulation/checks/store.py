@@ -70,7 +70,7 @@ class PlainStore:
             f"{self.last_pruned.index}..{self.last} #{self.tail.checksum:08x}{suspect}"
         )
 
-    def damage(self, from_index: int) -> None:
+    def corrupt_from(self, from_index: int) -> None:
         """What stands from here on can be read no more, and its like was acknowledged perhaps."""
         self.suspect = max(self.suspect, self.last)
         self.suspect_term = max(self.suspect_term, self.tail.term)

@@ -50,7 +50,7 @@ def forget_change(
         spoil_from(forgetful.disk, rotten_at_its_end, simulation.chance, change)
         for node in few:
             node.start()
-        # It has to remember beyond its next write, too, that it misses something.
+        # It has to remember quorum_loss its next write, too, that it misses something.
         term = forgetful.store.hard_state.term
         yield from _until(lambda: forgetful.store.hard_state.term > term, often=0.002)
         _crash(few)

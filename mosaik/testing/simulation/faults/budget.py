@@ -111,7 +111,7 @@ class Budget:
 
         What this one has confirmed counts as committed: a leader whose own write is late may still count it.
         """
-        chain = self.simulation.ledger.cluster_id(node.cluster_id).chain
+        chain = self.simulation.ledger.cluster(node.cluster_id).chain
         own = node.disk.contents
         if own is None or not chain:
             return False

@@ -54,7 +54,7 @@ class Operator:
     @property
     def _is_careful(self) -> bool:
         """Too much was destroyed: with one more store given up, all may be gone that the others lack."""
-        return self.simulation.beyond.chosen
+        return self.simulation.quorum_loss.chosen
 
     def quarantined(self, node: SimNode) -> None:
         """A node's replica found that its disk was rolled back: an operator does what it says."""
@@ -102,7 +102,7 @@ class Operator:
             with simulation.judging():
                 simulation.ledger.require(
                     told(),
-                    Property.TOLD,
+                    Property.CONFIRMED_CHANGE,
                     f"{node.name} says that this is done, and it is not: {what}",
                 )
 
@@ -115,7 +115,7 @@ class Operator:
         if leader is None or leader.core is None:
             return
         cluster_id, term = (
-            self.simulation.ledger.cluster_id(leader.cluster_id),
+            self.simulation.ledger.cluster(leader.cluster_id),
             leader.core.view.term,
         )
         if self._ask(
@@ -162,12 +162,12 @@ class Operator:
 
     def _require_out(self, node: SimNode, replica: Replica, cluster_id: bytes) -> None:
         """Who is told that it has left is no member by the newest committed configuration."""
-        chain = self.simulation.ledger.cluster_id(cluster_id).chain
+        chain = self.simulation.ledger.cluster(cluster_id).chain
         newest = next((each for each in reversed(chain) if each.kind is EntryKind.CONFIG), None)
         with self.simulation.judging():
             self.simulation.ledger.require(
                 newest is None or configuration_codec.decode(newest.payload).find(replica) is None,
-                Property.TOLD,
+                Property.CONFIRMED_CHANGE,
                 f"{node.name} is told that it has left; {newest} names it",
             )
 
@@ -200,14 +200,14 @@ class Operator:
     ) -> bool:
         """Whether a node could be asked to remove another one."""
         cluster_id, gone = node.cluster_id, other.replica
-        chain = self.simulation.ledger.cluster_id(cluster_id).chain
+        chain = self.simulation.ledger.cluster(cluster_id).chain
         changes = [number for number, each in enumerate(chain) if each.kind is EntryKind.CONFIG]
         # From the one in force on: who was no member yet needs not be removed, and may join a moment later.
         began = changes[-1] if changes else 0
 
         def is_gone() -> bool:
             # A newcomer is asked before it has joined, and learns only then of which group.
-            chain = self.simulation.ledger.cluster_id(node.cluster_id).chain
+            chain = self.simulation.ledger.cluster(node.cluster_id).chain
             since = chain[began if node.cluster_id == cluster_id else 0 :]
             changes = (each for each in since if each.kind is EntryKind.CONFIG)
             return any(
@@ -230,10 +230,10 @@ class Operator:
     def newcomer(self, happened: Callable[[], None]) -> None:
         """Somebody new joins."""
         scenario = self.simulation.scenario
-        if self._newcomers < scenario.newcomers:
+        if self._newcomers < scenario.joiners:
             happened()
             self._newcomers += 1
             node = self.simulation.add()
             node.observer = self._newcomers <= scenario.observers
-            node.disk.volatile = self._newcomers > scenario.newcomers - scenario.volatile
+            node.disk.volatile = self._newcomers > scenario.joiners - scenario.volatile
             node.start()

@@ -59,7 +59,7 @@ class Beyond:
         # Whoever is left stays there: nodes that met nobody who knows of the history would be right to begin
         # another one.
         self.simulation.faults.stop()
-        if self.simulation.scenario.rots:
+        if self.simulation.scenario.corrupt_tails:
             self._leave_behind(voters)
         else:
             self._wipe(self._chance.sample(voters, len(voters) // 2 + 1))
@@ -119,17 +119,17 @@ class Beyond:
         simulation.ledger.require(
             before is not None, Property.LIVENESS, "too little was destroyed to see anything"
         )
-        if simulation.scenario.rots:
+        if simulation.scenario.corrupt_tails:
             return
         simulation.ledger.require(
             self._refused > self._refused_before or not any(n.serving for n in simulation.nodes),
-            Property.REFUSED,
+            Property.STOPS_ON_QUORUM_LOSS,
             "nobody who asked afterwards was refused by a typed error",
         )
         acknowledged = simulation.clients.answers.acknowledged_after(before or 0)
         simulation.ledger.require(
             not acknowledged,
-            Property.REFUSED,
+            Property.STOPS_ON_QUORUM_LOSS,
             f"{acknowledged} commands were acknowledged that were asked for after a majority of the voters' "
             "disks was gone",
         )

@@ -52,7 +52,7 @@ def found_apart(simulation: Simulation) -> None:
 
 def _serve_one(simulation: Simulation, cluster_id: bytes) -> bytes:
     """Gives a command in a history, or in another one if that is no more; answers in which."""
-    chance, known = simulation.chance, simulation.ledger.histories
+    chance, known = simulation.chance, simulation.ledger.clusters
 
     def incarnations(cluster_id: bytes) -> bool:
         ledger = known.get(cluster_id)

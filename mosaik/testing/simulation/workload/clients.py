@@ -150,7 +150,7 @@ class Clients:
         recorded = None if weak else self.recorded.begin(asked.key, asked, client=client)
         self._order += 1
         errand = Errand(asked, self._order, recorded)
-        committed = len(self.simulation.ledger.cluster_id(node.cluster_id).chain)
+        committed = len(self.simulation.ledger.cluster(node.cluster_id).chain)
         low = committed if isinstance(asked, Map.Get) and not weak else applied_by(node.group)
 
         def call(group: Any) -> asyncio.Future[Any]:
@@ -192,7 +192,7 @@ class Clients:
         """Nobody is ever told what became of these; certain: nothing did."""
         for errand in errands:
             if errand.recorded is not None:
-                (self.recorded.drop if certain else self.recorded.lose)(errand.recorded)
+                (self.recorded.discard if certain else self.recorded.mark_unknown)(errand.recorded)
 
     def errand(self, asked: Any = None) -> Errand:
         """A command that comes alone, or together with others; `done` is called when it is.

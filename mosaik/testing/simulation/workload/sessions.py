@@ -136,7 +136,9 @@ class _Process:
                 )
         except OutcomeUnknown as error:
             self._under_way.discard(number)
-            self._simulation.ledger.require(new, Property.KEPT, f"{self._node.name}: {error}")
+            self._simulation.ledger.require(
+                new, Property.SESSION_RESULT_KEPT, f"{self._node.name}: {error}"
+            )
         except SessionExpired:
             self._expired()
         else:

@@ -34,7 +34,7 @@ from mosaik.testing.simulation.checks.store import PlainStore
 if TYPE_CHECKING:
     from mosaik.testing.simulation.world.node import SimNode
 
-__all__ = ["Image", "SimDisk", "SimEngine", "SimEnvironment", "Rows", "groups_on"]
+__all__ = ["Image", "Rows", "SimDisk", "SimEngine", "SimEnvironment", "groups_on"]
 
 _CAPABILITIES: Final = frozenset(
     {Capability.KILL_SAFE, Capability.POWER_SAFE, Capability.CORRUPTION_DETECTING}

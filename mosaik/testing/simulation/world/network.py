@@ -2,7 +2,7 @@
 
 Links are what the transport promises: ordered, and all or nothing until they break. A cut holds back what was
 sent, as TCP does, and hands it over when it heals. Messages of consensus are the exception: its protocol
-is meant to stand networks that lose, double and overtake, so they are, at the rates of `Quality`.
+is meant to stand networks that lose, double and overtake, so they are, at the rates of `NetworkQuality`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from mosaik.testing.simulation.world.scheduler import Scheduler
 from mosaik.transport.contract import CloseReason, Link
 from mosaik.transport.link import BaseLink
 
-__all__ = ["PERFECT", "Quality", "SimTransport", "Wires"]
+__all__ = ["PERFECT", "NetworkQuality", "SimTransport", "Wires"]
 
 #: What a message of consensus begins with on a bond: an array, whose first element is its number.
 _RAFT: Final = 6
@@ -33,7 +33,7 @@ _KNOCK_EVERY: Final = 0.25
 
 
 @dataclass(frozen=True)
-class Quality:
+class NetworkQuality:
     """How bad the wires are.
 
     Attributes:
@@ -49,7 +49,7 @@ class Quality:
     late: float = 0.5
 
 
-PERFECT: Final = Quality()
+PERFECT: Final = NetworkQuality()
 
 
 class _Closing(NamedTuple):

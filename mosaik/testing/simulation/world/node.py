@@ -17,7 +17,7 @@ from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
 from mosaik.storage.store.log import EngineLog
-from mosaik.testing.simulation.checks import PlainStore, Property, Watched, monitor
+from mosaik.testing.simulation.checks import MonitoredNode, PlainStore, Property, monitor
 from mosaik.testing.simulation.world.disk import SimDisk, SimEnvironment
 from mosaik.testing.simulation.world.loop import VirtualLoop
 from mosaik.testing.simulation.world.network import SimTransport, address_of
@@ -106,7 +106,7 @@ class _Here:
         self.handlers[protocol] = handler
 
 
-class SimNode(Watched):
+class SimNode(MonitoredNode):
     """A node, up or down.
 
     Attributes:

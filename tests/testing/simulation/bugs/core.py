@@ -34,7 +34,7 @@ bug(Property.DURABLE_VOTE, Property.DURABLE_TERM, Property.DURABLE_ACCEPT, seeds
 bug(Property.COMMIT_RULE, seeds=20)(raft.an_old_entry_is_committed_by_counting)
 bug(Property.COMMIT_QUORUM, seeds=10)(raft.a_learner_is_counted)
 bug(Property.COMMIT_QUORUM, seeds=10)(raft.the_old_configuration_decides)
-bug(Property.COMMITS_STAY, seeds=10)(raft.a_late_message_truncates_below_the_commit)
+bug(Property.COMMIT_IS_FINAL, seeds=10)(raft.a_late_message_truncates_below_the_commit)
 bug(Property.DURABLE_ACK, seeds=5)(raft.entries_are_acknowledged_before_they_are_synced)
 bug(
     Property.READ_LINEARIZABLE,
@@ -48,7 +48,7 @@ bug(Property.ONE_CHANGE, seeds=40)(service.a_change_before_a_commit_of_the_own_t
 
 @bug(
     Property.STATE_MACHINE_SAFETY,
-    Property.COMMITS_STAY,
+    Property.COMMIT_IS_FINAL,
     Property.DURABLE_ACK,
     Property.NO_BUG_REPORTED,
     seeds=20,
@@ -65,7 +65,7 @@ def a_stale_append_is_taken_after_a_term_change(patch: pytest.MonkeyPatch) -> No
     patch.setitem(step._HANDLERS, AppendEntries, on_append)
 
 
-@bug(Property.LIVENESS, seeds=40, faults={"roll back": 1.5, "crash": 5.0})
+@bug(Property.LIVENESS, seeds=40, faults={"disk rollback": 1.5, "crash": 5.0})
 def a_disk_that_was_rolled_back_goes_on(patch: pytest.MonkeyPatch) -> None:
     """Peers say that it lost what it had acknowledged, and it does not listen: they never hear it again."""
 
@@ -75,7 +75,7 @@ def a_disk_that_was_rolled_back_goes_on(patch: pytest.MonkeyPatch) -> None:
     patch.setitem(step._HANDLERS, RolledBack, on_rolled_back)
 
 
-@bug(Property.LEADER_COMPLETENESS, seeds=10, beyond=True, rots=True)
+@bug(Property.LEADER_COMPLETENESS, seeds=10, quorum_loss=True, corrupt_tails=True)
 def a_tail_is_cut_without_a_majority(patch: pytest.MonkeyPatch) -> None:
     """Whoever cannot read its newest entries takes them for never committed, whatever others hold."""
 
@@ -85,7 +85,7 @@ def a_tail_is_cut_without_a_majority(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(suspect, "committed_index", committed_index)
 
 
-@bug(Property.LEADER_COMPLETENESS, seeds=20, faults={"forgotten change": 4.0})
+@bug(Property.LEADER_COMPLETENESS, seeds=20, faults={"corrupt config change": 4.0})
 def a_damaged_change_is_forgotten(patch: pytest.MonkeyPatch) -> None:
     """The next write names only what can be read, so that the old voters seem to decide again."""
 
@@ -97,7 +97,7 @@ def a_damaged_change_is_forgotten(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Landmarks, "durable", durable)
 
 
-@bug(Property.TOLD, seeds=20)
+@bug(Property.CONFIRMED_CHANGE, seeds=20)
 def a_removal_is_confirmed_before_it_is_committed(patch: pytest.MonkeyPatch) -> None:
     """Whoever asked for it is told when the change is appended; another leader may never hear of it."""
 
@@ -162,17 +162,17 @@ def every_voter_is_needed(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug(
-    Property.REFUSED,
+    Property.STOPS_ON_QUORUM_LOSS,
     seeds=10,
-    beyond=True,
-    ignoring=set(Property) - {Property.REFUSED},
+    quorum_loss=True,
+    ignoring=set(Property) - {Property.STOPS_ON_QUORUM_LOSS},
 )
 def a_survivor_goes_on_alone(patch: pytest.MonkeyPatch) -> None:
     """Whoever is left of a lost majority leads and commits by itself."""
     struck: list[bool] = []
 
-    def strike(beyond: Beyond) -> None:
-        destroy(beyond)
+    def strike(quorum_loss: Beyond) -> None:
+        destroy(quorum_loss)
         struck.append(True)
 
     def vote_outcome(voters: Collection[Replica], votes: Mapping[Replica, bool]) -> quorum.Outcome:

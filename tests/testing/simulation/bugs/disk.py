@@ -69,10 +69,10 @@ def every_disk_is_empty_when_the_faults_end(patch: pytest.MonkeyPatch) -> None:
 
 @bug(
     Property.ONE_VOTE,
-    Property.ONE_HISTORY,
+    Property.ONE_CLUSTER,
     Property.INCARNATION_INCREASES,
     seeds=60,
-    faults={"wipe": 4.0},
+    faults={"disk wipe": 4.0},
 )
 def a_wiped_disk_votes_under_its_old_name(patch: pytest.MonkeyPatch) -> None:
     """A new store is given the id of the one that was lost."""
@@ -87,8 +87,8 @@ def a_wiped_disk_votes_under_its_old_name(patch: pytest.MonkeyPatch) -> None:
 @bug(
     Property.LEADER_COMPLETENESS,
     seeds=10,
-    beyond=True,
-    rots=True,
+    quorum_loss=True,
+    corrupt_tails=True,
     ignoring={Property.STORE_CONTRACT},  # the observer sees at once that such a log misses nothing
 )
 def a_shorter_log_is_believed(patch: pytest.MonkeyPatch) -> None:
@@ -106,7 +106,7 @@ def a_shorter_log_is_believed(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(catalog, "recover", recovered)
 
 
-@bug(Property.STORE_CONTRACT, seeds=10, faults={"lost commits": 4.0})
+@bug(Property.STORE_CONTRACT, seeds=10, faults={"lost writes": 4.0})
 def entries_that_an_engine_lost_are_not_missed(patch: pytest.MonkeyPatch) -> None:
     """The watermark says how far the log was acknowledged, and nobody compares."""
 
@@ -116,7 +116,7 @@ def entries_that_an_engine_lost_are_not_missed(patch: pytest.MonkeyPatch) -> Non
     patch.setattr(crash_recovery, "_check_end", check_end)
 
 
-@bug(Property.STORE_CONTRACT, seeds=10, faults={"lost commits": 4.0})
+@bug(Property.STORE_CONTRACT, seeds=10, faults={"lost writes": 4.0})
 def a_vote_that_an_engine_lost_is_not_missed(patch: pytest.MonkeyPatch) -> None:
     """The watermark says how often the record was written, and nobody compares."""
 
@@ -154,7 +154,7 @@ def damage_takes_the_vote_along(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(catalog, "recover", recovered)
 
 
-@bug(Property.STORE_CONTRACT, seeds=10, faults={"rotten tail": 5.0})
+@bug(Property.STORE_CONTRACT, seeds=10, faults={"corrupt tail": 5.0})
 def a_damaged_end_is_cut_at_once(patch: pytest.MonkeyPatch) -> None:
     """Whoever opens the store next finds a log that is shorter, and well."""
 
@@ -179,7 +179,7 @@ def a_damaged_end_is_cut_at_once(patch: pytest.MonkeyPatch) -> None:
     Property.ACKNOWLEDGED,
     Property.NO_BUG_REPORTED,
     seeds=40,
-    faults={"flipped bit": 3.0, "rotten tail": 5.0},
+    faults={"bit flip": 3.0, "corrupt tail": 5.0},
     ignoring={Property.STORE_CONTRACT},  # the observer reads all of a log when it is opened
 )
 def damage_is_not_looked_for(patch: pytest.MonkeyPatch) -> None:

@@ -138,7 +138,7 @@ def later_commands_go_on(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(shipped, "_doom", doom)
 
 
-@bug(Property.ACKNOWLEDGED, seeds=20, faults={"break link": 0.3})
+@bug(Property.ACKNOWLEDGED, seeds=20, faults={"connection reset": 0.3})
 def an_unanswered_command_is_sent_again(patch: pytest.MonkeyPatch) -> None:
     """A broken link is taken for an orderly shutdown, so a command is applied twice."""
     patch.setattr(Pipeline, "unreachable", Pipeline.departed)
@@ -178,7 +178,7 @@ def what_is_not_committed_is_applied(patch: pytest.MonkeyPatch) -> None:
     Property.WEAK_READ,
     Property.ACKNOWLEDGED,
     seeds=20,
-    faults={"failed sync": 4.0},
+    faults={"sync failure": 4.0},
 )
 def a_machine_goes_on_where_its_log_ends(patch: pytest.MonkeyPatch) -> None:
     """When a store is opened again, what was committed meanwhile is passed over."""
@@ -238,7 +238,7 @@ def a_command_is_applied_twice(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(shipped, "_apply_each", apply_each)
 
 
-@bug(Property.LIVENESS, seeds=10, faults={"failed sync": 4.0})
+@bug(Property.LIVENESS, seeds=10, faults={"sync failure": 4.0})
 def a_store_that_failed_is_not_opened_again(patch: pytest.MonkeyPatch) -> None:
     """Nothing false is said, and nothing is done any more."""
 
@@ -293,7 +293,7 @@ def an_answer_is_forgotten_too_early(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Sessions, "find", find)
 
 
-@bug(Property.KEPT, seeds=20, faults={"isolate leader": 4.0})
+@bug(Property.SESSION_RESULT_KEPT, seeds=20, faults={"isolate leader": 4.0})
 def what_was_given_up_is_let_go(patch: pytest.MonkeyPatch) -> None:
     """A session keeps only the answers to what somebody waits for at the moment."""
 

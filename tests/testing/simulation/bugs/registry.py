@@ -29,8 +29,8 @@ class Bug:
         seeds: within so many seeds.
         faults: that happen more often than a seed draws them: mean seconds between two.
         clients: that ask, in the place of what a seed draws.
-        beyond: in seeds that destroy more than a group can stand.
-        rots: it is the newest entries that are destroyed.
+        quorum_loss: in seeds that destroy more than a group can stand.
+        corrupt_tails: it is the newest entries that are destroyed.
         ignoring: rules that would notice it early and are left out, to show what it leads to.
     """
 
@@ -40,8 +40,8 @@ class Bug:
     seeds: int
     faults: Mapping[str, float]
     clients: int | None
-    beyond: bool
-    rots: bool
+    quorum_loss: bool
+    corrupt_tails: bool
     ignoring: frozenset[Property]
 
 
@@ -53,8 +53,8 @@ def bug(
     seeds: int,
     faults: Mapping[str, float] | None = None,
     clients: int | None = None,
-    beyond: bool = False,
-    rots: bool = False,
+    quorum_loss: bool = False,
+    corrupt_tails: bool = False,
     ignoring: Iterable[Property] = (),
 ) -> Callable[[Plant], Plant]:
     """Registers a planted bug under the name of its function."""
@@ -69,8 +69,8 @@ def bug(
                 seeds=seeds,
                 faults=faults or {},
                 clients=clients,
-                beyond=beyond,
-                rots=rots,
+                quorum_loss=quorum_loss,
+                corrupt_tails=corrupt_tails,
                 ignoring=frozenset(ignoring),
             )
         )

@@ -10,7 +10,7 @@ import pytest
 
 from mosaik.testing.linearizability import (
     ABSENT,
-    REFUSED,
+    ILLEGAL,
     UNKNOWN,
     CompareExchange,
     Operation,
@@ -19,8 +19,8 @@ from mosaik.testing.linearizability import (
     Vacuous,
     Write,
     assert_linearizable,
+    assert_not_vacuous,
     check_linearizable,
-    require_telling,
     with_stale_read,
 )
 
@@ -54,9 +54,9 @@ CHANGES = [(11.0, 13.0)]
 
 
 def test_a_good_one_is_telling_and_its_stale_copy_is_not_accepted() -> None:
-    require_telling(GOOD, CHANGES, reads=is_read, exchanges=is_exchange)
+    assert_not_vacuous(GOOD, CHANGES, is_read=is_read, is_exchange=is_exchange)
     assert_linearizable(GOOD, Register())
-    stale = with_stale_read(GOOD, reads=is_read, written=written)
+    stale = with_stale_read(GOOD, is_read=is_read, written=written)
     assert sum(one != other for one, other in zip(GOOD, stale, strict=True)) == 1
     assert stale[-1].output == 1
     assert check_linearizable(stale, Register())
@@ -91,7 +91,7 @@ def test_a_good_one_is_telling_and_its_stale_copy_is_not_accepted() -> None:
 )
 def test_too_little_of_something_is_vacuous(operations: list[Operation], why: str) -> None:
     with pytest.raises(Vacuous, match=why):
-        require_telling(operations, CHANGES, reads=is_read, exchanges=is_exchange)
+        assert_not_vacuous(operations, CHANGES, is_read=is_read, is_exchange=is_exchange)
 
 
 def padded(length: int, input_: Any, *, beside: bool) -> list[Operation]:
@@ -117,27 +117,31 @@ def test_each_share_is_just_enough_or_just_too_little(
     enough: int, other: Any, beside: bool, exchanges: Any, why: str
 ) -> None:
     just, more = (padded(length, other, beside=beside) for length in (enough, enough + 1))
-    require_telling(just, CHANGES, reads=is_read, exchanges=exchanges)
+    assert_not_vacuous(just, CHANGES, is_read=is_read, is_exchange=exchanges)
     with pytest.raises(Vacuous, match=why):
-        require_telling(more, CHANGES, reads=is_read, exchanges=exchanges)
+        assert_not_vacuous(more, CHANGES, is_read=is_read, is_exchange=exchanges)
 
 
 def test_an_exchange_may_answer_what_was_there() -> None:
     answered = [each._replace(output=2) if is_exchange(each) else each for each in GOOD]
     with pytest.raises(Vacuous, match="succeeded= tells those that did"):
-        require_telling(answered, CHANGES, reads=is_read, exchanges=is_exchange)
+        assert_not_vacuous(answered, CHANGES, is_read=is_read, is_exchange=is_exchange)
 
     def succeeded(each: Operation) -> bool:
         return bool(each.output == each.input.expected)
 
-    require_telling(answered, CHANGES, reads=is_read, exchanges=is_exchange, succeeded=succeeded)
+    assert_not_vacuous(
+        answered, CHANGES, is_read=is_read, is_exchange=is_exchange, succeeded=succeeded
+    )
 
 
 def test_a_machine_without_exchanges_can_be_telling() -> None:
     without = [each for each in GOOD if not is_exchange(each)]
-    require_telling(without, CHANGES, reads=is_read)
+    assert_not_vacuous(without, CHANGES, is_read=is_read)
     with pytest.raises(Vacuous, match="0 of 2 operations are reads"):
-        require_telling([each for each in without if not is_read(each)], CHANGES, reads=is_read)
+        assert_not_vacuous(
+            [each for each in without if not is_read(each)], CHANGES, is_read=is_read
+        )
 
 
 @pytest.mark.parametrize("changes", [[], [(5.2, 5.8)], [(18.0, 19.0)]])
@@ -147,22 +151,22 @@ def test_a_change_of_leaders_that_nothing_met_does_not_count(
     with pytest.raises(
         Vacuous, match=r"during any of .* refused or failed do not count, so let clients"
     ):
-        require_telling(GOOD, changes, reads=is_read, exchanges=is_exchange)
+        assert_not_vacuous(GOOD, changes, is_read=is_read, is_exchange=is_exchange)
 
 
 def test_what_was_lost_long_before_a_change_did_not_meet_it() -> None:
     long_ago = GOOD[0]._replace(ended=None, output=UNKNOWN)
     after = max(each.ended or 0 for each in GOOD) + 100
     with pytest.raises(Vacuous, match="during any of"):
-        require_telling(
-            [long_ago, *GOOD[1:]], [(after, after + 1)], reads=is_read, exchanges=is_exchange
+        assert_not_vacuous(
+            [long_ago, *GOOD[1:]], [(after, after + 1)], is_read=is_read, is_exchange=is_exchange
         )
 
 
 def test_a_new_leader_that_is_asked_for_new_keys_only_could_have_forgotten_all() -> None:
     after = [each._replace(key="new") if each.call > CHANGES[0][1] else each for each in GOOD]
     with pytest.raises(Vacuous, match="before it led"):
-        require_telling(after, CHANGES, reads=is_read, exchanges=is_exchange)
+        assert_not_vacuous(after, CHANGES, is_read=is_read, is_exchange=is_exchange)
 
 
 def test_a_new_leader_is_asked_for_what_was_certainly_written_before() -> None:
@@ -174,13 +178,15 @@ def test_a_new_leader_is_asked_for_what_was_certainly_written_before() -> None:
     asked = op(Read(), 1, 60, 62)._replace(key="old")
     during = op(CompareExchange(0, 1), True, 20, 50)._replace(key="new")
     rest = [during, op(Read(), None, 21, 49)._replace(key="new"), asked]
-    require_telling([*late, *rest], [(30.0, 45.0)], reads=is_read, exchanges=is_exchange)
+    assert_not_vacuous([*late, *rest], [(30.0, 45.0)], is_read=is_read, is_exchange=is_exchange)
     failed = op(CompareExchange(7, 8), False, 2, 5)._replace(key="old")
     with pytest.raises(Vacuous, match="before it led"):
-        require_telling([failed, *rest], [(30.0, 45.0)], reads=is_read, exchanges=is_exchange)
+        assert_not_vacuous(
+            [failed, *rest], [(30.0, 45.0)], is_read=is_read, is_exchange=is_exchange
+        )
 
 
-@pytest.mark.parametrize("only", [UNKNOWN, ABSENT, REFUSED], ids=repr)
+@pytest.mark.parametrize("only", [UNKNOWN, ABSENT, ILLEGAL], ids=repr)
 def test_what_there_is_one_of_is_still_one_after_a_journey(only: object) -> None:
     assert pickle.loads(pickle.dumps(only)) is only
     assert copy.deepcopy(only) is only
@@ -189,4 +195,4 @@ def test_what_there_is_one_of_is_still_one_after_a_journey(only: object) -> None
 def test_what_nobody_knows_the_end_of_is_not_a_write_that_was_overwritten() -> None:
     lost = [op(Write(1), UNKNOWN, 1, None), op(Write(2), None, 2, 3), op(Read(), 2, 4, 5)]
     with pytest.raises(Vacuous, match="no read can be made stale"):
-        with_stale_read(lost, reads=is_read, written=written)
+        with_stale_read(lost, is_read=is_read, written=written)

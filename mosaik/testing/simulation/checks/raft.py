@@ -13,7 +13,7 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.testing.simulation.checks.ledger import ClusterLedger, Leadership, Ledger
-from mosaik.testing.simulation.checks.monitored import Watched
+from mosaik.testing.simulation.checks.node import MonitoredNode
 from mosaik.testing.simulation.checks.violation import Property
 
 __all__ = [
@@ -22,15 +22,15 @@ __all__ = [
     "commit_rule",
     "committed_entries_stay",
     "election_quorum",
-    "founded_first",
     "fenced",
+    "founded_first",
     "later_leaders_are_complete",
     "leader_append_only",
     "leader_is_complete",
     "log_matching",
-    "one_change",
     "on_vote_reply",
     "on_vote_request",
+    "one_change",
     "one_vote",
     "state_machine_safety",
     "vote_is_durable",
@@ -55,7 +55,9 @@ def one_vote(
         )
 
 
-def vote_is_durable(ledger: Ledger, node: Watched, envelope: Envelope, candidate: Replica) -> None:
+def vote_is_durable(
+    ledger: Ledger, node: MonitoredNode, envelope: Envelope, candidate: Replica
+) -> None:
     """A vote is on disk before it is spoken; a candidate's own included."""
     hard = node.store.hard_state
     body = envelope.body
@@ -68,7 +70,7 @@ def vote_is_durable(ledger: Ledger, node: Watched, envelope: Envelope, candidate
     )
 
 
-def on_vote_reply(ledger: Ledger, node: Watched, envelope: Envelope, peer: bytes) -> None:
+def on_vote_reply(ledger: Ledger, node: MonitoredNode, envelope: Envelope, peer: bytes) -> None:
     """Rules for a vote that is spoken."""
     body = envelope.body
     assert isinstance(body, VoteReply)
@@ -76,10 +78,10 @@ def on_vote_reply(ledger: Ledger, node: Watched, envelope: Envelope, peer: bytes
         return
     candidate = Replica(peer, envelope.target.store, envelope.target.incarnation)
     vote_is_durable(ledger, node, envelope, candidate)
-    one_vote(ledger, ledger.cluster_id(envelope.cluster_id), body.term, envelope.sender, candidate)
+    one_vote(ledger, ledger.cluster(envelope.cluster_id), body.term, envelope.sender, candidate)
 
 
-def on_vote_request(ledger: Ledger, node: Watched, envelope: Envelope, _: bytes) -> None:
+def on_vote_request(ledger: Ledger, node: MonitoredNode, envelope: Envelope, _: bytes) -> None:
     """Rules for a candidacy: it is a vote for oneself."""
     body = envelope.body
     assert isinstance(body, VoteRequest)
@@ -87,7 +89,7 @@ def on_vote_request(ledger: Ledger, node: Watched, envelope: Envelope, _: bytes)
         vote_is_durable(ledger, node, envelope, envelope.sender)
         one_vote(
             ledger,
-            ledger.cluster_id(envelope.cluster_id),
+            ledger.cluster(envelope.cluster_id),
             body.term,
             envelope.sender,
             envelope.sender,
@@ -97,7 +99,7 @@ def on_vote_request(ledger: Ledger, node: Watched, envelope: Envelope, _: bytes)
 def election_quorum(
     ledger: Ledger,
     cluster_id: ClusterLedger,
-    node: Watched,
+    node: MonitoredNode,
     term: int,
     configuration: Configuration,
 ) -> None:
@@ -113,7 +115,11 @@ def election_quorum(
 
 
 def leader_is_complete(
-    ledger: Ledger, cluster_id: ClusterLedger, node: Watched, term: int, log: list[tuple[int, int]]
+    ledger: Ledger,
+    cluster_id: ClusterLedger,
+    node: MonitoredNode,
+    term: int,
+    log: list[tuple[int, int]],
 ) -> None:
     """A new leader holds everything that was committed in earlier terms."""
     needed = sum(1 for committed_in in cluster_id.committed_in if committed_in < term)
@@ -153,22 +159,22 @@ def log_matching(ledger: Ledger, cluster_id: ClusterLedger, entries: Iterable[En
     for entry in entries:
         first = known.setdefault((entry.index, entry.term), entry.checksum)
         if first != entry.checksum:
-            ledger.broken(Property.LOG_MATCHING, f"{entry} and one with checksum {first:08x}")
+            ledger.fail(Property.LOG_MATCHING, f"{entry} and one with checksum {first:08x}")
 
 
-def leader_append_only(ledger: Ledger, node: Watched, leadership: Leadership) -> None:
+def leader_append_only(ledger: Ledger, node: MonitoredNode, leadership: Leadership) -> None:
     """A leader's log only grows."""
     held = len(leadership.log)
     last = node.log.last_index
     if last < held or node.checksum(held) != leadership.log[-1][1]:
-        ledger.broken(
+        ledger.fail(
             Property.LEADER_APPEND_ONLY,
             f"{node.name} led with {held} entries and now has {last}, or others",
         )
 
 
 def committed_entries_stay(
-    ledger: Ledger, cluster_id: ClusterLedger, node: Watched, batch: WriteBatch[Any]
+    ledger: Ledger, cluster_id: ClusterLedger, node: MonitoredNode, batch: WriteBatch[Any]
 ) -> None:
     """No disk drops an entry that is committed."""
     at = batch.truncate_from
@@ -177,20 +183,20 @@ def committed_entries_stay(
     held = node.store.entry(at)
     ledger.require(
         held is None or held.checksum != cluster_id.chain[at - 1].checksum,
-        Property.COMMITS_STAY,
+        Property.COMMIT_IS_FINAL,
         f"{node.name} truncates at {at}; {held} is committed",
     )
 
 
 def acknowledgement_is_durable(
-    ledger: Ledger, node: Watched, envelope: Envelope, peer: bytes
+    ledger: Ledger, node: MonitoredNode, envelope: Envelope, peer: bytes
 ) -> None:
     """What a follower acknowledges is on its disk, and is what the leader of that term has there."""
     body = envelope.body
     assert isinstance(body, AppendReply)
     if not body.success or not body.match:
         return
-    cluster_id = ledger.cluster_id(envelope.cluster_id)
+    cluster_id = ledger.cluster(envelope.cluster_id)
     leadership = cluster_id.leaders.get(body.term)
     held = node.store.entry(body.match)
     same = (
@@ -201,7 +207,7 @@ def acknowledgement_is_durable(
         and leadership.log[body.match - 1][1] == held.checksum
     )
     if not same:
-        ledger.broken(
+        ledger.fail(
             Property.DURABLE_ACK,
             f"{node.name} acknowledges {body.match} to the leader of term {body.term}; "
             f"its disk ends at {node.store.last} and holds {held}",
@@ -215,18 +221,18 @@ def acknowledgement_is_durable(
 
 
 def state_machine_safety(
-    ledger: Ledger, cluster_id: ClusterLedger, node: Watched, entry: Entry[Any]
+    ledger: Ledger, cluster_id: ClusterLedger, node: MonitoredNode, entry: Entry[Any]
 ) -> None:
     """No two replicas commit different entries at one index."""
     committed = cluster_id.chain[entry.index - 1]
     if committed.checksum != entry.checksum:
-        ledger.broken(
+        ledger.fail(
             Property.STATE_MACHINE_SAFETY,
             f"{node.name} commits {entry}; {committed} is committed there in {cluster_id.name}",
         )
 
 
-def commit_rule(ledger: Ledger, node: Watched, term: int, newest: Entry[Any]) -> None:
+def commit_rule(ledger: Ledger, node: MonitoredNode, term: int, newest: Entry[Any]) -> None:
     """A leader commits by counting entries of its own term only (thesis §3.6.2)."""
     ledger.require(
         newest.term == term,
@@ -238,7 +244,7 @@ def commit_rule(ledger: Ledger, node: Watched, term: int, newest: Entry[Any]) ->
 def commit_quorum(
     ledger: Ledger,
     cluster_id: ClusterLedger,
-    node: Watched,
+    node: MonitoredNode,
     term: int,
     newest: Entry[Any],
     in_force: tuple[Configuration, ...],
@@ -262,13 +268,13 @@ def commit_quorum(
 
     stood = node.configuration_at(newest.index)
     if not any(map(holds, in_force)) or (stood is not None and not holds(stood)):
-        ledger.broken(Property.COMMIT_QUORUM, f"{node.name} commits {newest} without a majority")
+        ledger.fail(Property.COMMIT_QUORUM, f"{node.name} commits {newest} without a majority")
 
 
 def one_change(
     ledger: Ledger,
     cluster_id: ClusterLedger,
-    node: Watched,
+    node: MonitoredNode,
     change: tuple[int, Configuration],
     replaced: tuple[int, Configuration],
 ) -> None:
@@ -292,34 +298,32 @@ def one_change(
         ledger.require(condition, Property.ONE_CHANGE, f"{node.name} at {index}: {detail}")
 
 
-def written_vote(ledger: Ledger, node: Watched, hard: HardState) -> None:
+def written_vote(ledger: Ledger, node: MonitoredNode, hard: HardState) -> None:
     """A written vote is the only one of its term."""
     if hard.voted_for is not None and hard.cluster_id:
-        one_vote(
-            ledger, ledger.cluster_id(hard.cluster_id), hard.term, node.replica, hard.voted_for
-        )
+        one_vote(ledger, ledger.cluster(hard.cluster_id), hard.term, node.replica, hard.voted_for)
 
 
 # -- what may follow what ---------------------------------------------------------------------------
 
 
 def founded_first(
-    ledger: Ledger, node: Watched, commit: int, leadership: Leadership, entry: Entry[Any]
+    ledger: Ledger, node: MonitoredNode, commit: int, leadership: Leadership, entry: Entry[Any]
 ) -> None:
     """A leader takes commands and changes once ``BOOTSTRAPPED`` is committed; an attempt may still die."""
     if entry.index == 1 or entry.kind not in (EntryKind.COMMAND, EntryKind.CONFIG):
         return
     ledger.require(
         0 < leadership.bootstrapped <= commit,
-        Property.FOUNDED_FIRST,
+        Property.BOOTSTRAP_FIRST,
         f"{node.name} appends {entry}; BOOTSTRAPPED is at {leadership.bootstrapped}, its commit at {commit}",
     )
 
 
-def fenced(ledger: Ledger, node: Watched, leadership: Leadership, entry: Entry[Any]) -> None:
+def fenced(ledger: Ledger, node: MonitoredNode, leadership: Leadership, entry: Entry[Any]) -> None:
     """Only no-ops may follow ``ABANDON``: a command there would be lost."""
     ledger.require(
         entry.kind is EntryKind.NOOP or not leadership.abandon,
-        Property.FENCED,
+        Property.ABANDON_IS_FINAL,
         f"{node.name} appends {entry} after the ABANDON at {leadership.abandon}",
     )

@@ -9,7 +9,7 @@ from typing import Final
 
 from mosaik.testing.linearizability.history import Operation
 
-__all__ = ["Vacuous", "require_telling", "with_stale_read"]
+__all__ = ["Vacuous", "assert_not_vacuous", "with_stale_read"]
 
 #: Of the operations that were answered, at least so many must be of each kind that matters,
 SHARE: Final = 0.05
@@ -29,12 +29,12 @@ def _answered_true(each: Operation) -> bool:
     return each.output is True
 
 
-def require_telling(
+def assert_not_vacuous(
     operations: Sequence[Operation],
     changes: Sequence[tuple[float, float]],
     *,
-    reads: Kind,
-    exchanges: Kind | None = None,
+    is_read: Kind,
+    is_exchange: Kind | None = None,
     succeeded: Kind = _answered_true,
 ) -> None:
     """Requires what makes a history worth checking.
@@ -43,8 +43,8 @@ def require_telling(
         operations: in the order in which they began, as `History.operations` gives them.
         changes: when leaders changed: from the old one's end to the new one's beginning, on the history's
             clock (`History.mark`).
-        reads: tells a strong read.
-        exchanges: tells a compare-and-exchange, whose answer depends on what was there before; for a machine
+        is_read: tells a strong read.
+        is_exchange: tells a compare-and-exchange, whose answer depends on what was there before; for a machine
             that has none, leave it out.
         succeeded: tells an exchange that found what it expected; one that was answered True, when not given.
 
@@ -54,11 +54,11 @@ def require_telling(
             or nobody asked a new leader for what had been written before it led.
     """
     ended = [each for each in operations if each.ended is not None]
-    _require_share("reads", reads, ended)
-    exchanged = exchanges or _never
-    if exchanges is not None:
-        _require_share("exchanges", exchanges, ended)
-        if not any(exchanges(each) and succeeded(each) for each in ended):
+    _require_share("reads", is_read, ended)
+    exchanged = is_exchange or _never
+    if is_exchange is not None:
+        _require_share("exchanges", is_exchange, ended)
+        if not any(is_exchange(each) and succeeded(each) for each in ended):
             raise Vacuous(
                 "no exchange found what it expected; succeeded= tells those that did, unless they answer True"
             )
@@ -87,13 +87,13 @@ def require_telling(
     written: dict[object, float] = {}
     for each in ended:
         # An exchange that did not find what it expected wrote nothing.
-        if not reads(each) and (not exchanged(each) or succeeded(each)):
+        if not is_read(each) and (not exchanged(each) or succeeded(each)):
             written[each.key] = min(each.ended or 0, written.get(each.key, float("inf")))
     if not any(
         over < each.call and written.get(each.key, over) < began
         for began, over in changes
         for each in ended
-        if reads(each) or exchanged(each)
+        if is_read(each) or exchanged(each)
     ):
         raise Vacuous("nobody asked a new leader for what had been written before it led")
 
@@ -113,13 +113,13 @@ def _require_share(kind: str, wanted: Kind, answered: Sequence[Operation]) -> No
 
 
 def with_stale_read(
-    operations: Sequence[Operation], *, reads: Kind, written: Callable[[Operation], object | None]
+    operations: Sequence[Operation], *, is_read: Kind, written: Callable[[Operation], object | None]
 ) -> list[Operation]:
     """A copy in which one read saw what had been overwritten long before; no checker may let it pass.
 
     Args:
         operations: of which no two write the same value under one key.
-        reads: tells a strong read.
+        is_read: tells a strong read.
         written: the value that an operation put there for certain; None when it did not.
 
     Raises:
@@ -127,7 +127,7 @@ def with_stale_read(
     """
     for at in range(len(operations) - 1, -1, -1):
         read = operations[at]
-        if read.ended is None or not reads(read):
+        if read.ended is None or not is_read(read):
             continue
         before = [
             each

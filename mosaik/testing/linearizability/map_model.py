@@ -7,12 +7,12 @@ from typing import Any
 
 from mosaik.machines import Map
 from mosaik.testing.linearizability.history import UNKNOWN
-from mosaik.testing.linearizability.model import REFUSED
+from mosaik.testing.linearizability.model import ILLEGAL
 
-__all__ = ["MapEntry"]
+__all__ = ["MapModel"]
 
 
-class MapEntry:
+class MapModel:
     """What is under one key of a `Map`; inputs are the machine's own commands and queries, outputs what it
     answers. Commands on all keys at once are not for it."""
 
@@ -33,7 +33,7 @@ class MapEntry:
                 after = input.new if answer else state
             case _:
                 raise TypeError(f"{input!r} is not about one key of a Map")
-        return after if output is UNKNOWN or _is(output, answer) else REFUSED
+        return after if output is UNKNOWN or _is(output, answer) else ILLEGAL
 
 
 def _is(output: Any, answer: Any) -> bool:

@@ -10,10 +10,10 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.testing.simulation.checks.store import PlainStore
 
-__all__ = ["Watched"]
+__all__ = ["MonitoredNode"]
 
 
-class Watched:
+class MonitoredNode:
     """A node, up or down. The rules look at it and never touch it.
 
     Attributes:
