@@ -7,10 +7,10 @@ stopped; a node where it was not done does not find the others.
 
 from __future__ import annotations
 
-from mosaik.admin.offline import engine_of
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import LogIdentity, Store
+from mosaik.storage.offline import engine_of
 
 __all__ = ["rebind"]
 

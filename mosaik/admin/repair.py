@@ -13,10 +13,10 @@ from contextlib import ExitStack
 from typing import Final, NamedTuple
 
 from mosaik.admin.copy import ProgressCallback, index_reporter
-from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.errors import CorruptEntry
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE
+from mosaik.storage.offline import engine_of, opened_closed
 from mosaik.storage.store.store import EngineEnvironment
 from mosaik.storage.store.verify import Finding, find_damage_in_look
 from mosaik.storage.url import StorageURL

@@ -11,13 +11,13 @@ import pytest
 
 from examples.journal import Journal
 from mosaik import GroupMismatch, GroupTerminated, Network
-from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.errors import StorageMismatch, UnexpectedStore
 from mosaik.machines import Counter, NoOp
 from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.membership import next_store_id
 from mosaik.storage import open_storage
 from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.offline import engine_of, opened_closed
 from mosaik.tickets import Ticket
 from tests.groups.fakes import fast
 from tests.groups.test_bootstrap import AnyGroup, Nodes, nodes

@@ -22,9 +22,9 @@ from mosaik.machines import Counter
 from mosaik.storage import SqliteLogStore, open_storage
 from mosaik.storage.backends.user.plugin import open_instance
 from tests.processes.support.forking import descriptors
+from tests.storage.store.test_fork_safety import forked
 from tests.storage.stores import ROOT, require
 from tests.storage.support import PEER
-from tests.storage.test_forked import forked
 
 slow = pytest.mark.slow
 

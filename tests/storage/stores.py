@@ -35,7 +35,7 @@ def url_of(name: str, directory: Path, query: str = "") -> str:
 
 
 class Child:
-    """A process of `tests.storage.child`."""
+    """A process of `tests.storage.durability.child`."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self.process = process
@@ -78,9 +78,9 @@ def command(*arguments: str, bug: str = "") -> list[str]:
     """How one is started: what it is to do, with which backend, in which directory, and how.
 
     Args:
-        bug: what is wrong with it, of those in `tests.storage.bugs`.
+        bug: what is wrong with it, of those in `tests.storage.durability.bugs`.
     """
-    return [sys.executable, "-m", "tests.storage.child", bug, *arguments]
+    return [sys.executable, "-m", "tests.storage.durability.child", bug, *arguments]
 
 
 @contextmanager

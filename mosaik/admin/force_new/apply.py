@@ -14,10 +14,10 @@ from mosaik.admin.force_new.survey import (
     find_corruption,
     find_problem,
 )
-from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.admin.restore import force_new_cluster
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
 from mosaik.primitives.hard_state import LogId
+from mosaik.storage.offline import engine_of, opened_closed
 from mosaik.storage.store.store import EngineEnvironment
 
 __all__ = ["apply_plan", "identify_store"]

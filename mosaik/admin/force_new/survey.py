@@ -9,11 +9,11 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from mosaik.admin.copy import ProgressCallback, index_reporter, intact_header
-from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.admin.restore import is_bootstrapped
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.membership import Configuration, Replica, configuration_codec
 from mosaik.primitives.position import Cursor
+from mosaik.storage.offline import engine_of, opened_closed
 from mosaik.storage.store.log import Look
 from mosaik.storage.store.store import EngineEnvironment
 from mosaik.storage.store.verify import find_damage_in_look

@@ -20,13 +20,13 @@ from mosaik.admin.backup import (
     write_backup,
 )
 from mosaik.admin.copy import LogHeader, intact_header, read_header, require_finished
-from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.cli.options import counted, data_dir_option, human_size, json_option
 from mosaik.cli.output import Count, counting
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import GroupLog, Store
+from mosaik.storage.offline import engine_of, opened_closed
 from mosaik.storage.store.store import EngineEnvironment
 from mosaik.storage.store.verify import find_damage_in_look
 

@@ -18,11 +18,11 @@ from mosaik.admin.copy import (
     require_equal,
     require_finished,
 )
-from mosaik.admin.offline import engine_of, opened_closed, require_its_user
 from mosaik.cli.options import counted, data_dir_option, json_option, require_durable, unfinished
 from mosaik.cli.output import counting
 from mosaik.errors import ConfigError
 from mosaik.storage.contract import Store
+from mosaik.storage.offline import engine_of, opened_closed, require_its_user
 from mosaik.storage.registry import open_storage
 
 __all__ = ["copy"]

@@ -11,11 +11,11 @@ from typing import Any
 
 import click
 
-from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.cli.log.payload import decoded, shown
 from mosaik.cli.options import chosen, data_dir_option, group_option, json_option
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import short
+from mosaik.storage.offline import engine_of, opened_closed
 from mosaik.storage.store.log import Look
 from mosaik.storage.store.verify import Finding, read_past_damage
 

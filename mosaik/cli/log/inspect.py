@@ -10,12 +10,12 @@ from typing import Any
 import click
 import msgspec
 
-from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.cli.options import data_dir_option, human_size, json_option
 from mosaik.cli.output import field_lines, printable
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.contract import LogIdentity
+from mosaik.storage.offline import engine_of, opened_closed
 from mosaik.storage.registry import storage_size
 from mosaik.storage.store.log import Look
 from mosaik.storage.store.store import EngineEnvironment

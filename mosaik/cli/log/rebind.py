@@ -10,7 +10,6 @@ from typing import Any, Final
 import click
 import msgspec
 
-from mosaik.admin.offline import opened_closed
 from mosaik.admin.rebind import rebind as rebind_log
 from mosaik.cli.node.run import group_parts, load_config
 from mosaik.cli.options import json_option
@@ -25,6 +24,7 @@ from mosaik.primitives.ids import short
 from mosaik.primitives.session_header import SessionOp, unwrap
 from mosaik.storage import LogIdentity, StorageURL, Store
 from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.offline import opened_closed
 from mosaik.transport.identity import KEY_NAME, Identity
 
 __all__ = ["rebind"]

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import click
 
-from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.cli.log.inspect import LogReport, StoreReport, report_on
 from mosaik.cli.options import chosen, confirm, data_dir_option, group_option, json_option
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.ids import DIGEST_SIZE, short
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
+from mosaik.storage.offline import engine_of, opened_closed
 from mosaik.storage.registry import load_plugin, probe_storage
 from mosaik.storage.url import StorageURL, in_memory
 

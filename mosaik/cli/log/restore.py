@@ -11,7 +11,6 @@ import click
 
 from mosaik.admin.backup import BackupContents, check_backup
 from mosaik.admin.copy import LogHeader, activate_logs, begin_log, index_reporter, require_empty
-from mosaik.admin.offline import require_its_user
 from mosaik.admin.restore import as_new_replica, force_new_cluster, restore_log
 from mosaik.cli.options import (
     chosen,
@@ -28,6 +27,7 @@ from mosaik.primitives.ids import short
 from mosaik.storage.contract import Store
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.data_dir.store_check import StoreCheck
+from mosaik.storage.offline import require_its_user
 from mosaik.storage.registry import open_storage
 from mosaik.transport.identity import KEY_NAME, Identity
 

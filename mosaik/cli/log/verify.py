@@ -9,11 +9,11 @@ import click
 import msgspec
 
 from mosaik.admin.copy import index_reporter
-from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.cli.options import QUARANTINED, data_dir_option, json_option
 from mosaik.cli.output import counting
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.ids import short
+from mosaik.storage.offline import engine_of, opened_closed
 from mosaik.storage.store.store import EngineEnvironment
 from mosaik.storage.store.verify import Finding, find_damage_in_look
 from mosaik.storage.url import StorageURL

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import click
 
-from mosaik.admin.offline import opened_closed, require_its_user
 from mosaik.cli.node.run import load_config
 from mosaik.cli.options import data_dir_option, json_option
 from mosaik.errors import ConfigError
+from mosaik.storage.offline import opened_closed, require_its_user
 from mosaik.storage.registry import storage_format
 
 __all__ = ["upgrade"]

@@ -33,7 +33,6 @@ from shlex import quote
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
-from mosaik.admin.offline import engine_of
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -48,6 +47,7 @@ from mosaik.storage.backends.user.plugin import opens_by_url
 from mosaik.storage.contract import Capability, GroupLog, LogIdentity, Store
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
 from mosaik.storage.data_dir.unlisted_logs import refuse_left_behind
+from mosaik.storage.offline import engine_of
 from mosaik.storage.plugin import Probe
 from mosaik.storage.protocol import Storage
 from mosaik.storage.registry import open_storage, probe_storage

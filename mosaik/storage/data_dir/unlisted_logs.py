@@ -11,11 +11,11 @@ from contextlib import closing, suppress
 from pathlib import Path
 from shlex import quote
 
-from mosaik.admin.offline import opened_closed
 from mosaik.errors import MosaikError, StorageError, UnexpectedStore
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, same_location
+from mosaik.storage.offline import opened_closed
 from mosaik.storage.plugin import Probe
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.url import StorageURL

@@ -33,7 +33,6 @@ from mosaik.errors import (
     StorageLocked,
     StorageUnavailable,
 )
-from mosaik.storage.backends.sql.rollback import claim_remote_store
 from mosaik.storage.contract import Store, SyncMode
 from mosaik.storage.engine import Engine, Fenced, SavesCopy
 from mosaik.storage.plugin import EnginePlugin, Layout, Location, Probe, Schema
@@ -43,6 +42,7 @@ from mosaik.storage.store.format.metadata import FORMAT
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.ownership import RENEWED, claim, is_worthless, read_owner, require_trusted
 from mosaik.storage.store.pool import share
+from mosaik.storage.store.rollback import claim_remote_store
 from mosaik.storage.store.store import EngineEnvironment
 from mosaik.storage.url import StorageURL
 

@@ -44,7 +44,6 @@ from mosaik.errors import (
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.ids import short
-from mosaik.storage.backends.sql.rollback import succeeded
 from mosaik.storage.contract import Description, GroupLog, LogIdentity, SyncMode
 from mosaik.storage.engine import Change, Engine, Fenced
 from mosaik.storage.store.batch import Plan, plan
@@ -67,6 +66,7 @@ from mosaik.storage.store.ownership import (
     fresh_record,
     plain,
 )
+from mosaik.storage.store.rollback import succeeded
 from mosaik.storage.store.verify import verify
 
 __all__ = ["EngineEnvironment", "HeldEngine"]

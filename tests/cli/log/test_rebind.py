@@ -19,7 +19,7 @@ from mosaik.primitives.entry import EntryKind, seal
 from mosaik.storage import LogIdentity, list_backends, open_storage
 from mosaik.tickets import Es256SigningKey
 from mosaik.transport.identity import Identity
-from tests.storage.restarts import KEY, add
+from tests.storage.durability.restarts import KEY, add
 from tests.storage.stores import require
 
 SETTINGS = """

@@ -18,7 +18,6 @@ import pytest
 from mosaik.admin.force_new import apply, survey
 from mosaik.admin.force_new.apply import apply_plan
 from mosaik.admin.force_new.plan import make_plan, plan_from_bytes, plan_to_bytes
-from mosaik.admin.offline import opened_closed
 from mosaik.cli import main
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
 from mosaik.primitives.entry import EntryKind
@@ -32,6 +31,7 @@ from mosaik.primitives.membership import (
 from mosaik.primitives.position import Cursor
 from mosaik.storage import Store, open_storage
 from mosaik.storage.backends.sql.sqlite import SqliteEngine
+from mosaik.storage.offline import opened_closed
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.store import EngineEnvironment
 from tests.cli.recover.survivors import HISTORY, contents, replica, survivor, url_of

@@ -14,7 +14,7 @@ from mosaik.testing.storage.harness.strace import needs_tracer, traced
 from mosaik.testing.storage.harness.workers import Ended, Silent
 from mosaik.testing.storage.rule import NotAttested
 from mosaik.testing.storage.workload import LOGS, History
-from tests.storage.strace import sync_of
+from tests.storage.durability.strace import sync_of
 
 SUBJECT = Subject("memory://")
 

@@ -7,7 +7,7 @@ application wrote as an instance can therefore be opened by the command line too
 
 The lock and the watermark depend on the instance alone. With a ``path`` they lie beside it, and the lock is
 taken before the store is opened. Without one they lie in the data directory, under a name that the store
-itself holds, and the store is treated like one on a server (see `mosaik.storage.backends.sql.rollback`). A volatile
+itself holds, and the store is treated like one on a server (see `mosaik.storage.store.rollback`). A volatile
 store has neither.
 """
 

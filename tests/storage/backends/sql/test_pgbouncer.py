@@ -18,7 +18,7 @@ from mosaik.errors import StorageError, StorageLocked, StorageUnavailable
 from mosaik.storage import Capability, StorageURL, open_storage
 from mosaik.storage.registry import open_existing
 from mosaik.testing.processes.ports import free_ports
-from tests.storage.restarts import add, refusal
+from tests.storage.durability.restarts import add, refusal
 from tests.storage.support import PEER, entries, identity
 
 pytest.importorskip("sqlalchemy")

@@ -9,14 +9,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik.admin.offline import engine_of, opened_closed
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import short
 from mosaik.storage import Store, open_storage
-from mosaik.storage.backends.sql import rollback
 from mosaik.storage.backends.sql.mariadb import mariadb
 from mosaik.storage.contract import SyncMode
+from mosaik.storage.offline import engine_of, opened_closed
+from mosaik.storage.store import rollback
 from mosaik.storage.store.format.watermark import Header, Watermark
 from mosaik.storage.url import StorageURL
 from mosaik.testing.storage.backend import PEER

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from mosaik.storage import StorageURL
-from tests.storage.restarts import add, refusal, run_remedy
+from tests.storage.durability.restarts import add, refusal, run_remedy
 
 pytest.importorskip("sqlalchemy")
 

@@ -15,7 +15,6 @@ import pytest
 from msgspec.structs import replace
 
 from examples.journal import Journal
-from mosaik.admin.offline import engine_of
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -38,6 +37,7 @@ from mosaik.storage import (
     open_storage,
 )
 from mosaik.storage.backends.user import adapter
+from mosaik.storage.offline import engine_of
 from mosaik.testing.storage import Outcome, Rule, Subject, rules, try_rule
 from tests.storage.backends.example_plugin import ROOT
 from tests.storage.backends.user.stores import DictStore, NeverSyncs

@@ -12,7 +12,6 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from mosaik.admin.offline import engine_of
 from mosaik.errors import CorruptEntry, InvalidBatch
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import WriteBatch
@@ -25,6 +24,7 @@ from mosaik.storage import (
     Store,
     SyncMode,
 )
+from mosaik.storage.offline import engine_of
 from mosaik.storage.plugin import Location
 from mosaik.storage.store.format.segments import HEAD_SIZE, all_rows
 from mosaik.storage.store.log import EngineLog

@@ -12,7 +12,7 @@ anew. If it is an earlier one, time has gone back. Openings that only looked, or
 compared anything, do not count: nothing is different for them.
 
 A store that has gone back is refused until a newer one is there, or a tool has begun each of its logs anew;
-see `mosaik.storage.backends.sql.rollback`. Nothing is given up unasked: what it holds may be the last there is.
+see `mosaik.storage.store.rollback`. Nothing is given up unasked: what it holds may be the last there is.
 
 The watermark's name comes from the URL. A server may be called something else tomorrow, above all a standby
 that took the place of another one, or the store may have moved. So of all marks that name this store those
@@ -23,7 +23,7 @@ Which store a log belongs to once a tool has begun it anew, on a server that may
 
 Theory of operation
 -------------------
-What a node remembers of its store on a server (see `mosaik.storage.backends.sql.rollback`) lies in its data directory,
+What a node remembers of its store on a server (see `mosaik.storage.store.rollback`) lies in its data directory,
 and a tool elsewhere does not see it. If the server was restored from a backup, the node refuses the store as
 long as one of its logs is an old one. A log that was emptied, or founded anew, is none: it is a replica of
 which nothing is remembered. The store itself says so. The record of a log that is begun anew names another
@@ -192,7 +192,7 @@ def _compare(engine: Engine, counts: Fenced, url: str, path: Path) -> None:
     if watermark is not None:
         with closing(watermark):
             header = watermark.header
-            # Of another store's openings these marks say nothing; see `mosaik.storage.backends.sql.rollback`.
+            # Of another store's openings these marks say nothing; see `mosaik.storage.store.rollback`.
             if store in {None, header.store}:
                 # Somebody may have written to a store that was refused, and its count have caught up.
                 lacks = not header.clean and not is_whole(engine, watermark, url=url)

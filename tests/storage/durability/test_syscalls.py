@@ -8,8 +8,8 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.storage.durability.strace import Trace, needs_strace, traced
 from tests.storage.stores import place_of, require
-from tests.storage.strace import Trace, needs_strace, traced
 
 pytestmark = needs_strace
 

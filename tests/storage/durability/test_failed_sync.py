@@ -11,8 +11,8 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.storage.durability.strace import Trace, needs_strace, sync_of, traced
 from tests.storage.stores import place_of
-from tests.storage.strace import Trace, needs_strace, sync_of, traced
 from tests.storage.support import entries
 
 pytestmark = needs_strace

@@ -19,7 +19,7 @@ from typing import Any
 from mosaik.errors import MosaikError, StorageError, StorageFull
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, Store, Writer, open_storage
-from tests.storage.bugs import plant
+from tests.storage.durability.bugs import plant
 from tests.storage.stores import place_of, url_of
 from tests.storage.support import PEER, entries, identity
 

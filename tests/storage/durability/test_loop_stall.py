@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.storage.durability.strace import needs_strace, sync_of, traced
 from tests.storage.stores import require
-from tests.storage.strace import needs_strace, sync_of, traced
 
 pytestmark = needs_strace
 
