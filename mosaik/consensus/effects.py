@@ -18,13 +18,13 @@ __all__ = [
     "Effects",
     "Event",
     "Fetch",
-    "Notice",
+    "EventKind",
     "Outgoing",
     "ReadReady",
     "Refused",
     "View",
-    "Waiting",
-    "Write",
+    "BootstrapProgress",
+    "Persist",
 ]
 
 
@@ -32,7 +32,7 @@ __all__ = [
 LAST_VOTER: Final = "it is the last voter"
 
 
-class Write(msgspec.Struct, frozen=True, gc=False):
+class Persist(msgspec.Struct, frozen=True, gc=False):
     """Commit this batch, then say `Persisted` with the sequence. At most one is outstanding."""
 
     sequence: int
@@ -85,7 +85,7 @@ class Done(msgspec.Struct, frozen=True, gc=False):
     token: int
 
 
-class Notice(StrEnum):
+class EventKind(StrEnum):
     """What an operator or an application wants to hear of."""
 
     BOOTSTRAPPED = "bootstrapped"
@@ -95,8 +95,8 @@ class Notice(StrEnum):
     QUORUM_LOST = "quorum lost"
     QUORUM_RESTORED = "quorum restored"
     ABANDONED = "abandoned"
-    DIVERGENT_CLUSTER = "divergent history"
-    CLUSTER_LOST = "history lost"
+    DIVERGENT_CLUSTER = "divergent cluster"
+    CLUSTER_LOST = "cluster lost"
     STORE_ROLLED_BACK = "store rolled back"
     QUARANTINED = "quarantined"
     SUSPECT_TAIL = "suspect tail"
@@ -109,11 +109,11 @@ class Notice(StrEnum):
 class Event(msgspec.Struct, frozen=True, gc=False):
     """Something worth a log line, a metric, or somebody's ``when()``."""
 
-    notice: Notice
+    kind: EventKind
     detail: str = ""
 
 
-class Waiting(msgspec.Struct, frozen=True):
+class BootstrapProgress(msgspec.Struct, frozen=True):
     """Where a replica without a log stands with bootstrapping.
 
     Attributes:
@@ -123,7 +123,7 @@ class Waiting(msgspec.Struct, frozen=True):
         mixed: durable and volatile replicas have met; only the durable ones can be initial voters.
     """
 
-    met: int
+    candidates: int
     expected: int
     may_join: bool
     mixed: bool = False
@@ -154,10 +154,10 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
 
     term: int
     leader: Replica | None
-    leading: bool
-    commit: int
-    applicable: int
-    last: int
+    is_leader: bool
+    commit_index: int
+    applicable_index: int
+    last_index: int
     cluster_id: bytes
     bootstrapped: bool
     online: bool
@@ -167,8 +167,8 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     lost: bool = False
     quarantined: bool = False
     catch_up_index: int = 0
-    voter: bool = False
-    waiting: Waiting | None = None
+    is_voter: bool = False
+    bootstrap_progress: BootstrapProgress | None = None
 
 
 class Effects(msgspec.Struct, kw_only=True):
@@ -185,10 +185,10 @@ class Effects(msgspec.Struct, kw_only=True):
             its entries starts from an empty machine.
     """
 
-    write: Write | None = None
+    write: Persist | None = None
     send: list[Outgoing] = []
     fetch: list[Fetch] = []
-    answers: list[Accepted | Refused | ReadReady | Done] = []
+    results: list[Accepted | Refused | ReadReady | Done] = []
     events: list[Event] = []
     deadline: float = 0.0
-    restart: bool = False
+    reset_machine: bool = False

@@ -14,22 +14,22 @@ from mosaik.primitives.membership import Configuration
 
 __all__ = [
     "Bonded",
-    "Busy",
+    "InTransit",
     "Fetched",
-    "Gate",
+    "BootstrapGate",
     "Input",
     "Leave",
     "Persisted",
-    "Read",
+    "ReadRequest",
     "Received",
-    "Recovered",
+    "RecoveredState",
     "Submit",
-    "Transfer",
+    "TransferLeadership",
     "Unbonded",
 ]
 
 
-class Recovered(msgspec.Struct, frozen=True, kw_only=True):
+class RecoveredState(msgspec.Struct, frozen=True, kw_only=True):
     """What the store held when it was opened; where a replica starts from.
 
     Attributes:
@@ -47,10 +47,10 @@ class Recovered(msgspec.Struct, frozen=True, kw_only=True):
     peer: bytes
     hard_state: HardState
     last_pruned: LogId = LogId()
-    tail: LogId = LogId()
+    last_id: LogId = LogId()
     term_starts: Sequence[tuple[int, int]] = ()
     configurations: Sequence[tuple[int, Configuration]] = ()
-    newest: Sequence[Entry[Any]] = ()
+    recent_entries: Sequence[Entry[Any]] = ()
     suspect: int = 0
     suspect_term: int = 0
 
@@ -101,7 +101,7 @@ class Unbonded(msgspec.Struct, frozen=True):
     goodbye: bool = False
 
 
-class Busy(msgspec.Struct, frozen=True):
+class InTransit(msgspec.Struct, frozen=True):
     """A part of a long message has just arrived, and what else was said waits behind it. That is no silence,
     after which a leader would have to go; the next one would send the same again.
 
@@ -111,16 +111,16 @@ class Busy(msgspec.Struct, frozen=True):
     """
 
     peer: bytes
-    sends: bool
+    inbound: bool
 
 
-class Read(msgspec.Struct, frozen=True, gc=False):
+class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     """Asks for an index at which a read is linearizable; answered by `ReadReady` or `Refused`."""
 
     token: int
 
 
-class Transfer(msgspec.Struct, frozen=True):
+class TransferLeadership(msgspec.Struct, frozen=True):
     """Hand leadership over, to ``peer`` or to the most advanced voter."""
 
     token: int
@@ -131,12 +131,12 @@ class Leave(msgspec.Struct, frozen=True):
     """Remove ``replica_of`` (this replica, when None) from the configuration for good."""
 
     token: int
-    replica_of: bytes | None = None
+    peer: bytes | None = None
     end_cluster: bool = False
 
 
-class Gate(msgspec.Struct, frozen=True):
-    """What the driver knows against bootstrapping. It holds until the next `Gate`.
+class BootstrapGate(msgspec.Struct, frozen=True):
+    """What the driver knows against bootstrapping. It holds until the next `BootstrapGate`.
 
     Attributes:
         closed: a peer without a bond may run this group; neither propose nor accept a bootstrap.
@@ -154,9 +154,9 @@ Input = (
     | Fetched
     | Bonded
     | Unbonded
-    | Busy
-    | Read
-    | Transfer
+    | InTransit
+    | ReadRequest
+    | TransferLeadership
     | Leave
-    | Gate
+    | BootstrapGate
 )

@@ -21,9 +21,9 @@ __all__ = [
     "NOT_A_MEMBER",
     "AbandonedNotice",
     "AppendEntries",
-    "AppendReply",
+    "AppendEntriesReply",
     "Body",
-    "ClientClass",
+    "CommandStatus",
     "ClusterInfo",
     "Envelope",
     "InstallSnapshot",
@@ -32,18 +32,18 @@ __all__ = [
     "LeaveReply",
     "LeaveRequest",
     "Phase",
-    "Propose",
-    "ProposeReply",
-    "ProposeVerdict",
+    "BootstrapRequest",
+    "BootstrapReply",
+    "BootstrapVerdict",
     "ReadIndex",
     "ReadIndexReply",
     "RolledBack",
-    "SnapshotReply",
+    "InstallSnapshotReply",
     "Status",
     "TimeoutNow",
     "Vote",
-    "VoteReply",
-    "VoteRequest",
+    "RequestVoteReply",
+    "RequestVote",
     "envelope_codec",
 ]
 
@@ -55,17 +55,17 @@ ClusterId = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 class Phase(IntEnum):
     """Where a replica stands towards histories."""
 
-    PRISTINE = 0
-    ATTEMPT = 1
+    UNINITIALIZED = 0
+    BOOTSTRAPPING = 1
     MEMBER = 2
 
 
-class ClientClass(IntEnum):
+class CommandStatus(IntEnum):
     """Whether a history holds client commands: none, only uncommitted ones, or committed ones."""
 
     NONE = 0
-    PENDING = 1
-    SOME = 2
+    UNCOMMITTED = 1
+    COMMITTED = 2
 
 
 class Vote(IntEnum):
@@ -94,7 +94,7 @@ class Status(Body, frozen=True, tag=1):
     term: Count
     last: Cursor
     bootstrapped: bool
-    has_client: bool
+    has_commands: bool
     leader: Replica | None
     observer: bool
     volatile: bool
@@ -102,39 +102,39 @@ class Status(Body, frozen=True, tag=1):
     member: bool
     abandoned: tuple[tuple[bytes, bytes], ...] = ()
     lost: bool = False
-    asks: int = 0
+    nonce: int = 0
     echo: int = 0
     quarantined: bool = False
-    damaged: Count = 0
+    first_corrupt: Count = 0
     bootstrap_expect: Count = 1
     departed: tuple[Replica, ...] = ()
 
 
-class Propose(Body, frozen=True, tag=2):
+class BootstrapRequest(Body, frozen=True, tag=2):
     """Asks a founder to accept an attempt, or to say that it never will."""
 
-    attempt: BootstrapProposal
-    giving_up: bool = False
+    proposal: BootstrapProposal
+    cancel: bool = False
 
 
-class ProposeVerdict(IntEnum):
+class BootstrapVerdict(IntEnum):
     """A founder's answer to a proposal: ``DEAD`` is a proof, ``BUSY`` decides nothing."""
 
     ACCEPTED = 0
-    DEAD = 1
+    REJECTED = 1
     ABANDONED = 2
     BUSY = 3
 
 
-class ProposeReply(Body, frozen=True, tag=3):
+class BootstrapReply(Body, frozen=True, tag=3):
     """A founder's answer; ``ACCEPTED`` is its vote for the proposer in term 1 as well."""
 
     cluster_id: ClusterId
-    verdict: ProposeVerdict
-    into: bytes = b""
+    verdict: BootstrapVerdict
+    successor: bytes = b""
 
 
-class VoteRequest(Body, frozen=True, tag=4):
+class RequestVote(Body, frozen=True, tag=4):
     """RequestVote (§3.4), or a pre-vote (§9.6) that changes nobody's term.
 
     ``forced`` marks a candidate told to stand by its leader: leader stickiness does not apply (§3.10).
@@ -143,12 +143,12 @@ class VoteRequest(Body, frozen=True, tag=4):
 
     term: Count
     last: Cursor
-    pre: bool = False
+    pre_vote: bool = False
     forced: bool = False
-    led: Count = 0
+    last_led_term: Count = 0
 
 
-class VoteReply(Body, frozen=True, tag=5):
+class RequestVoteReply(Body, frozen=True, tag=5):
     """A voter's answer. A granted pre-vote speaks of the term asked about, all else of the voter's.
 
     ``wall_ms`` is the voter's wall clock, see `mosaik.consensus.state.log_time`.
@@ -156,7 +156,7 @@ class VoteReply(Body, frozen=True, tag=5):
 
     term: Count
     vote: Vote
-    pre: bool = False
+    pre_vote: bool = False
     reason: str = ""
     wall_ms: Count = 0
 
@@ -169,15 +169,15 @@ class AppendEntries(Body, frozen=True, tag=6):
     """
 
     term: Count
-    previous: LogId
+    prev_log: LogId
     entries: bytes
-    commit: Count
+    leader_commit: Count
     round: Count
     acked_positions: tuple[tuple[Replica, Cursor], ...] = ()
     time_ms: Count = 0
 
 
-class AppendReply(Body, frozen=True, tag=7):
+class AppendEntriesReply(Body, frozen=True, tag=7):
     """``match`` is durable at the follower. After a refusal ``hint`` is where to try next.
 
     A replica with a suspect tail is sent entries like any other, but what it holds is not ``counted``.
@@ -186,7 +186,7 @@ class AppendReply(Body, frozen=True, tag=7):
 
     term: Count
     success: bool
-    match: Count
+    match_index: Count
     round: Count
     hint: Cursor = Cursor()
     counted: bool = True
@@ -203,7 +203,7 @@ class InstallSnapshot(Body, frozen=True, tag=8):
     done: bool
 
 
-class SnapshotReply(Body, frozen=True, tag=9):
+class InstallSnapshotReply(Body, frozen=True, tag=9):
     """How much of a snapshot has arrived."""
 
     term: Count
@@ -238,7 +238,7 @@ class ClusterInfo(Body, frozen=True, tag=13):
     term: Count
     bootstrapped: bool
     confirmed: bool
-    client: ClientClass
+    commands: CommandStatus
     volatile: bool = False
 
 
@@ -278,7 +278,7 @@ class LeaveReply(Body, frozen=True, tag=17):
 class RolledBack(Body, frozen=True, tag=18):
     """Tells a replica that its store claims less than it once showed: what it acknowledged, and its life."""
 
-    seen: Cursor
+    acked: Cursor
     incarnation: Count
 
 
@@ -286,19 +286,19 @@ class AbandonedNotice(Body, frozen=True, tag=19):
     """``cluster_id`` was dissolved; ``into`` names where its members go, empty for nowhere."""
 
     cluster_id: ClusterId
-    into: bytes
+    successor: bytes
 
 
 AnyBody = (
     Status
-    | Propose
-    | ProposeReply
-    | VoteRequest
-    | VoteReply
+    | BootstrapRequest
+    | BootstrapReply
+    | RequestVote
+    | RequestVoteReply
     | AppendEntries
-    | AppendReply
+    | AppendEntriesReply
     | InstallSnapshot
-    | SnapshotReply
+    | InstallSnapshotReply
     | TimeoutNow
     | ReadIndex
     | ReadIndexReply

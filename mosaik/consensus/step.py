@@ -22,23 +22,23 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, assert_never
 
 from mosaik.consensus import messages
-from mosaik.consensus.effects import Accepted, Effects, Notice, Refused, View
+from mosaik.consensus.effects import Accepted, Effects, EventKind, Refused, View
 from mosaik.consensus.faults import corrupt_tail as suspect
 from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.faults import volatile as lost
 from mosaik.consensus.inputs import (
     Bonded,
-    Busy,
+    BootstrapGate,
     Fetched,
-    Gate,
     Input,
+    InTransit,
     Leave,
     Persisted,
-    Read,
+    ReadRequest,
     Received,
-    Recovered,
+    RecoveredState,
     Submit,
-    Transfer,
+    TransferLeadership,
     Unbonded,
 )
 from mosaik.consensus.membership import bootstrap as genesis
@@ -64,12 +64,12 @@ __all__ = ["Consensus"]
 
 #: Messages that speak within one history.
 RAFT: Final = (
-    messages.VoteRequest,
-    messages.VoteReply,
+    messages.RequestVote,
+    messages.RequestVoteReply,
     messages.AppendEntries,
-    messages.AppendReply,
+    messages.AppendEntriesReply,
     messages.InstallSnapshot,
-    messages.SnapshotReply,
+    messages.InstallSnapshotReply,
     messages.TimeoutNow,
     messages.ReadIndex,
     messages.ReadIndexReply,
@@ -79,12 +79,12 @@ RAFT: Final = (
 
 #: Who handles what. Looked up by the exact type, so that each message costs one dictionary access.
 _HANDLERS: Final[dict[type, Callable[[Core, Replica, Any], None]]] = {
-    messages.Propose: genesis.on_propose,
-    messages.ProposeReply: genesis.on_propose_reply,
-    messages.VoteRequest: election.on_vote_request,
-    messages.VoteReply: election.on_vote_reply,
+    messages.BootstrapRequest: genesis.on_propose,
+    messages.BootstrapReply: genesis.on_propose_reply,
+    messages.RequestVote: election.on_vote_request,
+    messages.RequestVoteReply: election.on_vote_reply,
     messages.AppendEntries: following.on_append_entries,
-    messages.AppendReply: replication.on_append_reply,
+    messages.AppendEntriesReply: replication.on_append_reply,
     messages.TimeoutNow: election.on_timeout_now,
     messages.ReadIndex: reads.on_read_index,
     messages.ReadIndexReply: reads.on_read_index_reply,
@@ -109,7 +109,7 @@ class Consensus:
     """
 
     def __init__(
-        self, parameters: Parameters, recovered: Recovered, rng: random.Random, now: float
+        self, parameters: Parameters, recovered: RecoveredState, rng: random.Random, now: float
     ) -> None:
         self._core = core = Core(parameters, recovered, rng, now)
         self._view: View | None = None
@@ -131,21 +131,21 @@ class Consensus:
         return View(
             term=core.term,
             leader=core.leader,
-            leading=core.is_leader,
-            commit=core.commit,
-            applicable=min(core.commit, core.log.stable),
-            last=core.log.last.index,
+            is_leader=core.is_leader,
+            commit_index=core.commit,
+            applicable_index=min(core.commit, core.log.stable),
+            last_index=core.log.last.index,
             last_term=core.log.last.term,
             cluster_id=core.cluster_id,
-            bootstrapped=0 < core.marks.bootstrapped <= core.commit,
+            bootstrapped=0 < core.summary.bootstrapped <= core.commit,
             online=core.is_leader or (core.online and core.leader is not None),
             configuration=core.configuration,
             role=core.standing.value,
             lost=core.lost,
             quarantined=core.quarantine,
             catch_up_index=core.catch_up_index,
-            voter=readiness.is_committed_voter(core),
-            waiting=genesis.waiting(core) if core.pristine else None,
+            is_voter=readiness.is_committed_voter(core),
+            bootstrap_progress=genesis.waiting(core) if core.pristine else None,
         )
 
     @property
@@ -207,17 +207,17 @@ def _handle(core: Core, item: Input) -> None:
                 departures.on_goodbye(core, item.peer)
             if item.died and core.leader is not None and core.leader.peer == item.peer:
                 election.leader_died(core)
-        case Busy():
+        case InTransit():
             replication.on_busy(core, item.peer)
-            if item.sends:
+            if item.inbound:
                 following.on_busy(core, item.peer)
-        case Read():
+        case ReadRequest():
             reads.on_read(core, item.token)
-        case Transfer():
+        case TransferLeadership():
             leaving.on_transfer(core, item)
         case Leave():
             leaving.on_leave(core, item)
-        case Gate():
+        case BootstrapGate():
             genesis.on_gate(core, item)
         case _:
             assert_never(item)
@@ -252,7 +252,7 @@ def _receive(core: Core, envelope: Envelope) -> None:
             core.send_peer(sender.peer, status_of(core))
         return
     if envelope.target.store and envelope.target != Target(core.me.store, core.me.incarnation):
-        if isinstance(body, messages.Propose):
+        if isinstance(body, messages.BootstrapRequest):
             # It cites an earlier life of this store: that is answered with a proof.
             genesis.on_propose(core, sender, body)
         else:
@@ -283,8 +283,8 @@ def _on_status(core: Core, envelope: Envelope, status: Status) -> None:
     neighbour.cluster_id = envelope.cluster_id
     neighbour.echo = status.echo or neighbour.echo
     genesis.on_status(core, envelope.sender, status)
-    if status.asks:
-        core.send_peer(envelope.sender.peer, status_of(core, echo=status.asks))
+    if status.nonce:
+        core.send_peer(envelope.sender.peer, status_of(core, echo=status.nonce))
     acked_positions.check(core, envelope.sender, status, envelope.cluster_id)
     into = core.abandoned.get(envelope.cluster_id)
     if into is not None:
@@ -333,7 +333,7 @@ def _resubmit(core: Core) -> None:
 def _dissolve_fetched(core: Core, fetched: Fetched) -> None:
     core.dissolve_fetch = 0
     for entry in fetched.entries:
-        committed = entry.index == core.marks.abandon <= core.commit
+        committed = entry.index == core.summary.abandon <= core.commit
         if committed and entry.kind is EntryKind.ABANDON:
             histories.end(core, entry.payload)
 
@@ -374,7 +374,7 @@ def _conclude(core: Core) -> None:
     readiness.fix_target(core)
     durability.report_mismatch(core)
     if jump := core.clock.check():
-        core.report(Notice.CLOCK_JUMP, jump)
+        core.report(EventKind.CLOCK_JUMP, jump)
 
 
 def _deadline(core: Core) -> float:

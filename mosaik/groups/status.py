@@ -142,7 +142,7 @@ async def report_on(running: RunningGroup) -> GroupReport:
         term=view.term,
         committed=running.state.commit_index,
         applied=running.replica.applier.applied,
-        last=view.last,
+        last=view.last_index,
         kind=("durable" if view.configuration.durable else "volatile") if members else None,
         members=members,
         bonds=tuple(sorted(peer.hex() for peer in peers)),
@@ -215,7 +215,9 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
     if opened is None or view is None:
         raise _not_open(running)
     # Since the store was opened again the core may know of fewer commits than were applied before.
-    committed = view.last if lost else max(view.applicable, running.replica.applier.applied)
+    committed = (
+        view.last_index if lost else max(view.applicable_index, running.replica.applier.applied)
+    )
     log, identity = opened.storage, opened.identity
 
     def read() -> LogHeader:

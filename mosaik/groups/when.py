@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar, cast
 
-from mosaik.consensus import Event, Notice, View
+from mosaik.consensus import Event, EventKind, View
 from mosaik.errors import GroupTerminated
 from mosaik.groups.results import Pending
 from mosaik.primitives.ids import PeerId
@@ -257,16 +257,16 @@ def _known(pending: Pending[PeerId | None]) -> Pending[PeerId]:
 log = logging.getLogger("mosaik.groups")
 
 _LEVELS: Final = {
-    Notice.QUORUM_LOST: logging.WARNING,
-    Notice.DIVERGENT_CLUSTER: logging.ERROR,
-    Notice.CLUSTER_LOST: logging.ERROR,
-    Notice.STORE_ROLLED_BACK: logging.ERROR,
-    Notice.QUARANTINED: logging.ERROR,
-    Notice.SUSPECT_TAIL: logging.WARNING,
-    Notice.NEVER_VOTES: logging.WARNING,
-    Notice.VOLATILE_GROUP: logging.WARNING,
-    Notice.CLOCK_JUMP: logging.WARNING,
-    Notice.BUG: logging.CRITICAL,
+    EventKind.QUORUM_LOST: logging.WARNING,
+    EventKind.DIVERGENT_CLUSTER: logging.ERROR,
+    EventKind.CLUSTER_LOST: logging.ERROR,
+    EventKind.STORE_ROLLED_BACK: logging.ERROR,
+    EventKind.QUARANTINED: logging.ERROR,
+    EventKind.SUSPECT_TAIL: logging.WARNING,
+    EventKind.NEVER_VOTES: logging.WARNING,
+    EventKind.VOLATILE_GROUP: logging.WARNING,
+    EventKind.CLOCK_JUMP: logging.WARNING,
+    EventKind.BUG: logging.CRITICAL,
 }
 
 
@@ -294,15 +294,15 @@ class Publisher:
             state.leader.set(PeerId.from_bytes(leader.peer) if leader is not None else None)
         state.term = view.term
         # A core that was rebuilt from the store learns the commit index again.
-        state.commit_index = max(state.commit_index, view.commit)
-        state.voter.set(view.voter)
+        state.commit_index = max(state.commit_index, view.commit_index)
+        state.voter.set(view.is_voter)
         connected = view.online and view.bootstrapped and writable
         self._catch_up_index = view.catch_up_index if connected else 0
         self._show_online()
         if connected:
             # A core that was built anew has not lost any quorum, and will not say that it is back.
             state.quorum_lost.set(False)
-        state.log.set(Cursor(view.last_term, view.last))
+        state.log.set(Cursor(view.last_term, view.last_index))
 
     def applied(self, index: int) -> None:
         """The state machine has applied the log up to ``index``."""
@@ -327,9 +327,9 @@ class Publisher:
 
     def heard(self, event: Event) -> None:
         """Something happened that people want to hear of."""
-        notice = event.notice
+        notice = event.kind
         log.log(_LEVELS.get(notice, logging.INFO), "%s: %s: %s", self._name, notice, event.detail)
-        if notice is Notice.QUORUM_LOST:
+        if notice is EventKind.QUORUM_LOST:
             self._state.quorum_lost.set(True)
-        elif notice is Notice.QUORUM_RESTORED:
+        elif notice is EventKind.QUORUM_RESTORED:
             self._state.quorum_lost.set(False)

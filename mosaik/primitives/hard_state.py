@@ -87,7 +87,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     store: bytes = b""
     incarnation: int = 0
     cluster_id: bytes = b""
-    attempt: BootstrapProposal | None = None
+    bootstrap_proposal: BootstrapProposal | None = None
     configs: tuple[int, ...] = ()
     bootstrapped: int = 0
     first_command: int = 0

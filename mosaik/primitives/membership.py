@@ -185,7 +185,7 @@ class BootstrapProposal(msgspec.Struct, frozen=True, array_like=True):
         history: the id of the history, see `derive_cluster_id`.
     """
 
-    founders: Configuration
+    initial_config: Configuration
     proposer: Replica
     nonce: bytes
     entry: bytes

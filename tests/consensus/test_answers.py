@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from mosaik.consensus import Received, step
-from mosaik.consensus.messages import AppendReply, Envelope, ReadIndex, Target
+from mosaik.consensus.messages import AppendEntriesReply, Envelope, ReadIndex, Target
 from mosaik.consensus.raft import leader as replication
 from mosaik.consensus.raft import read_index as reads
 from mosaik.consensus.state.core import Core
@@ -58,11 +58,11 @@ def an_older_round() -> bool:
 
 
 def any_round_will_do(patch: pytest.MonkeyPatch) -> None:
-    def on_append_reply(core: Core, sender: Replica, reply: AppendReply) -> None:
+    def on_append_reply(core: Core, sender: Replica, reply: AppendEntriesReply) -> None:
         before(core, sender, msgspec.structs.replace(reply, round=core.round))
 
     before = replication.on_append_reply
-    patch.setitem(step._HANDLERS, AppendReply, on_append_reply)
+    patch.setitem(step._HANDLERS, AppendEntriesReply, on_append_reply)
 
 
 def test_6_4_only_a_later_round_confirms_a_read() -> None:
@@ -104,25 +104,25 @@ def an_earlier_term() -> bool:
     transcript = group(1, 2, 3)
     do(transcript, "cut 1/2,3", "submit 1 a b", "run 3", "repair", "bond all", "run 3")
     leader = next(
-        n for n in transcript.nodes.values() if n.core is not None and n.core.view.leading
+        n for n in transcript.nodes.values() if n.core is not None and n.core.view.is_leader
     )
     assert leader.core is not None
     others = [n for n in transcript.nodes.values() if n is not leader]
     do(transcript, f"submit {leader.name[1:]} c", f"deliver persist={leader.name[1:]}")
     core = leader.core._core
-    late = AppendReply(core.term - 1, True, core.log.last_index, 0)
+    late = AppendEntriesReply(core.term - 1, True, core.log.last_index, 0)
     me = core.me
     envelope = Envelope(core.cluster_id, others[0].replica, Target(me.store, me.incarnation), late)
     transcript.step(leader, (Received(envelope),))
-    return leader.core.view.commit < core.log.last_index
+    return leader.core.view.commit_index < core.log.last_index
 
 
 def every_term_counts(patch: pytest.MonkeyPatch) -> None:
-    def on_append_reply(core: Core, sender: Replica, reply: AppendReply) -> None:
+    def on_append_reply(core: Core, sender: Replica, reply: AppendEntriesReply) -> None:
         before(core, sender, msgspec.structs.replace(reply, term=max(reply.term, core.term)))
 
     before = replication.on_append_reply
-    patch.setitem(step._HANDLERS, AppendReply, on_append_reply)
+    patch.setitem(step._HANDLERS, AppendEntriesReply, on_append_reply)
 
 
 def test_3_5_an_acknowledgement_of_an_earlier_term_is_not_counted() -> None:
@@ -141,7 +141,7 @@ def before_the_founding() -> bool:
     for _ in range(20):
         core = transcript._one("1").core
         assert core is not None
-        if core.view.leading and not core.view.bootstrapped:
+        if core.view.is_leader and not core.view.bootstrapped:
             lines += do(transcript, "submit 1 a")
             break
         do(transcript, "deliver persist=1 1>2 persist=2 2>1")

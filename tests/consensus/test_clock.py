@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from mosaik.consensus import Effects, Input, Notice, View
+from mosaik.consensus import Effects, EventKind, Input, View
 from mosaik.consensus.state.log_time import STEP_AFTER
 from tests.consensus.simulation.node import SimNode
 from tests.consensus.transcript import Transcript
@@ -36,7 +36,7 @@ class Clocks(Transcript):
         self, node: SimNode, inputs: Sequence[Input], before: View, effects: Effects
     ) -> None:
         self.reported += [
-            (node.name, e.detail) for e in effects.events if e.notice is Notice.CLOCK_JUMP
+            (node.name, e.detail) for e in effects.events if e.kind is EventKind.CLOCK_JUMP
         ]
 
     def error(self, leader: int = 1) -> int:
@@ -44,8 +44,8 @@ class Clocks(Transcript):
         self.do(f"submit {leader} x", "deliver")
         core = self._one(str(leader)).core
         assert core is not None
-        assert core.view.leading
-        [entry] = core.entries(core.view.last, core.view.last) or []
+        assert core.view.is_leader
+        [entry] = core.entries(core.view.last_index, core.view.last_index) or []
         return entry.time_ms - TODAY - int(self.now * 1000)
 
     def restart_all(self, *, down: int, leader: int) -> None:

@@ -9,17 +9,17 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from mosaik.consensus import Envelope, Notice, Received
+from mosaik.consensus import Envelope, EventKind, Received
 from mosaik.consensus.messages import (
     AbandonedNotice,
     AnyBody,
     AppendEntries,
-    AppendReply,
-    ClientClass,
+    AppendEntriesReply,
     ClusterInfo,
+    CommandStatus,
     JoinRequest,
+    RequestVote,
     Target,
-    VoteRequest,
     envelope_codec,
 )
 from mosaik.consensus.raft import follower as following
@@ -81,7 +81,7 @@ def append(node: SimNode, **changed: Any) -> AppendEntries:
     assert node.core is not None
     view = node.core.view
     previous, entry = following_entry(node, **changed)
-    return AppendEntries(view.term, previous, entry.sealed, view.commit, 1 << 20)
+    return AppendEntries(view.term, previous, entry.sealed, view.commit_index, 1 << 20)
 
 
 NOBODY: Final = configuration_codec.encode(Configuration())
@@ -107,7 +107,7 @@ def test_entries_that_no_leader_makes_change_nothing(wrong: str) -> None:
     says(transcript, leader, follower, UNSOUND[wrong](follower))
     assert follower.core.view == before
     assert follower.log.last == log
-    assert f"n2 reports: {Notice.BUG}" in "\n".join(transcript.lines)
+    assert f"n2 reports: {EventKind.BUG}" in "\n".join(transcript.lines)
     assert any("commits" in line for line in play(transcript, "submit 1 b", "run 1"))
 
 
@@ -138,18 +138,18 @@ CURSOR: Final = Cursor(TOO_MUCH, 0)
 @pytest.mark.parametrize(
     "body",
     [
-        VoteRequest(TOO_MUCH, Cursor()),
-        VoteRequest(1, CURSOR),
-        VoteRequest(-1, Cursor()),
+        RequestVote(TOO_MUCH, Cursor()),
+        RequestVote(1, CURSOR),
+        RequestVote(-1, Cursor()),
         AppendEntries(TOO_MUCH, LogId(), b"", 0, 0),
         AppendEntries(1, LogId(1, TOO_MUCH, 0), b"", 0, 0),
         AppendEntries(1, LogId(), b"", TOO_MUCH, 0),
         AppendEntries(1, LogId(), b"", 0, TOO_MUCH),
         AppendEntries(1, LogId(), b"", 0, 0, ((Replica(b"p", b"s", 0), CURSOR),)),
-        AppendReply(TOO_MUCH, False, 0, 0),
-        AppendReply(1, True, TOO_MUCH, 0),
-        AppendReply(1, False, 0, 0, CURSOR),
-        ClusterInfo(b"", 1, True, True, ClientClass.SOME),
+        AppendEntriesReply(TOO_MUCH, False, 0, 0),
+        AppendEntriesReply(1, True, TOO_MUCH, 0),
+        AppendEntriesReply(1, False, 0, 0, CURSOR),
+        ClusterInfo(b"", 1, True, True, CommandStatus.COMMITTED),
     ],
     ids=repr,
 )
@@ -164,8 +164,8 @@ def test_what_nobody_could_mean_is_no_message(body: AnyBody) -> None:
 def test_the_highest_term_that_may_be_named_is_survived() -> None:
     transcript, leader, follower = led_by_the_first()
     assert follower.core is not None
-    says(transcript, leader, follower, AppendReply(MAX_COUNT, False, 0, 0))
-    says(transcript, leader, follower, VoteRequest(MAX_COUNT, Cursor(), forced=True))
+    says(transcript, leader, follower, AppendEntriesReply(MAX_COUNT, False, 0, 0))
+    says(transcript, leader, follower, RequestVote(MAX_COUNT, Cursor(), forced=True))
     play(transcript, "run 3", "crash 2", "start 2", "run 1")
     assert follower.core.view.term >= MAX_COUNT
 
@@ -183,7 +183,7 @@ def test_a_history_with_committed_commands_is_not_ended_by_a_word(as_a: str) -> 
         ended if as_a == "status" else AbandonedNotice(cluster_id, b""),
     )
     assert leader.log.last == log
-    assert f"n1 reports: {Notice.BUG}" in "\n".join(transcript.lines)
+    assert f"n1 reports: {EventKind.BUG}" in "\n".join(transcript.lines)
 
 
 @pytest.mark.parametrize(("peer", "store"), [(b"p" * 33, b"s" * 16), (b"p" * 32, b"s" * 2_000_000)])

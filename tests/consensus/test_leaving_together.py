@@ -57,7 +57,7 @@ def play(seed: int) -> None:
     do(transcript, f"crash {dies}")
     lines += slowly(transcript, chance.choice((0.02, 0.3, 2.0)))
     lines += do(transcript, f"start {dies}", "bond all", "run 40")
-    assert not [line for line in lines if "history lost" in line]
+    assert not [line for line in lines if "cluster lost" in line]
     for node in leavers:
         # Who died has forgotten that it wanted to go.
         assert node == dies or said(lines, f"n{node} answers: done"), f"n{node} has not left"

@@ -43,7 +43,7 @@ def is_kept() -> bool:
     do(transcript, "crash 1", "start 1", "repair", "bond all", "run 8")
     core = transcript._one("2").core
     assert core is not None
-    return core.view.cluster_id == cluster_id and not core.view.lost and core.view.commit >= 7
+    return core.view.cluster_id == cluster_id and not core.view.lost and core.view.commit_index >= 7
 
 
 def test_one_that_lags_does_not_give_up_what_others_still_hold() -> None:
@@ -99,7 +99,7 @@ def is_kept_for_strangers() -> bool:
     do(transcript, "bond 3 1", "bond 3 2", "bond 3 4", "run 8")
     core = transcript._one("3").core
     assert core is not None
-    return core.view.commit > 0 and not core.view.lost
+    return core.view.commit_index > 0 and not core.view.lost
 
 
 def test_one_that_lags_asks_those_whom_it_does_not_know_as_members() -> None:
@@ -123,7 +123,7 @@ def begins_anew() -> bool:
         "deliver 1>2 2>1 persist=1",
     )
     do(transcript, "deliver 1>2 persist=2", "drop all")
-    attempts = [transcript._one(name).store.hard_state.attempt for name in "12"]
+    attempts = [transcript._one(name).store.hard_state.bootstrap_proposal for name in "12"]
     assert attempts[0] is not None
     assert attempts[0] == attempts[1]
     do(transcript, "crash 2", "start 2", "bond all", "run 20")
@@ -184,5 +184,5 @@ def test_a_learner_that_got_half_of_a_lost_history_does_not_hold_the_others_up(
     assert learner.log.last_index >= 5
     assert learner.configuration.find(learner.me) is None
     said = do(transcript, "crash 1", "start 1", "bond all", "run 30")
-    assert forget or any("n2 reports: history lost" in line for line in said)
+    assert forget or any("n2 reports: cluster lost" in line for line in said)
     assert core_of(transcript, 1).bootstrapped is forget

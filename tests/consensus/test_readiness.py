@@ -31,7 +31,9 @@ def test_catch_up_index_covers_a_commit_that_the_new_leader_has_not_heard_of() -
         group.execute(command)
     for command in ("deliver persist=1 1>2 1>3 persist=2 persist=3", "deliver 2>1 3>1", "drop all"):
         group.execute(command)
-    commits = [node.core.view.commit for node in group.nodes.values() if node.core is not None]
+    commits = [
+        node.core.view.commit_index for node in group.nodes.values() if node.core is not None
+    ]
     assert commits == [3, 2, 2]
     for command in ("crash 1", "run 10", "submit 2 y", "submit 3 z", "deliver"):
         group.execute(command)

@@ -21,7 +21,7 @@ from mosaik.consensus.membership import leave as leaving
 from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import JoinRequest
 from mosaik.consensus.state.core import Core
-from mosaik.consensus.state.log_summary import Landmarks
+from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.primitives.membership import Configuration, Member, Replica, Role
 from tests.consensus.recorded import Case, Group, State, Why, cases, chapters, needed, wished
 from tests.consensus.recorded.changes import ALL_VOTERS_GONE
@@ -209,10 +209,10 @@ def promotes_whoever_asks_again(patch: pytest.MonkeyPatch) -> None:
 
 
 def knows_nobody_after_a_restart(patch: pytest.MonkeyPatch) -> None:
-    def recover(*_: object) -> Landmarks:
-        return Landmarks()
+    def recover(*_: object) -> LogSummary:
+        return LogSummary()
 
-    patch.setattr(Landmarks, "recover", recover)
+    patch.setattr(LogSummary, "recover", recover)
 
 
 def refuses_to_remove_a_stranger(patch: pytest.MonkeyPatch) -> None:

@@ -90,11 +90,11 @@ def test_the_planted_bug_that_does_leaves_nobody_who_can_commit() -> None:
 def nothing_yet() -> Status:
     """What a pristine replica says of itself."""
     return Status(
-        phase=Phase.PRISTINE,
+        phase=Phase.UNINITIALIZED,
         term=0,
         last=Cursor(),
         bootstrapped=False,
-        has_client=False,
+        has_commands=False,
         leader=None,
         observer=False,
         volatile=False,

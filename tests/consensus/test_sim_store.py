@@ -80,6 +80,6 @@ def test_the_parts_apply_in_order() -> None:
     store.apply(WriteBatch(hard_state=hard(), truncate_from=3, entries=replacement))
     assert [entry.term for entry in store.entries] == [1, 1, 3, 3]
     recovered = store.recovered(bytes(32), 2)
-    assert recovered.tail == store.tail
+    assert recovered.last_id == store.tail
     assert list(recovered.term_starts) == [(1, 1), (3, 3)]
-    assert [entry.index for entry in recovered.newest] == [3, 4]
+    assert [entry.index for entry in recovered.recent_entries] == [3, 4]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from mosaik.consensus.faults import corrupt_tail as suspect
-from mosaik.consensus.messages import VoteRequest
+from mosaik.consensus.messages import RequestVote
 from mosaik.consensus.raft import election
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica
@@ -80,7 +80,7 @@ def test_it_votes_for_one_whose_log_reaches_as_far_as_its_own_once_did() -> None
 def test_two_voters_of_which_one_is_damaged_are_lost_where_it_never_votes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def silent(core: Core, candidate: Replica, request: VoteRequest) -> bool:
+    def silent(core: Core, candidate: Replica, request: RequestVote) -> bool:
         return not core.suspect and before(core, candidate, request)
 
     before = election.may_grant
@@ -103,7 +103,7 @@ def test_it_does_not_vote_for_one_that_may_lack_what_it_acknowledged() -> None:
 def test_the_planted_bug_that_votes_as_if_the_tail_had_never_been_loses_a_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def as_if_whole(core: Core, _: Replica, request: VoteRequest) -> bool:
+    def as_if_whole(core: Core, _: Replica, request: RequestVote) -> bool:
         return not request.last.is_behind(core.log.last_cursor)
 
     monkeypatch.setattr(suspect, "lacks_nothing", as_if_whole)

@@ -32,7 +32,7 @@ def test_3_4_a_vote_is_written_before_it_is_spoken() -> None:
     asked = do(transcript, "deliver 2>3")
     assert "n3 writes: A t2 vote=n2" in asked
     assert not do(transcript, "deliver 3>2")
-    assert "n3 > n2: VoteReply t2 granted" in do(transcript, "deliver persist=3 3>2")
+    assert "n3 > n2: RequestVoteReply t2 granted" in do(transcript, "deliver persist=3 3>2")
 
 
 def asked_again_in_the_same_term() -> None:
@@ -40,11 +40,11 @@ def asked_again_in_the_same_term() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "crash 1", "start 1", "bond all", "cut 2/3", "tick 1.6", "drop all")
     do(transcript, "stand 2", "stand 3", "deliver 2>1 3>1 1>2 1>3 persist=2 persist=3")
-    assert "n1 > n2: VoteReply t2 granted" in do(transcript, "deliver 2>1 persist=1 1>2")
+    assert "n1 > n2: RequestVoteReply t2 granted" in do(transcript, "deliver 2>1 persist=1 1>2")
     do(transcript, "crash 1", "start 1", "bond 1 3")
     lines = do(transcript, "deliver 3>1 persist=1 1>3")
-    assert "n3 > n1: VoteRequest t2 last=2/t1" in lines, lines
-    assert "n1 > n3: VoteReply t2 denied (voted, or log is behind)" in lines, lines
+    assert "n3 > n1: RequestVote t2 last=2/t1" in lines, lines
+    assert "n1 > n3: RequestVoteReply t2 denied (voted, or log is behind)" in lines, lines
 
 
 def test_3_4_one_vote_a_term_also_after_a_restart() -> None:
@@ -70,10 +70,10 @@ def test_the_planted_bug_that_forgets_the_vote_is_caught(edit: Edit) -> None:
 def test_3_5_a_write_that_is_not_done_is_not_acknowledged() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "submit 1 a", "deliver persist=1 1>2")
-    before = said(do(transcript, "deliver 2>1"), "n2 > n1: AppendReply")
+    before = said(do(transcript, "deliver 2>1"), "n2 > n1: AppendEntriesReply")
     assert all("match=2" in line for line in before)
     after = do(transcript, "deliver persist=2 2>1")
-    assert "n2 > n1: AppendReply t1 match=3" in after
+    assert "n2 > n1: AppendEntriesReply t1 match=3" in after
     assert "n1 commits 3" in after
 
 
@@ -82,7 +82,7 @@ def test_3_5_a_leader_counts_itself_when_its_own_disk_is_done() -> None:
     do(transcript, "submit 1 a", "deliver", "submit 1 b")
     # The follower has it, and the leader's own disk does not yet.
     lines = do(transcript, "deliver 1>2 persist=2 2>1")
-    assert "n2 > n1: AppendReply t1 match=4" in lines
+    assert "n2 > n1: AppendEntriesReply t1 match=4" in lines
     assert not said(lines, "n1 commits")
     assert "n1 commits 4" in do(transcript, "deliver persist=1")
 
@@ -100,21 +100,21 @@ def test_3_6_1_a_candidate_that_is_behind_gets_no_vote() -> None:
         "drop all",
     )
     lines = do(transcript, "stand 2", "deliver 2>3 3>2")
-    assert "n3 > n2: VoteReply pre t1 denied (log is behind)" in lines
+    assert "n3 > n2: RequestVoteReply pre t1 denied (log is behind)" in lines
 
 
 def test_4_2_1_a_learner_never_counts() -> None:
     transcript = group(1, 2)
     do(transcript, "node 3", "bond all", "run 0.5", "cut 1,3/2", "submit 1 a")
     lines = do(transcript, "deliver")
-    assert "n3 > n1: AppendReply t1 match=4" in lines
+    assert "n3 > n1: AppendEntriesReply t1 match=4" in lines
     assert not said(lines, "n1 commits")
 
 
 def test_4_2_3_who_hears_a_leader_shields_it() -> None:
     transcript = group(1, 2, 3)
     lines = do(transcript, "stand 3", "deliver 3>2 2>3 3>1 1>3", "status")
-    assert "n2 > n3: VoteReply pre t1 denied (hears a leader)" in lines
+    assert "n2 > n3: RequestVoteReply pre t1 denied (hears a leader)" in lines
     assert "n1: leader of A t1 last=2 commit=2 (n1 n2 n3)" in lines
 
 

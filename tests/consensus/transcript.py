@@ -36,13 +36,13 @@ from typing import Any, Final
 from mosaik.consensus import (
     Bonded,
     Effects,
+    EventKind,
     Input,
-    Notice,
     Outgoing,
+    Persist,
     Persisted,
     Received,
     View,
-    Write,
 )
 from mosaik.consensus import messages as m
 from mosaik.testing.simulation.checks.store import PlainStore
@@ -114,17 +114,17 @@ class Transcript(Simulation):
         name = self.show.names.replica(core.replica)
         if (view.role, view.term) != (before.role, before.term):
             self.say(f"  {name} is {view.role} in t{view.term}")
-        if view.leader != before.leader and view.leader is not None and not view.leading:
+        if view.leader != before.leader and view.leader is not None and not view.is_leader:
             self.say(f"  {name} follows {self.show.names.replica(view.leader)}")
-        if view.commit != before.commit and view.cluster_id == before.cluster_id:
-            self.say(f"  {name} commits {view.commit}")
+        if view.commit_index != before.commit_index and view.cluster_id == before.cluster_id:
+            self.say(f"  {name} commits {view.commit_index}")
         if effects.write is not None and not self._brief:
             self.say(f"  {name} writes: {self.show.batch(effects.write.batch)}")
         for event in effects.events:
             # Each start draws a wall clock that is up to ten seconds off.
-            if event.notice not in (Notice.CONFIGURATION, Notice.CLOCK_JUMP):
-                self.say(f"  {name} reports: {event.notice}")
-        for answer in effects.answers:
+            if event.kind not in (EventKind.CONFIGURATION, EventKind.CLOCK_JUMP):
+                self.say(f"  {name} reports: {event.kind}")
+        for answer in effects.results:
             self.say(f"  {name} answers: {self.show.answer(answer)}")
 
     def _worth_saying(self, body: m.AnyBody) -> bool:
@@ -132,13 +132,13 @@ class Transcript(Simulation):
             return True
         if isinstance(body, m.AppendEntries):
             return bool(body.entries)
-        if isinstance(body, m.AppendReply):
+        if isinstance(body, m.AppendEntriesReply):
             return not body.success
         return not isinstance(body, m.Status | m.JoinRequest | m.ClusterInfo | m.RolledBack)
 
     # -- the world ----------------------------------------------------------------------------------
 
-    def write(self, node: SimNode, write: Write) -> None:
+    def write(self, node: SimNode, write: Persist) -> None:
         node.writing = write
 
     def send(self, node: SimNode, outgoing: Outgoing) -> None:
@@ -326,7 +326,7 @@ class Transcript(Simulation):
             quarantined = " quarantined" if view.quarantined else ""
             self.say(
                 f"{self.show.names.replica(node.core.replica)}: {view.role} of {cluster_id} t{view.term} "
-                f"last={view.last} commit={view.commit} "
+                f"last={view.last_index} commit={view.commit_index} "
                 f"{self.show.configuration(view.configuration)}{quarantined}"
             )
 

@@ -58,7 +58,7 @@ async def test_what_was_applied_is_in_it_though_the_store_was_opened_again(
     async def told_one(running: RunningGroup) -> None:
         await learn(running)
         assert running.replica.view is not None
-        running.replica.view = msgspec.structs.replace(running.replica.view, applicable=1)
+        running.replica.view = msgspec.structs.replace(running.replica.view, applicable_index=1)
 
     monkeypatch.setattr(status, "_learn_what_is_committed", told_one)
     await groups[0].backup(tmp_path / "backup")

@@ -53,7 +53,7 @@ async def test_two_histories_with_commands_stay_apart(
     for group in groups:
         await group.execute(Counter.Increment(1))
     world.hub.heal()
-    await until(lambda: "divergent history" in caplog.text, 10)
+    await until(lambda: "divergent cluster" in caplog.text, 10)
     for group in groups:
         assert (await group.execute(Counter.Increment(1))).result == 2
     await close_all(groups)

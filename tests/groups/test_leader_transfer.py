@@ -121,7 +121,7 @@ async def test_command_succeeds_when_the_new_leader_s_commit_overtakes_the_answe
     await groups[0].when().committed().reaches(index)
     await groups[0].transfer_leadership()
     await until(lambda: observer.term > term and observer.commit_index > index)
-    await until(lambda: observer._replica.view and observer._replica.view.applicable > index)
+    await until(lambda: observer._replica.view and observer._replica.view.applicable_index > index)
     for deliver in late:
         deliver()
     assert (await command).result == 1

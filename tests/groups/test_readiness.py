@@ -96,7 +96,7 @@ async def test_voter_resolves_once_the_promotion_is_committed(world: World) -> N
         await group.when().voter()
         assert group._replica._core is not None
         core = group._replica._core._core
-        index = min(at for at, listed in core.marks.configs if core.me in listed.voters)
+        index = min(at for at, listed in core.summary.configs if core.me in listed.voters)
         assert index <= group.commit_index
 
     await asyncio.gather(*map(promoted, groups[1:]))

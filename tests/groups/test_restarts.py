@@ -8,7 +8,16 @@ from typing import Any, cast
 
 import pytest
 
-from mosaik.consensus import Consensus, Effects, Event, Input, Notice, Read, ReadReady, View
+from mosaik.consensus import (
+    Consensus,
+    Effects,
+    Event,
+    EventKind,
+    Input,
+    ReadReady,
+    ReadRequest,
+    View,
+)
 from mosaik.errors import ClusterLost, MosaikError, Offline, QueryOffline
 from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.config import GroupConfig
@@ -40,10 +49,10 @@ class Script:
         return View(
             term=1,
             leader=ME,
-            leading=True,
-            commit=self.applicable,
-            applicable=self.applicable,
-            last=len(self.log),
+            is_leader=True,
+            commit_index=self.applicable,
+            applicable_index=self.applicable,
+            last_index=len(self.log),
             cluster_id=b"h",
             bootstrapped=True,
             online=True,
@@ -111,11 +120,13 @@ async def test_a_read_of_a_history_that_ended_is_not_answered_from_the_next() ->
     answer = stage.asks()
 
     def confirm(effects: Effects, inputs: Sequence[Input]) -> None:
-        effects.answers = [ReadReady(one.token, 5) for one in inputs if isinstance(one, Read)]
+        effects.results = [
+            ReadReady(one.token, 5) for one in inputs if isinstance(one, ReadRequest)
+        ]
 
     def abandon(effects: Effects, _: Sequence[Input]) -> None:
-        effects.restart = True
-        effects.events = [Event(Notice.ABANDONED, "into another")]
+        effects.reset_machine = True
+        effects.events = [Event(EventKind.ABANDONED, "into another")]
 
     await stage.plays(confirm)
     assert not answer.done()
@@ -131,12 +142,12 @@ async def test_a_read_of_a_history_that_ended_is_not_answered_from_the_next() ->
     ("notices", "outcome", "why"),
     [
         ([], Offline, "this node found no leader to join, or its"),
-        ([Notice.ABANDONED], Offline, "this node found no leader to join, or its"),
-        ([Notice.CLUSTER_LOST], ClusterLost, "ended in flight"),
+        ([EventKind.ABANDONED], Offline, "this node found no leader to join, or its"),
+        ([EventKind.CLUSTER_LOST], ClusterLost, "ended in flight"),
     ],
 )
 async def test_only_a_lost_history_leaves_commands_in_doubt(
-    notices: list[Notice], outcome: type[MosaikError], why: str
+    notices: list[EventKind], outcome: type[MosaikError], why: str
 ) -> None:
     """An attempt that failed, and a history that was dissolved, never held one."""
     stage = Stage()
@@ -145,7 +156,7 @@ async def test_only_a_lost_history_leaves_commands_in_doubt(
     stage.replica.pipeline.put(call)
 
     def end(effects: Effects, _: Sequence[Input]) -> None:
-        effects.restart = True
+        effects.reset_machine = True
         effects.events = [Event(notice) for notice in notices]
 
     await stage.plays(lambda effects, inputs: None)

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from mosaik.consensus import Write
+from mosaik.consensus import Persist
 from mosaik.errors import (
     CorruptEntry,
     GroupTerminated,
@@ -125,7 +125,7 @@ async def test_the_planted_bug_that_goes_on_in_memory_acknowledges_what_no_disk_
     group = join(node, store)
     await group.when().online()
 
-    def swallowing(opened: Attachment, write: Write) -> None:
+    def swallowing(opened: Attachment, write: Persist) -> None:
         opened._disk.write(write.batch, lambda error: opened._persisted(write.sequence))
 
     monkeypatch.setattr(Attachment, "write", swallowing)

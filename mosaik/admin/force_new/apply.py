@@ -157,7 +157,7 @@ def _go_on(engine: EngineEnvironment, group: bytes, store: bytes) -> None:
         store=store,
         incarnation=0,
         voted_for=None,
-        attempt=None,
+        bootstrap_proposal=None,
     )
     reborn = msgspec.structs.replace(head, hard_state=alone)
     made, entry = force_new_cluster(reborn, last.time_ms if last is not None else 0)

@@ -15,9 +15,9 @@ commit (`lacks_nothing`). Three things end that:
 
 from __future__ import annotations
 
-from mosaik.consensus.effects import Notice
-from mosaik.consensus.inputs import Recovered
-from mosaik.consensus.messages import VoteRequest
+from mosaik.consensus.effects import EventKind
+from mosaik.consensus.inputs import RecoveredState
+from mosaik.consensus.messages import RequestVote
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.quorum import committed_index, has_majority
 from mosaik.primitives.membership import Replica
@@ -26,7 +26,7 @@ from mosaik.primitives.position import Cursor
 __all__ = ["face", "hear_candidate", "lacks_nothing", "regain", "wants_proof"]
 
 
-def lacks_nothing(core: Core, candidate: Replica, request: VoteRequest) -> bool:
+def lacks_nothing(core: Core, candidate: Replica, request: RequestVote) -> bool:
     """Whether a candidate holds whatever this replica helped to commit (thesis §3.6.1).
 
     So does one whose log reaches the place that our own once reached, and one that has led the term in which
@@ -41,7 +41,7 @@ def lacks_nothing(core: Core, candidate: Replica, request: VoteRequest) -> bool:
     last = request.last
     if not core.suspect or _never_counted(core):
         return not last.is_behind(_vouched_for(core))
-    if not last.is_behind(core.suspect_cursor) or request.led >= core.suspect_term:
+    if not last.is_behind(core.suspect_cursor) or request.last_led_term >= core.suspect_term:
         return True
     voters = core.suspect_voters
     if candidate not in voters or last.is_behind(core.log.last_cursor):
@@ -73,7 +73,7 @@ def _never_counted(core: Core) -> bool:
     return bool(voters) and core.me not in voters and not core.is_voter
 
 
-def face(core: Core, recovered: Recovered) -> None:
+def face(core: Core, recovered: RecoveredState) -> None:
     """Starts with a damaged tail: cuts it if it can have mattered to nobody, and says so either way."""
     damaged = f"entries {core.log.last_index + 1} to {core.suspect} are damaged"
     if all(index <= core.log.last_index for index in recovered.hard_state.configs):
@@ -81,7 +81,7 @@ def face(core: Core, recovered: Recovered) -> None:
         core.suspect_voters = core.configuration.voters
         if [member.replica for member in core.configuration.members] == [core.me]:
             core.report(
-                Notice.SUSPECT_TAIL, f"{damaged} and were cut: this replica is the only member"
+                EventKind.SUSPECT_TAIL, f"{damaged} and were cut: this replica is the only member"
             )
             core.forget_tail()
             return
@@ -91,7 +91,7 @@ def face(core: Core, recovered: Recovered) -> None:
         way_out = "if nobody else votes, `mosaik recover plan` has to say how to go on"
     else:
         way_out = "this replica neither leads nor counts until a leader supplies them"
-    core.report(Notice.SUSPECT_TAIL, f"{damaged}: {way_out}")
+    core.report(EventKind.SUSPECT_TAIL, f"{damaged}: {way_out}")
 
 
 def regain(core: Core) -> None:
@@ -121,7 +121,7 @@ def wants_proof(core: Core, candidate: Replica) -> bool:
     return bool(core.suspect) and candidate in core.suspect_voters and candidate not in core.reached
 
 
-def hear_candidate(core: Core, candidate: Replica, request: VoteRequest) -> None:
+def hear_candidate(core: Core, candidate: Replica, request: RequestVote) -> None:
     """Learns from a candidate how far its log reached; cuts what no majority can have held.
 
     Once it is in a later term than any in which the damaged entries were acknowledged, it takes none of them
@@ -129,7 +129,7 @@ def hear_candidate(core: Core, candidate: Replica, request: VoteRequest) -> None
     hold it still (Leader Completeness).
     """
     voters = core.suspect_voters
-    entered = request.term - 1 if request.pre else request.term
+    entered = request.term - 1 if request.pre_vote else request.term
     if not core.suspect or candidate not in voters or entered <= core.suspect_term:
         return
     core.reached.setdefault(candidate, request.last)

@@ -15,7 +15,7 @@ This detects, on a best effort; it cannot prevent (see ``docs/membership.md`` fo
 
 from __future__ import annotations
 
-from mosaik.consensus.effects import Notice
+from mosaik.consensus.effects import EventKind
 from mosaik.consensus.messages import RolledBack, Status
 from mosaik.consensus.state.core import Core, status_of
 from mosaik.primitives.membership import Replica
@@ -61,7 +61,7 @@ def check(core: Core, sender: Replica, status: Status, cluster_id: bytes) -> Non
         neighbour.reported = True
         seen = f"{core.acked_positions.get(sender)}, life {seen_incarnation(core, sender)}"
         core.report(
-            Notice.STORE_ROLLED_BACK,
+            EventKind.STORE_ROLLED_BACK,
             f"{sender} claims term {status.term}, index {status.last.index}, and once showed {seen}",
         )
     object_to(core, sender)
@@ -92,9 +92,9 @@ def object_to(core: Core, replica: Replica) -> None:
 
 def on_rolled_back(core: Core, sender: Replica, message: RolledBack) -> None:
     """A peer says that this store lost what it once showed: true if it really holds less."""
-    holds_less = core.term < message.seen.term or (
-        core.term == message.seen.term
-        and max(core.log.last_index, core.suspect) < message.seen.index
+    holds_less = core.term < message.acked.term or (
+        core.term == message.acked.term
+        and max(core.log.last_index, core.suspect) < message.acked.index
     )
     if message.incarnation > core.me.incarnation:
         quarantine(
@@ -103,7 +103,7 @@ def on_rolled_back(core: Core, sender: Replica, message: RolledBack) -> None:
         )
     elif holds_less:
         here = Cursor(core.term, core.log.last_index)
-        quarantine(core, f"{sender} saw this store at {message.seen}, and it is at {here}")
+        quarantine(core, f"{sender} saw this store at {message.acked}, and it is at {here}")
     else:
         # An old status came late; a new one clears the doubt.
         core.send_peer(sender.peer, status_of(core))
@@ -114,6 +114,6 @@ def quarantine(core: Core, why: str) -> None:
     core.quarantine = True
     core.loss = None
     core.mark_dirty()
-    core.report(Notice.QUARANTINED, f"{why}; start over with a new store (`mosaik log reset`)")
+    core.report(EventKind.QUARANTINED, f"{why}; start over with a new store (`mosaik log reset`)")
     core.become_follower(None)
     core.announce()

@@ -18,7 +18,7 @@ does not fall while anybody shows more of this history than the survivor has.
 
 from __future__ import annotations
 
-from mosaik.consensus.effects import Notice
+from mosaik.consensus.effects import EventKind
 from mosaik.consensus.membership import incarnation as incarnations
 from mosaik.consensus.raft import leader as replication
 from mosaik.consensus.state.core import Core, status_of
@@ -62,17 +62,17 @@ def tick(core: Core) -> None:
         return
     core.loss = None
     shown = core.cluster_id[:5].hex()
-    if not core.marks.first_command and not core.suspect:
-        core.report(Notice.CLUSTER_LOST, f"{shown} held no command; starting over")
+    if not core.summary.first_command and not core.suspect:
+        core.report(EventKind.CLUSTER_LOST, f"{shown} held no command; starting over")
         incarnations.retire(core)
     elif core.settings.reset_on_state_loss:
-        core.report(Notice.CLUSTER_LOST, f"{shown} is forgotten, as configured")
+        core.report(EventKind.CLUSTER_LOST, f"{shown} is forgotten, as configured")
         incarnations.retire(core)
     else:
         core.lost = True
         core.become_follower(None)
         core.report(
-            Notice.CLUSTER_LOST,
+            EventKind.CLUSTER_LOST,
             f"{shown}: a majority of its volatile voters forgot; writes are refused, weak reads go on. "
             f"{_way_out(core)}",
         )
@@ -105,7 +105,7 @@ def _goes_on_elsewhere(core: Core) -> bool:
     return any(
         neighbour.cluster_id not in (b"", core.cluster_id)
         and neighbour.status is not None
-        and neighbour.status.has_client
+        and neighbour.status.has_commands
         for member in core.configuration.members
         if _gone(core, member)
         and (neighbour := core.neighbours.get(member.replica.peer)) is not None
@@ -161,6 +161,8 @@ def _may_know_more(core: Core, loss: Loss, neighbour: Neighbour) -> bool:
         return True  # it is asked, and will answer or go
     # One that has judged already holds more, perhaps, and goes on with it no more than we can.
     status = neighbour.status
-    last = Cursor(status.last.term, status.damaged - 1) if status.damaged else status.last
+    last = (
+        Cursor(status.last.term, status.first_corrupt - 1) if status.first_corrupt else status.last
+    )
     same = neighbour.cluster_id == core.cluster_id and not status.lost
     return same and core.log.last_cursor.is_behind(last)

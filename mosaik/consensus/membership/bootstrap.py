@@ -24,20 +24,26 @@ The proposer leads term 1, so a reluctant replica also waits out the bootstrap d
 
 Three rules keep a replica from bootstrapping beside a group that it should join. It goes by the largest
 ``bootstrap_expect`` of the nodes without a log that it has met. It waits while a neighbour has a log or may
-have one. And it obeys the driver's `Gate`, which covers the peers that it has no bond with.
+have one. And it obeys the driver's `BootstrapGate`, which covers the peers that it has no bond with.
 """
 
 from __future__ import annotations
 
-from mosaik.consensus.effects import Notice, Waiting
+from mosaik.consensus.effects import BootstrapProgress, EventKind
 from mosaik.consensus.faults import rollback as acked_positions
-from mosaik.consensus.inputs import Gate
+from mosaik.consensus.inputs import BootstrapGate
 from mosaik.consensus.membership import durability
 from mosaik.consensus.membership import incarnation as incarnations
-from mosaik.consensus.messages import Phase, Propose, ProposeReply, ProposeVerdict, Status
+from mosaik.consensus.messages import (
+    BootstrapReply,
+    BootstrapRequest,
+    BootstrapVerdict,
+    Phase,
+    Status,
+)
 from mosaik.consensus.raft import election
 from mosaik.consensus.state.core import Core, Standing
-from mosaik.consensus.state.log_summary import Landmarks
+from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.errors import CodecError
 from mosaik.primitives.entry import Corruption, EntryKind, seal, unseal
 from mosaik.primitives.hard_state import LogId
@@ -81,7 +87,7 @@ def tick(core: Core) -> None:
         _push(core)
 
 
-def on_gate(core: Core, gate: Gate) -> None:
+def on_gate(core: Core, gate: BootstrapGate) -> None:
     """Takes the driver's new gate."""
     if core.gate.isolated and not gate.isolated:
         # The node that just answered may have only just started, and is about to join its groups.
@@ -99,13 +105,13 @@ def on_status(core: Core, sender: Replica, status: Status) -> None:
         core.expectations[sender.peer] = status.bootstrap_expect
 
 
-def waiting(core: Core) -> Waiting:
+def waiting(core: Core) -> BootstrapProgress:
     """Where a pristine replica stands."""
     statuses = (neighbour.status for neighbour in core.neighbours.values())
-    may_join = any(each is None or each.phase is not Phase.PRISTINE for each in statuses)
+    may_join = any(each is None or each.phase is not Phase.UNINITIALIZED for each in statuses)
     known = (n.status for n in core.neighbours.values() if n.status is not None)
     mixed = any(not each.observer and each.volatile != core.parameters.volatile for each in known)
-    return Waiting(len(_pristine_around(core)), _expected(core), may_join, mixed)
+    return BootstrapProgress(len(_pristine_around(core)), _expected(core), may_join, mixed)
 
 
 def _expected(core: Core) -> int:
@@ -159,7 +165,7 @@ def _must_wait(core: Core) -> bool:
             continue
         if status.bootstrapped or status.phase is Phase.MEMBER or status.lost:
             return True
-        if status.phase is Phase.ATTEMPT:
+        if status.phase is Phase.BOOTSTRAPPING:
             since = core.seen_attempts.setdefault(neighbour.cluster_id, core.now)
             if core.now < since + core.parameters.bootstrap_timeout:
                 return True
@@ -176,7 +182,7 @@ def _pristine_around(core: Core) -> list[Member]:
         # It is asked once in that time. One that is there and cannot write would fail every attempt.
         if core.now > neighbour.heard + 2 * core.parameters.bootstrap_timeout:
             continue
-        if status.phase is Phase.PRISTINE:
+        if status.phase is Phase.UNINITIALIZED:
             members.append(
                 Member(
                     replica=replica,
@@ -216,13 +222,13 @@ def propose_to_all(core: Core, *, giving_up: bool = False) -> None:
     attempt = core.attempt
     if attempt is None:
         return
-    for founder in attempt.founders.voters:
+    for founder in attempt.initial_config.voters:
         neighbour = core.neighbours.get(founder.peer)
         if founder == core.me or neighbour is None:
             continue
         if founder in core.accepts and neighbour.replica in (None, founder):
             continue
-        core.send(founder, Propose(attempt, giving_up))
+        core.send(founder, BootstrapRequest(attempt, giving_up))
 
 
 def _push(core: Core) -> None:
@@ -248,7 +254,7 @@ def accept(core: Core, attempt: BootstrapProposal) -> None:
     core.term = 1
     core.voted_for = attempt.proposer
     core.log.reset(LogId())
-    core.marks = Landmarks()
+    core.summary = LogSummary()
     core.extend([entry])
     core.mark_dirty()
     core.become_follower(None)
@@ -270,7 +276,7 @@ def well_formed(core: Core, attempt: BootstrapProposal) -> bool:
         entry.kind is EntryKind.CONFIG
         and entry.term == 1
         and entry.previous == 0
-        and configuration == attempt.founders
+        and configuration == attempt.initial_config
         and len(voters) == len(configuration.members)
         and len({voter.peer for voter in voters}) == len(voters)
         and attempt.proposer in voters
@@ -279,54 +285,54 @@ def well_formed(core: Core, attempt: BootstrapProposal) -> bool:
     )
 
 
-def on_propose(core: Core, sender: Replica, message: Propose) -> None:
+def on_propose(core: Core, sender: Replica, message: BootstrapRequest) -> None:
     """Answers whether this store accepts, or never will."""
-    attempt = message.attempt
-    mine = [f for f in attempt.founders.voters if (f.peer, f.store) == core.me[:2]]
+    attempt = message.proposal
+    mine = [f for f in attempt.initial_config.voters if (f.peer, f.store) == core.me[:2]]
     if not mine or not well_formed(core, attempt):
         return
     cited = mine[0].incarnation
     if attempt.cluster_id in core.abandoned:
         into = core.abandoned[attempt.cluster_id]
-        core.send(sender, ProposeReply(attempt.cluster_id, ProposeVerdict.ABANDONED, into))
+        core.send(sender, BootstrapReply(attempt.cluster_id, BootstrapVerdict.ABANDONED, into))
     elif core.cluster_id == attempt.cluster_id and cited == core.me.incarnation:
         # A proposal is itself the proposer's acceptance, and a founder's who passes it on.
-        if sender in attempt.founders.voters:
+        if sender in attempt.initial_config.voters:
             core.accepts.add(sender)
-        core.send(sender, ProposeReply(attempt.cluster_id, ProposeVerdict.ACCEPTED))
+        core.send(sender, BootstrapReply(attempt.cluster_id, BootstrapVerdict.ACCEPTED))
     elif cited > core.me.incarnation:
         acked_positions.quarantine(
             core, f"this store once was in life {cited}, and now is in {core.me.incarnation}"
         )
     elif cited < core.me.incarnation or not core.pristine:
-        core.send(sender, ProposeReply(attempt.cluster_id, ProposeVerdict.DEAD))
-    elif message.giving_up:
+        core.send(sender, BootstrapReply(attempt.cluster_id, BootstrapVerdict.REJECTED))
+    elif message.cancel:
         # The life ends, durably, before the answer leaves (`Core.send` waits for the write).
         incarnations.end_incarnation(core)
-        core.send(sender, ProposeReply(attempt.cluster_id, ProposeVerdict.DEAD))
+        core.send(sender, BootstrapReply(attempt.cluster_id, BootstrapVerdict.REJECTED))
     elif (
         not core.able
         or core.parameters.observer
-        or not _may_bootstrap(core, len(attempt.founders.voters))
+        or not _may_bootstrap(core, len(attempt.initial_config.voters))
     ):
-        core.send(sender, ProposeReply(attempt.cluster_id, ProposeVerdict.BUSY))
+        core.send(sender, BootstrapReply(attempt.cluster_id, BootstrapVerdict.BUSY))
     else:
         accept(core, attempt)
-        core.send(sender, ProposeReply(attempt.cluster_id, ProposeVerdict.ACCEPTED))
+        core.send(sender, BootstrapReply(attempt.cluster_id, BootstrapVerdict.ACCEPTED))
 
 
-def on_propose_reply(core: Core, sender: Replica, reply: ProposeReply) -> None:
+def on_propose_reply(core: Core, sender: Replica, reply: BootstrapReply) -> None:
     """A founder of our attempt answered."""
     attempt = core.attempt
     if attempt is None or reply.cluster_id != core.cluster_id or sender.peer == core.me.peer:
         return
-    if reply.verdict is ProposeVerdict.ACCEPTED:
-        if sender in attempt.founders.voters:
+    if reply.verdict is BootstrapVerdict.ACCEPTED:
+        if sender in attempt.initial_config.voters:
             _accepted(core, attempt, sender)
-    elif reply.verdict is ProposeVerdict.DEAD:
+    elif reply.verdict is BootstrapVerdict.REJECTED:
         give_up(core)
-    elif reply.verdict is ProposeVerdict.ABANDONED and not core.bootstrapped:
-        incarnations.end_incarnation(core, reply.into)
+    elif reply.verdict is BootstrapVerdict.ABANDONED and not core.bootstrapped:
+        incarnations.end_incarnation(core, reply.successor)
 
 
 def _accepted(core: Core, attempt: BootstrapProposal, founder: Replica) -> None:
@@ -340,7 +346,7 @@ def _accepted(core: Core, attempt: BootstrapProposal, founder: Replica) -> None:
 def give_up(core: Core) -> None:
     """A founder proved that the attempt can never be founded: this life of ours is over."""
     if core.bootstrapped:
-        core.report(Notice.BUG, "a founded history was declared dead")
+        core.report(EventKind.BUG, "a founded history was declared dead")
         return
     incarnations.end_incarnation(core)
 
@@ -359,7 +365,7 @@ def decide(core: Core) -> None:
     attempt = core.attempt
     if attempt is None or not core.is_leader or core.log.last_index != 1:
         return
-    if core.accepts.issuperset(attempt.founders.voters):
+    if core.accepts.issuperset(attempt.initial_config.voters):
         core.append(EntryKind.BOOTSTRAPPED, [b""])
     elif core.now >= max(core.attempt_since, core.led_since) + core.parameters.bootstrap_timeout:
         core.append(EntryKind.ABANDON, [NOWHERE])

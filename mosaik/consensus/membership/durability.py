@@ -19,7 +19,7 @@ ordinary single-server changes.
 
 from __future__ import annotations
 
-from mosaik.consensus.effects import Notice
+from mosaik.consensus.effects import EventKind
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Configuration, Member, Replica, Role
 
@@ -60,13 +60,13 @@ def report_mismatch(core: Core) -> None:
         return
     if core.configuration.durable and core.parameters.volatile:
         core.report(
-            Notice.NEVER_VOTES,
+            EventKind.NEVER_VOTES,
             "this replica keeps its log in memory and the group is durable, so it stays a learner; "
             "give it durable storage if it should vote",
         )
     elif not core.configuration.durable and not core.parameters.volatile:
         core.report(
-            Notice.VOLATILE_GROUP,
+            EventKind.VOLATILE_GROUP,
             "this replica has durable storage, but in-memory replicas bootstrapped the group and may vote in "
             "it, so acknowledged commands can be lost when they restart; to make the group durable, back up "
             "this log and restore it with `mosaik log restore --new-cluster`",

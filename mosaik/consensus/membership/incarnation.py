@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from mosaik.consensus.effects import ReadReady, Refused
 from mosaik.consensus.state.core import Core
-from mosaik.consensus.state.log_summary import Landmarks
+from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.primitives.hard_state import ABANDONED_KEPT, LogId
 from mosaik.primitives.membership import Replica, next_store_id
 
@@ -45,7 +45,7 @@ def _erase(core: Core, reborn: Replica) -> None:
     core.voted_for = None
     core.cluster_id = b""
     core.attempt = None
-    core.marks = Landmarks()
+    core.summary = LogSummary()
     core.acked_positions = {}
     core.suspect = 0
     core.log.reset(LogId())
@@ -64,13 +64,13 @@ def _erase(core: Core, reborn: Replica) -> None:
     # A random addition keeps those who gave up together from proposing together.
     core.quiet_until = core.now + core.rng.random() * core.parameters.election_timeout
     core.election_due = float("inf")
-    core.effects.restart = True
+    core.effects.reset_machine = True
     # A read that was confirmed in this very step would be answered from a history to come.
-    core.effects.answers = [
+    core.effects.results = [
         Refused(answer.token, None, "the history ended")
         if isinstance(answer, ReadReady)
         else answer
-        for answer in core.effects.answers
+        for answer in core.effects.results
     ]
     core.mark_dirty()
     core.announce()

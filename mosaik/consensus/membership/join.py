@@ -7,7 +7,7 @@ was ever acknowledged by it, and its next life may choose anew.
 
 from __future__ import annotations
 
-from mosaik.consensus.effects import Notice
+from mosaik.consensus.effects import EventKind
 from mosaik.consensus.membership import incarnation as incarnations
 from mosaik.consensus.messages import NOT_A_MEMBER, JoinReply, JoinRequest
 from mosaik.consensus.state.core import Core, status_of
@@ -79,7 +79,7 @@ def _choose(core: Core) -> None:
         if neighbour.cluster_id in core.abandoned or not neighbour.cluster_id:
             continue
         histories[neighbour.cluster_id] = (
-            histories.get(neighbour.cluster_id, False) or status.has_client
+            histories.get(neighbour.cluster_id, False) or status.has_commands
         )
     if not histories:
         return
@@ -89,7 +89,7 @@ def _choose(core: Core) -> None:
         if names != core.divergent:
             core.divergent = names
             shown = " and ".join(cluster_id[:5].hex() for cluster_id in living)
-            core.report(Notice.DIVERGENT_CLUSTER, f"{shown} both hold commands; joining neither")
+            core.report(EventKind.DIVERGENT_CLUSTER, f"{shown} both hold commands; joining neither")
         return
     # One with commands may merely be without a leader for a while, and whoever gives commands elsewhere then
     # parts the two for good.
@@ -116,7 +116,7 @@ def _bind(core: Core, cluster_id: bytes) -> None:
     core.heard_append = False
     core.mark_dirty()
     core.announce()
-    core.report(Notice.JOINED, f"asking to join history {cluster_id[:5].hex()}")
+    core.report(EventKind.JOINED, f"asking to join history {cluster_id[:5].hex()}")
 
 
 def _ask(core: Core) -> None:

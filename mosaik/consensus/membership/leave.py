@@ -16,8 +16,8 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterable
 
-from mosaik.consensus.effects import LAST_VOTER, Done, Notice, Refused
-from mosaik.consensus.inputs import Leave, Transfer
+from mosaik.consensus.effects import LAST_VOTER, Done, EventKind, Refused
+from mosaik.consensus.inputs import Leave, TransferLeadership
 from mosaik.consensus.membership import join as joining
 from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import LeaveReply, LeaveRequest, TimeoutNow
@@ -29,7 +29,7 @@ from mosaik.primitives.membership import Member, Replica, Role
 __all__ = ["on_leave", "on_leave_reply", "on_transfer", "tick"]
 
 
-def on_transfer(core: Core, request: Transfer) -> None:
+def on_transfer(core: Core, request: TransferLeadership) -> None:
     """A caller wants somebody else to lead."""
     if not core.is_leader:
         core.answer(Refused(request.token, core.leader, "this replica does not lead"))
@@ -92,8 +92,8 @@ def _end_transfer(core: Core, *, done: bool) -> None:
 
 def on_leave(core: Core, request: Leave) -> None:
     """A caller wants this replica, or another peer's, removed for good."""
-    if request.replica_of is not None and request.replica_of != core.me.peer:
-        _remove_other(core, request.token, request.replica_of)
+    if request.peer is not None and request.peer != core.me.peer:
+        _remove_other(core, request.token, request.peer)
     elif core.left:
         core.answer(Done(request.token))  # whoever asked first had given up when the answer came
     elif core.pristine or (request.end_cluster and core.configuration.voters == (core.me,)):
@@ -106,7 +106,7 @@ def on_leave(core: Core, request: Leave) -> None:
 
 def _have_left(core: Core, tokens: Iterable[int], why: str) -> None:
     core.left = True
-    core.report(Notice.LEFT, why)
+    core.report(EventKind.LEFT, why)
     for token in tokens:
         core.answer(Done(token))
 

@@ -14,9 +14,9 @@ Only leaders decide, and only on the word of a leader that a quorum has just con
 
 from __future__ import annotations
 
-from mosaik.consensus.effects import Notice
+from mosaik.consensus.effects import EventKind
 from mosaik.consensus.membership import incarnation as incarnations
-from mosaik.consensus.messages import AbandonedNotice, ClientClass, ClusterInfo, Phase
+from mosaik.consensus.messages import AbandonedNotice, ClusterInfo, CommandStatus, Phase
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Replica
@@ -39,7 +39,7 @@ def heartbeat(core: Core) -> None:
         term=core.term,
         bootstrapped=core.established,
         confirmed=core.quorum_confirmed >= core.now - 2 * core.parameters.heartbeat_interval,
-        client=core.client_class,
+        commands=core.client_class,
         volatile=core.configuration.volatile,
     )
     for peer, neighbour in core.neighbours.items():
@@ -64,11 +64,11 @@ def on_cluster_info(core: Core, sender: Replica, info: ClusterInfo) -> None:
         return
     if not (info.bootstrapped and info.confirmed and core.bootstrapped):
         return
-    if core.client_class is ClientClass.SOME and info.client is ClientClass.SOME:
+    if core.client_class is CommandStatus.COMMITTED and info.commands is CommandStatus.COMMITTED:
         if info.cluster_id not in core.divergent:
             core.divergent = core.divergent | {info.cluster_id}
             core.report(
-                Notice.DIVERGENT_CLUSTER,
+                EventKind.DIVERGENT_CLUSTER,
                 f"{core.cluster_id[:5].hex()} and {info.cluster_id[:5].hex()} both hold commands; "
                 "to give one up, stop its nodes, and run `mosaik log reset` on each",
             )
@@ -79,11 +79,11 @@ def on_cluster_info(core: Core, sender: Replica, info: ClusterInfo) -> None:
 def _left_behind(core: Core, info: ClusterInfo) -> None:
     """Nobody leads here, and another history has a majority: this may be one that `recover` gave up."""
     # Without a leader nobody knows how much of the own log is committed.
-    both = core.client_class is not ClientClass.NONE and info.client is ClientClass.SOME
+    both = core.client_class is not CommandStatus.NONE and info.commands is CommandStatus.COMMITTED
     if both and info.bootstrapped and info.confirmed and info.cluster_id not in core.divergent:
         core.divergent = core.divergent | {info.cluster_id}
         core.report(
-            Notice.DIVERGENT_CLUSTER,
+            EventKind.DIVERGENT_CLUSTER,
             f"nobody leads {core.cluster_id[:5].hex()} here, and {info.cluster_id[:5].hex()} has a leader and "
             "holds other commands; if `mosaik recover` gave this replica up, let its node join that history: "
             "`mosaik log reset`. If it chose this one, do that with the others, and not here",
@@ -92,24 +92,24 @@ def _left_behind(core: Core, info: ClusterInfo) -> None:
 
 def must_yield(core: Core, info: ClusterInfo) -> bool:
     """Whether our history, having no client entry at all, has to give way to the other."""
-    if core.fenced or core.client_class is not ClientClass.NONE:
+    if core.fenced or core.client_class is not CommandStatus.NONE:
         return False
     # Of two empty groups the durable one remains; of two of one kind, the one with the lower id.
     ours = (core.configuration.volatile, core.cluster_id)
-    return info.client is ClientClass.SOME or (info.volatile, info.cluster_id) < ours
+    return info.commands is CommandStatus.COMMITTED or (info.volatile, info.cluster_id) < ours
 
 
 def apply_dissolve(core: Core) -> None:
     """A committed ``ABANDON`` ends this life; the leader first tells everybody."""
-    if not core.fenced or core.marks.abandon > core.commit or not core.cluster_id:
+    if not core.fenced or core.summary.abandon > core.commit or not core.cluster_id:
         return
-    if core.marks.abandon > core.log.stable:
+    if core.summary.abandon > core.log.stable:
         return
-    entry = core.log.entry(core.marks.abandon)
+    entry = core.log.entry(core.summary.abandon)
     if entry is None:
-        if core.dissolve_fetch != core.marks.abandon:
-            core.dissolve_fetch = core.marks.abandon
-            core.want(core.marks.abandon)
+        if core.dissolve_fetch != core.summary.abandon:
+            core.dissolve_fetch = core.summary.abandon
+            core.want(core.summary.abandon)
         return
     end(core, entry.payload)
 
@@ -118,7 +118,7 @@ def end(core: Core, into: bytes) -> None:
     """Leaves a dissolved history for good."""
     cluster_id = core.cluster_id
     core.report(
-        Notice.ABANDONED,
+        EventKind.ABANDONED,
         f"{cluster_id[:5].hex()} into {into[:5].hex()}"
         if into
         else f"{cluster_id[:5].hex()} given up",
@@ -134,7 +134,7 @@ def on_abandoned(core: Core, sender: Replica, notice: AbandonedNotice) -> None:
     """Somebody knows that a history was dissolved; if it is ours, we follow."""
     if not core.cluster_id or notice.cluster_id != core.cluster_id:
         return
-    if core.client_class is ClientClass.SOME:
-        core.report(Notice.BUG, f"{sender} says that a history with commands was dissolved")
+    if core.client_class is CommandStatus.COMMITTED:
+        core.report(EventKind.BUG, f"{sender} says that a history with commands was dissolved")
     else:
-        end(core, notice.into)
+        end(core, notice.successor)

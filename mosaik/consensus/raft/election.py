@@ -20,7 +20,7 @@ from typing import Final
 from mosaik.consensus.faults import corrupt_tail as suspect
 from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.membership import bootstrap as genesis
-from mosaik.consensus.messages import TimeoutNow, Vote, VoteReply, VoteRequest
+from mosaik.consensus.messages import RequestVote, RequestVoteReply, TimeoutNow, Vote
 from mosaik.consensus.raft import leader as replication
 from mosaik.consensus.state.core import Core, Standing, status_of
 from mosaik.consensus.state.quorum import Outcome, vote_outcome
@@ -58,7 +58,7 @@ def _may_count(core: Core) -> bool:
     """
     if core.config_index <= core.commit:
         return core.is_voter
-    return core.is_voter or core.me in core.marks.previous_configuration.voters
+    return core.is_voter or core.me in core.summary.previous_configuration.voters
 
 
 def tick(core: Core) -> None:
@@ -92,7 +92,10 @@ def start_pre_vote(core: Core) -> None:
     core.standing = Standing.PRE_CANDIDATE
     core.votes = {core.me: True}
     _schedule_retry(core)
-    _ask(core, VoteRequest(core.term + 1, core.log.last_cursor, pre=True, led=core.led))
+    _ask(
+        core,
+        RequestVote(core.term + 1, core.log.last_cursor, pre_vote=True, last_led_term=core.led),
+    )
     _count(core)
 
 
@@ -103,7 +106,7 @@ def become_candidate(core: Core, *, forced: bool = False) -> None:
     core.voted_for = core.me
     core.votes = {core.me: True}
     _schedule_retry(core)
-    _ask(core, VoteRequest(core.term, core.log.last_cursor, forced=forced, led=core.led))
+    _ask(core, RequestVote(core.term, core.log.last_cursor, forced=forced, last_led_term=core.led))
     _count(core)
 
 
@@ -126,7 +129,7 @@ def _schedule_retry(core: Core) -> None:
         core.reset_election_timer()
 
 
-def _ask(core: Core, request: VoteRequest) -> None:
+def _ask(core: Core, request: RequestVote) -> None:
     for voter in core.configuration.voters:
         if voter != core.me:
             core.send(voter, request)
@@ -141,13 +144,13 @@ def shields_leader(core: Core) -> bool:
     )
 
 
-def may_grant(core: Core, candidate: Replica, request: VoteRequest) -> bool:
+def may_grant(core: Core, candidate: Replica, request: RequestVote) -> bool:
     """Whether the rules of thesis §3.4 and §3.6.1 let this replica vote for the candidate."""
-    free = request.pre or core.voted_for in (None, candidate)
+    free = request.pre_vote or core.voted_for in (None, candidate)
     return free and suspect.lacks_nothing(core, candidate, request)
 
 
-def on_vote_request(core: Core, sender: Replica, request: VoteRequest) -> None:
+def on_vote_request(core: Core, sender: Replica, request: RequestVote) -> None:
     """Answers a candidate or pre-candidate."""
     if not request.forced and shields_leader(core):
         _reply(core, sender, request, Vote.DENIED, "hears a leader")
@@ -156,7 +159,7 @@ def on_vote_request(core: Core, sender: Replica, request: VoteRequest) -> None:
             core.send_peer(sender.peer, status_of(core))
         return
     suspect.hear_candidate(core, sender, request)
-    if request.pre:
+    if request.pre_vote:
         if request.term <= core.term:
             _reply(core, sender, request, Vote.DENIED, "term has passed")
         elif may_grant(core, sender, request) or suspect.wants_proof(core, sender):
@@ -175,7 +178,7 @@ def on_vote_request(core: Core, sender: Replica, request: VoteRequest) -> None:
         _refuse(core, sender, request, "voted, or log is behind")
 
 
-def _refuse(core: Core, sender: Replica, request: VoteRequest, reason: str) -> None:
+def _refuse(core: Core, sender: Replica, request: RequestVote, reason: str) -> None:
     """A replica that misses a tail cannot say how its log compares; whoever asks may want to know."""
     if core.suspect:
         _reply(core, sender, request, Vote.ABSTAINED, "store is suspect")
@@ -191,27 +194,27 @@ def _grant(core: Core, candidate: Replica) -> None:
     core.reset_election_timer()
 
 
-def _reply(core: Core, sender: Replica, request: VoteRequest, vote: Vote, reason: str = "") -> None:
+def _reply(core: Core, sender: Replica, request: RequestVote, vote: Vote, reason: str = "") -> None:
     # A granted pre-vote speaks of the term it was asked about; everything else of our own.
-    term = request.term if request.pre and vote is Vote.GRANTED else core.term
-    core.send(sender, VoteReply(term, vote, request.pre, reason, core.wall_ms))
+    term = request.term if request.pre_vote and vote is Vote.GRANTED else core.term
+    core.send(sender, RequestVoteReply(term, vote, request.pre_vote, reason, core.wall_ms))
 
 
-def on_vote_reply(core: Core, sender: Replica, reply: VoteReply) -> None:
+def on_vote_reply(core: Core, sender: Replica, reply: RequestVoteReply) -> None:
     """Counts an answer to our own candidacy."""
-    granted_pre = reply.pre and reply.vote is Vote.GRANTED
+    granted_pre = reply.pre_vote and reply.vote is Vote.GRANTED
     if reply.term > core.term and not granted_pre:
         core.adopt_term(reply.term)
         return
     if granted_pre:
         expected = core.standing is Standing.PRE_CANDIDATE and reply.term == core.term + 1
     else:
-        standing = Standing.PRE_CANDIDATE if reply.pre else Standing.CANDIDATE
+        standing = Standing.PRE_CANDIDATE if reply.pre_vote else Standing.CANDIDATE
         expected = core.standing is standing and reply.term == core.term
     if not expected:
         return
     core.clock.note_wall_clock(sender, reply.wall_ms)
-    if reply.vote is Vote.GRANTED and not reply.pre:
+    if reply.vote is Vote.GRANTED and not reply.pre_vote:
         core.raise_floor(sender, Cursor(reply.term, 0))
     count_vote(core, sender, reply.vote is Vote.GRANTED)
 

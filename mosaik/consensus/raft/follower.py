@@ -16,10 +16,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from mosaik.consensus.effects import Notice
+from mosaik.consensus.effects import EventKind
 from mosaik.consensus.faults import corrupt_tail as suspect
 from mosaik.consensus.faults import rollback as acked_positions
-from mosaik.consensus.messages import AppendEntries, AppendReply
+from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
 from mosaik.consensus.state.core import Core, Standing
 from mosaik.errors import CodecError
 from mosaik.primitives.entry import Corruption, Entry, EntryKind, split_sealed
@@ -34,13 +34,13 @@ def on_append_entries(core: Core, sender: Replica, message: AppendEntries) -> No
     """Handles entries or a heartbeat from a leader."""
     if message.term < core.term:
         # Of its round nothing: rounds begin anew with the leader's process, and it may lead this term, too.
-        core.send(sender, AppendReply(core.term, False, 0, 0, core.log.last_cursor))
+        core.send(sender, AppendEntriesReply(core.term, False, 0, 0, core.log.last_cursor))
         return
     try:
-        entries = split_sealed(message.entries, first=message.previous.index + 1)
+        entries = split_sealed(message.entries, first=message.prev_log.index + 1)
         _require_sound(core, message, entries)
     except CodecError as error:
-        core.report(Notice.BUG, f"{sender} sent what no leader sends: {error}")
+        core.report(EventKind.BUG, f"{sender} sent what no leader sends: {error}")
         return
     if message.term > core.term:
         core.adopt_term(message.term, sender)
@@ -50,14 +50,14 @@ def on_append_entries(core: Core, sender: Replica, message: AppendEntries) -> No
     elif core.leader != sender or core.standing is not Standing.FOLLOWER:
         core.become_follower(sender)
     _hear(core, message)
-    if not _joins(core, message.previous):
+    if not _joins(core, message.prev_log):
         core.online = False
         _refuse(core, sender, message)
         return
-    if entries and not accept_entries(core, message.previous, entries):
+    if entries and not accept_entries(core, message.prev_log, entries):
         _contradict(core, f"{sender} would replace committed entries")
         return
-    agreed = message.previous.index + len(entries)
+    agreed = message.prev_log.index + len(entries)
     _follow(core, message, agreed)
     if _is_news(core, message.round, agreed if entries else 0):
         _say(core, sender, message.round)
@@ -74,7 +74,7 @@ def _contradict(core: Core, how: str) -> None:
             core, f"{how}, but this store knows of no other voter: it was rolled back"
         )
     else:
-        core.report(Notice.BUG, how)
+        core.report(EventKind.BUG, how)
 
 
 def _require_sound(core: Core, message: AppendEntries, entries: list[Entry[Any]]) -> None:
@@ -86,12 +86,12 @@ def _require_sound(core: Core, message: AppendEntries, entries: list[Entry[Any]]
     if not entries:
         return
     first = entries[0]
-    before = core.log.entry(message.previous.index)
-    if first.term < message.previous.term or entries[-1].term > message.term:
+    before = core.log.entry(message.prev_log.index)
+    if first.term < message.prev_log.term or entries[-1].term > message.term:
         raise Corruption(
-            first.index, f"its term is not between {message.previous.term} and {message.term}"
+            first.index, f"its term is not between {message.prev_log.term} and {message.term}"
         )
-    if first.previous != message.previous.checksum:
+    if first.previous != message.prev_log.checksum:
         raise Corruption(first.index, "it does not continue the entry that the message names")
     if before is not None and before.checksum == first.previous and first.time_ms < before.time_ms:
         raise Corruption(first.index, "its time goes back")
@@ -122,7 +122,7 @@ def _hear(core: Core, message: AppendEntries) -> None:
     core.heard_append = True
     core.clock.follow(message.time_ms, first=core.first_leader_commit is None)
     if core.first_leader_commit is None:
-        core.first_leader_commit = message.commit
+        core.first_leader_commit = message.leader_commit
     core.regain_quorum()
     core.leader_round = max(core.leader_round, message.round)
     core.reset_election_timer()
@@ -152,7 +152,7 @@ def _joins(core: Core, previous: LogId) -> bool:
 
 def _refuse(core: Core, sender: Replica, message: AppendEntries) -> None:
     """Tells the leader where to look: our end, or the last entry before the disagreeing term."""
-    index = message.previous.index
+    index = message.prev_log.index
     if index > core.log.last_index:
         hint = core.log.last_cursor
     elif index < core.log.last_pruned.index:
@@ -161,7 +161,7 @@ def _refuse(core: Core, sender: Replica, message: AppendEntries) -> None:
         before = max(core.log.first_of_term_at(index) - 1, core.commit, core.log.last_pruned.index)
         before = min(before, index - 1)
         hint = Cursor(core.log.term_at(before) or 0, before)
-    core.send(sender, AppendReply(core.term, False, 0, message.round, hint))
+    core.send(sender, AppendEntriesReply(core.term, False, 0, message.round, hint))
 
 
 def accept_entries(core: Core, previous: LogId, entries: list[Entry[Any]]) -> bool:
@@ -198,7 +198,7 @@ def _holds(core: Core, entry: Entry[Any]) -> bool:
 def _follow(core: Core, message: AppendEntries, agreed: int) -> None:
     """Our log agrees with the leader's up to ``agreed``: follow its commits up to there."""
     core.matched = max(core.matched, agreed)
-    commit = min(message.commit, core.matched)
+    commit = min(message.leader_commit, core.matched)
     if commit > core.commit:
         core.commit_to(commit)
     if not core.online:
@@ -222,5 +222,7 @@ def _say(core: Core, leader: Replica, round_: int) -> None:
     core.answered_round = max(core.answered_round, round_)
     core.send(
         leader,
-        AppendReply(core.term, True, match, round_, counted=not core.suspect, wall_ms=core.wall_ms),
+        AppendEntriesReply(
+            core.term, True, match, round_, counted=not core.suspect, wall_ms=core.wall_ms
+        ),
     )

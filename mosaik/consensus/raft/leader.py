@@ -19,13 +19,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from mosaik.consensus.effects import Fetch, Notice
+from mosaik.consensus.effects import EventKind, Fetch
 from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.inputs import Fetched
 from mosaik.consensus.membership import bootstrap as genesis
 from mosaik.consensus.membership import merge as histories
 from mosaik.consensus.membership import reconfigure as changes
-from mosaik.consensus.messages import AppendEntries, AppendReply
+from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
 from mosaik.consensus.raft import read_index as reads
 from mosaik.consensus.state.core import GREETING, Core, Standing, status_of
 from mosaik.consensus.state.progress import Progress
@@ -159,9 +159,9 @@ def _send(
         replica,
         AppendEntries(
             term=core.term,
-            previous=previous,
+            prev_log=previous,
             entries=sealed,
-            commit=core.commit,
+            leader_commit=core.commit,
             round=core.round,
             acked_positions=acked_positions.told(core) if not entries else (),
             time_ms=core.clock.read(core.log.last_time_ms),
@@ -223,7 +223,7 @@ def on_busy(core: Core, peer: bytes) -> None:
             progress.heard = core.now
 
 
-def on_append_reply(core: Core, sender: Replica, reply: AppendReply) -> None:
+def on_append_reply(core: Core, sender: Replica, reply: AppendEntriesReply) -> None:
     """A member answered one of our messages."""
     if reply.term > core.term:
         core.adopt_term(reply.term)
@@ -237,10 +237,10 @@ def on_append_reply(core: Core, sender: Replica, reply: AppendReply) -> None:
     progress.confirmed = max(progress.confirmed, reply.round)
     if reply.success:
         core.clock.note_wall_clock(sender, reply.wall_ms)
-        match = min(reply.match, core.log.last_index)
+        match = min(reply.match_index, core.log.last_index)
         progress.uncounted = not reply.counted and core.log.term_at(match) == core.term
         if reply.counted:
-            core.raise_floor(sender, Cursor(reply.term, reply.match))
+            core.raise_floor(sender, Cursor(reply.term, reply.match_index))
         news = progress.acknowledge(match, counted=reply.counted)
         if news or progress.next <= core.log.last_index:
             core.broadcast_due = True
@@ -295,7 +295,7 @@ def advance_commit(core: Core) -> None:
     if index < core.config_index:
         # Raft asks for the new majority only (§4.1). But a replica that never got the new configuration, and
         # whose copy is damaged, has the old one to judge by whether a majority can have held it (`suspect`).
-        old = core.marks.previous_configuration.voters
+        old = core.summary.previous_configuration.voters
         index = committed_index(core.configuration.voters, holders(core), old)
     if index > core.commit and core.log.term_at(index) == core.term:
         core.commit_to(index)
@@ -349,7 +349,7 @@ def heartbeat(core: Core) -> None:
             # What was said when the bond was made is lost, and without it nobody counts on a replica.
             core.send_peer(peer, status_of(core, asks=GREETING))
     if stepped := core.clock.step_forward(core.me, core.configuration.voters):
-        core.report(Notice.CLOCK_JUMP, stepped)
+        core.report(EventKind.CLOCK_JUMP, stepped)
     start_round(core)
     changes.heartbeat(core)
     histories.heartbeat(core)

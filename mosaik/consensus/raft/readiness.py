@@ -29,7 +29,7 @@ def fix_target(core: Core) -> None:
 
 def is_committed_voter(core: Core) -> bool:
     """Whether the newest configuration that is known to be committed lists this replica as a voter."""
-    for index, configuration in reversed(core.marks.configs):
+    for index, configuration in reversed(core.summary.configs):
         if index <= core.commit:
             return core.established and core.me in configuration.voters
     return False

@@ -8,7 +8,7 @@ of functions over a `Core`. They reach the world through two doors only:
 
 * ``core.send`` queues a message;
 * ``core.mark_dirty`` / ``core.log`` change what is durable, and the end of the step turns all such
-  changes into one `Write`.
+  changes into one `Persist`.
 
 **No message leaves before the hard state it rests on is durable** (see `outbox`). Entries need no such
 wait: a leader may replicate what its own disk still writes (thesis §10.2.1), because it counts itself
@@ -30,18 +30,18 @@ from mosaik.consensus.effects import (
     Done,
     Effects,
     Event,
+    EventKind,
     Fetch,
-    Notice,
     Outgoing,
+    Persist,
     ReadReady,
     Refused,
-    Write,
 )
-from mosaik.consensus.inputs import Gate, Recovered, Submit
-from mosaik.consensus.messages import AnyBody, ClientClass, Envelope, Phase, Status, Target
+from mosaik.consensus.inputs import BootstrapGate, RecoveredState, Submit
+from mosaik.consensus.messages import AnyBody, CommandStatus, Envelope, Phase, Status, Target
 from mosaik.consensus.parameters import Parameters
 from mosaik.consensus.state.log import Log
-from mosaik.consensus.state.log_summary import Landmarks
+from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.consensus.state.log_time import LogClock
 from mosaik.consensus.state.outbox import Context, Outbox
 from mosaik.consensus.state.peers import Loss, Neighbour
@@ -77,7 +77,7 @@ class Core:
     """One replica's state. Use `mosaik.consensus.Consensus`, which steps it."""
 
     def __init__(
-        self, parameters: Parameters, recovered: Recovered, rng: random.Random, now: float
+        self, parameters: Parameters, recovered: RecoveredState, rng: random.Random, now: float
     ) -> None:
         self.parameters = parameters
         self.rng = rng
@@ -89,24 +89,24 @@ class Core:
         hard = recovered.hard_state
         if not hard.store:
             raise InternalError("a replica cannot start from a log that has no store id")
-        if recovered.tail.index > recovered.last_pruned.index and not recovered.newest:
+        if recovered.last_id.index > recovered.last_pruned.index and not recovered.recent_entries:
             raise InternalError("the newest entry is missing, whose time the next may not precede")
         # Durable: every change goes with mark_dirty().
         self.me = Replica(recovered.peer, hard.store, hard.incarnation)
         self.term = hard.term
         self.voted_for = hard.voted_for
         self.cluster_id = hard.cluster_id
-        self.attempt = hard.attempt
-        end = recovered.tail.index
-        self.marks = Landmarks.recover(hard, recovered.configurations, end)
+        self.attempt = hard.bootstrap_proposal
+        end = recovered.last_id.index
+        self.summary = LogSummary.recover(hard, recovered.configurations, end)
         self.abandoned = dict(hard.abandoned)
         self.quarantine = hard.quarantine
         self.acked_positions = dict(hard.acked_positions)
         self.log = Log(
             recovered.last_pruned,
-            recovered.tail,
+            recovered.last_id,
             recovered.term_starts,
-            recovered.newest,
+            recovered.recent_entries,
             keep_entries=parameters.tail_entries,
             keep_bytes=parameters.tail_bytes,
         )
@@ -124,7 +124,7 @@ class Core:
         self._follow_afresh(now)
         self._lead_afresh(now)
         self._ask_afresh()
-        self._belong_afresh(now, heard_append=recovered.tail.index > 0)
+        self._belong_afresh(now, heard_append=recovered.last_id.index > 0)
         self.outbox = Outbox()
         self._dirty = self._floors_dirty = self._status_due = False
         self._floors_due = now
@@ -193,7 +193,7 @@ class Core:
 
     def _belong_afresh(self, now: float, *, heard_append: bool) -> None:
         self.quiet_until = now + self.parameters.own_bootstrap_delay
-        self.gate = Gate()
+        self.gate = BootstrapGate()
         #: The ``bootstrap_expect`` of each peer that was met without a log. It outlasts the bond.
         self.expectations: dict[bytes, int] = {}
         self.eligible_since: float | None = None
@@ -225,7 +225,7 @@ class Core:
     @property
     def configuration(self) -> Configuration:
         """The newest configuration in the log, committed or not (thesis §4.1)."""
-        return self.marks.configuration
+        return self.summary.configuration
 
     @property
     def settings(self) -> GroupSettings:
@@ -236,7 +236,7 @@ class Core:
     @property
     def config_index(self) -> int:
         """Where it stands."""
-        return self.marks.config_index
+        return self.summary.config_index
 
     @property
     def is_leader(self) -> bool:
@@ -250,17 +250,17 @@ class Core:
     @property
     def bootstrapped(self) -> bool:
         """The log holds ``BOOTSTRAPPED``; in force from the moment it is appended."""
-        return self.marks.bootstrapped > 0
+        return self.summary.bootstrapped > 0
 
     @property
     def established(self) -> bool:
         """``BOOTSTRAPPED`` is committed: from here on the history takes commands, reads and changes."""
-        return 0 < self.marks.bootstrapped <= self.commit
+        return 0 < self.summary.bootstrapped <= self.commit
 
     @property
     def fenced(self) -> bool:
         """The log holds ``ABANDON``; nothing but no-ops may follow."""
-        return self.marks.abandon > 0
+        return self.summary.abandon > 0
 
     @property
     def able(self) -> bool:
@@ -272,11 +272,11 @@ class Core:
         return self.me in self.configuration.voters
 
     @property
-    def client_class(self) -> ClientClass:
-        first = self.marks.first_command
+    def client_class(self) -> CommandStatus:
+        first = self.summary.first_command
         if not first:
-            return ClientClass.NONE
-        return ClientClass.SOME if first <= self.commit else ClientClass.PENDING
+            return CommandStatus.NONE
+        return CommandStatus.COMMITTED if first <= self.commit else CommandStatus.UNCOMMITTED
 
     def bonded(self, replica: Replica) -> bool:
         return replica.peer in self.neighbours
@@ -320,9 +320,9 @@ class Core:
         self.effects.fetch.append(Fetch(index, index, self.parameters.message_bytes))
 
     def answer(self, answer: Answer) -> None:
-        self.effects.answers.append(answer)
+        self.effects.results.append(answer)
 
-    def report(self, notice: Notice, detail: str = "") -> None:
+    def report(self, notice: EventKind, detail: str = "") -> None:
         self.effects.events.append(Event(notice, detail))
 
     # -- what is durable ----------------------------------------------------------------------------
@@ -381,13 +381,13 @@ class Core:
         """Tells people, once, that no majority can be reached."""
         if not self.quorum_lost:
             self.quorum_lost = True
-            self.report(Notice.QUORUM_LOST, detail)
+            self.report(EventKind.QUORUM_LOST, detail)
 
     def regain_quorum(self) -> None:
         """Tells them that there is a leader again."""
         if self.quorum_lost:
             self.quorum_lost = False
-            self.report(Notice.QUORUM_RESTORED)
+            self.report(EventKind.QUORUM_RESTORED)
 
     def reset_election_timer(self) -> None:
         """Waits a full, freshly drawn timeout from now on."""
@@ -418,7 +418,7 @@ class Core:
         self.log.append(entries)
         stable = self.log.stable
         for entry in entries:
-            if entry.kind is not EntryKind.NOOP and self.marks.note(entry, stable):
+            if entry.kind is not EntryKind.NOOP and self.summary.note(entry, stable):
                 self.mark_dirty()
                 if entry.kind is EntryKind.CONFIG:
                     self._reconfigured()
@@ -429,17 +429,17 @@ class Core:
     def commit_to(self, index: int) -> None:
         """Everything up to ``index`` is known to be committed."""
         before, self.commit = self.commit, index
-        if before < self.marks.bootstrapped <= index:
+        if before < self.summary.bootstrapped <= index:
             # Others may be told only now: what is not committed may still be given up.
             self.announce()
-            if self.is_leader and self.log.term_at(self.marks.bootstrapped) == self.term:
-                self.report(Notice.BOOTSTRAPPED, self.cluster_id.hex())
+            if self.is_leader and self.log.term_at(self.summary.bootstrapped) == self.term:
+                self.report(EventKind.BOOTSTRAPPED, self.cluster_id.hex())
 
     def _reconfigured(self) -> None:
         members = {member.replica for member in self.configuration.members}
         self.acked_positions = {r: seen for r, seen in self.acked_positions.items() if r in members}
         self.departed &= members
-        self.report(Notice.CONFIGURATION, str(self.configuration))
+        self.report(EventKind.CONFIGURATION, str(self.configuration))
 
     def truncate(self, at: int, before: LogId) -> None:
         """Removes uncommitted entries from ``at`` on, and whatever they implied."""
@@ -447,7 +447,7 @@ class Core:
             raise InternalError(f"truncating at {at} would undo the commit of {self.commit}")
         self.log.truncate(at, before)
         self.matched = min(self.matched, at - 1)
-        self.marks.truncate(at)
+        self.summary.truncate(at)
         self.mark_dirty()
         if self.suspect and self.log.handed == at - 1:
             # The damaged entries followed one that a leader does not have: they were not committed. Where the
@@ -457,12 +457,12 @@ class Core:
     def trust(self, why: str) -> None:
         """The damaged tail is not missed any more."""
         self.forget_tail()
-        self.report(Notice.SUSPECT_TAIL, f"{why}; this replica counts again")
+        self.report(EventKind.SUSPECT_TAIL, f"{why}; this replica counts again")
 
     def forget_tail(self) -> None:
         """Nothing is left of the damaged tail, neither in memory nor, with the next write, in the store."""
         self.suspect = 0
-        self.marks.forget_damaged()
+        self.summary.forget_damaged()
         self.mark_dirty()
         self.log.discard_damaged()  # or the store would miss it again at its next opening
 
@@ -500,17 +500,17 @@ class Core:
         batch: WriteBatch[Any] = WriteBatch(
             hard_state=hard_state, reset_to=reset_to, truncate_from=truncate_from, entries=entries
         )
-        self.effects.write = Write(self.outbox.begin(), batch)
+        self.effects.write = Persist(self.outbox.begin(), batch)
 
     def _hard_state(self, written: int) -> HardState:
-        named = self.marks.durable(written)
+        named = self.summary.durable(written)
         return HardState(
             term=self.term,
             voted_for=self.voted_for,
             store=self.me.store,
             incarnation=self.me.incarnation,
             cluster_id=self.cluster_id,
-            attempt=self.attempt,
+            bootstrap_proposal=self.attempt,
             configs=named.configs,
             bootstrapped=named.bootstrapped,
             first_command=named.first_command,
@@ -541,7 +541,7 @@ def status_of(core: Core, *, asks: int = 0, echo: int = 0) -> Status:
         term=core.term,
         last=last,
         bootstrapped=core.established,
-        has_client=core.client_class is ClientClass.SOME,
+        has_commands=core.client_class is CommandStatus.COMMITTED,
         leader=core.leader,
         observer=core.parameters.observer,
         volatile=core.parameters.volatile,
@@ -549,10 +549,10 @@ def status_of(core: Core, *, asks: int = 0, echo: int = 0) -> Status:
         member=core.configuration.find(core.me) is not None,
         abandoned=tuple(core.abandoned.items()),
         lost=core.lost,
-        asks=asks,
+        nonce=asks,
         echo=echo,
         quarantined=core.quarantine,
-        damaged=core.log.last_index + 1 if core.suspect else 0,
+        first_corrupt=core.log.last_index + 1 if core.suspect else 0,
         bootstrap_expect=core.parameters.bootstrap_expect,
         departed=tuple(sorted(core.departed)),
     )
@@ -560,9 +560,9 @@ def status_of(core: Core, *, asks: int = 0, echo: int = 0) -> Status:
 
 def _phase(core: Core) -> Phase:
     if core.pristine:
-        return Phase.PRISTINE
+        return Phase.UNINITIALIZED
     # One that cannot be read any more was a founding: a newcomer that took it for an attempt would found
     # another history.
-    if core.attempt is not None and not core.bootstrapped and not core.marks.damaged.bootstrapped:
-        return Phase.ATTEMPT
+    if core.attempt is not None and not core.bootstrapped and not core.summary.damaged.bootstrapped:
+        return Phase.BOOTSTRAPPING
     return Phase.MEMBER

@@ -15,7 +15,7 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.membership import Configuration, configuration_codec
 
-__all__ = ["Landmarks"]
+__all__ = ["LogSummary"]
 
 
 class _Named(NamedTuple):
@@ -27,7 +27,7 @@ class _Named(NamedTuple):
     abandon: int = 0
 
 
-class Landmarks:
+class LogSummary:
     """Where they stand; 0 means nowhere.
 
     Attributes:
@@ -50,7 +50,7 @@ class Landmarks:
     @classmethod
     def recover(
         cls, hard: HardState, configurations: Sequence[tuple[int, Configuration]], end: int
-    ) -> Landmarks:
+    ) -> LogSummary:
         """As a store of which ``end`` is the last good entry remembers them.
 
         What stands in a damaged tail is not in force until a leader supplies it again.

@@ -3,7 +3,7 @@
 Theory of operation
 -------------------
 The consensus core sees bonded peers only. Before each step of a replica without a log, the guard sums up
-what else the node knows in a `Gate`:
+what else the node knows in a `BootstrapGate`:
 
 * *Isolated*: the node was given bootstrap addresses of other nodes, none has answered, and
   ``bootstrap_expect`` was not set. The node does not bootstrap alone.
@@ -27,7 +27,7 @@ import logging
 import time
 from typing import Final
 
-from mosaik.consensus import Gate, View, Waiting
+from mosaik.consensus import BootstrapGate, BootstrapProgress, View
 from mosaik.discovery import BootstrapStatus
 from mosaik.errors import GroupMismatch, InvalidTicket
 from mosaik.groups.bonds.mesh import Mesh
@@ -58,7 +58,7 @@ class BootstrapGuard:
         #: When the node was first connected to its network; the catalog says nothing before that.
         self._reached: float | None = None
         self._mismatch: GroupMismatch | None = None
-        self._gate = Gate()
+        self._gate = BootstrapGate()
         self._claimants: list[PeerId] = []
         self._had_no_log = False
         self._logged: set[str] = set()
@@ -78,7 +78,7 @@ class BootstrapGuard:
                 self._config,
             )
 
-    def gate(self) -> Gate:
+    def gate(self) -> BootstrapGate:
         """The gate for the next step of a replica without a log."""
         now, status = self._loop.time(), self._node.bootstrap_status()
         unreached = bool(status.addresses) and not status.reached
@@ -88,7 +88,7 @@ class BootstrapGuard:
         self._mismatch = self._mismatch or self._mesh.comparisons.mismatch()
         self._claimants = self._claims(status, early=early)
         dialling = early and unreached and status.dialling
-        self._gate = Gate(
+        self._gate = BootstrapGate(
             closed=dialling or bool(self._claimants) or self._mismatch is not None,
             isolated=unreached and self._config.consensus.bootstrap_expect is None,
         )
@@ -114,10 +114,10 @@ class BootstrapGuard:
             GroupMismatch: the replica has no log and no group to join, and a peer's group differs.
         """
         news = self._mesh.comparisons.take_news()
-        if view.waiting is not None:
+        if view.bootstrap_progress is not None:
             self._mismatch = self._mismatch or next(iter(news), None)
             self._had_no_log = True
-            self._without_log(view.waiting)
+            self._without_log(view.bootstrap_progress)
             return
         self._mismatch = None
         if self._had_no_log:
@@ -130,14 +130,14 @@ class BootstrapGuard:
             self._settings = settings
             self._compare_settings(settings)
 
-    def _without_log(self, waiting: Waiting) -> None:
+    def _without_log(self, waiting: BootstrapProgress) -> None:
         consensus = self._config.consensus
         waited = self._loop.time() - self._began
         if waited < consensus.bootstrap_delay + consensus.heartbeat_interval:
             return
         if self._mismatch is not None and not waiting.may_join and not self._claimants:
             raise self._mismatch
-        if self._gate.isolated and waiting.met == 1:
+        if self._gate.isolated and waiting.candidates == 1:
             addresses = ", ".join(self._node.bootstrap_status().addresses)
             self._warn_once(
                 "isolated",
@@ -187,7 +187,7 @@ def _listed(peers: list[PeerId]) -> str:
     return ", ".join(peer.short for peer in peers[:5])
 
 
-def _too_few(waiting: Waiting, waited: float, own: int) -> str:
+def _too_few(waiting: BootstrapProgress, waited: float, own: int) -> str:
     whose = "bootstrap_expect" if waiting.expected == own else "a peer's bootstrap_expect"
     hint = (
         "a peer may have a log whose other voters are down; see that peer's messages"
@@ -199,6 +199,6 @@ def _too_few(waiting: Waiting, waited: float, own: int) -> str:
             "in-memory nodes do not count while a durable one is present; start more durable nodes"
         )
     return (
-        f"not bootstrapped after {waited:.0f} s: {waiting.met} of the {waiting.expected} nodes that {whose} "
+        f"not bootstrapped after {waited:.0f} s: {waiting.candidates} of the {waiting.expected} nodes that {whose} "
         f"asks for have met; {hint}"
     )

@@ -27,24 +27,24 @@ from typing import Any, Final
 from mosaik.consensus import (
     Accepted,
     Bonded,
-    Busy,
+    BootstrapGate,
     Consensus,
     Done,
     Effects,
     Event,
+    EventKind,
     Fetch,
     Fetched,
-    Gate,
     Input,
+    InTransit,
     Leave,
-    Notice,
     Persisted,
-    Read,
     ReadReady,
+    ReadRequest,
     Received,
     Refused,
     Submit,
-    Transfer,
+    TransferLeadership,
     Unbonded,
     View,
 )
@@ -124,7 +124,7 @@ class Replica:
         self._name = str(config)
         self._bonds = bonds
         self._publisher = Publisher(self._name, state)
-        self.loans: Final = Loans(bonds, lambda: self.view is not None and self.view.last > 0)
+        self.loans: Final = Loans(bonds, lambda: self.view is not None and self.view.last_index > 0)
         self._broken = broken
         self._fatal = fatal
         self._left = left
@@ -150,7 +150,7 @@ class Replica:
         self._history = b""
         self.guard: BootstrapGuard | None = None
         """Decides whether the replica may bootstrap while it has no log."""
-        self._gate = Gate()
+        self._gate = BootstrapGate()
         self.view: View | None = None
         """What consensus showed after the last step; None while there is none."""
 
@@ -158,13 +158,13 @@ class Replica:
 
     def attach(self, core: Consensus, disk: Disk) -> None:
         """Runs this core over this log from now on."""
-        if self._history and (self._history != core.view.cluster_id or not core.view.last):
+        if self._history and (self._history != core.view.cluster_id or not core.view.last_index):
             # Entries of another history have the same indices, and may have the same terms: none is told from
             # another. And one without entries may be given up, whatever its leader has accepted of ours.
             self.pipeline.lose_all("the store was opened again without the history it was given in")
             self.reads.refuse_all("the store was opened again without its history")
         self._core = core
-        self._gate = Gate()
+        self._gate = BootstrapGate()
         self._log = Attachment(
             self._name,
             disk,
@@ -260,11 +260,11 @@ class Replica:
             self.wake()
         elif isinstance(message, Listening | Arriving):
             self.pipeline.busy(bond.remote)
-            self._push(Busy(bond.remote, sends=isinstance(message, Arriving)))
+            self._push(InTransit(bond.remote, inbound=isinstance(message, Arriving)))
         elif isinstance(message, Lack | Lent):
             self.loans.received(bond, message)
 
-    def ask(self, request: Callable[[int], Transfer | Leave]) -> Pending[Done | Refused]:
+    def ask(self, request: Callable[[int], TransferLeadership | Leave]) -> Pending[Done | Refused]:
         """Asks the core for something that takes its time."""
         pending: Pending[Done | Refused] = Pending(loop=self._loop)
 
@@ -336,7 +336,7 @@ class Replica:
         if apply_at > now:
             self._arm(apply_at)
         elif self.view is not None:
-            self.applier.advance(self.view.applicable, began)
+            self.applier.advance(self.view.applicable_index, began)
         read_at = self.reads.due(leadership)
         if read_at <= now:
             self.wake()
@@ -374,7 +374,7 @@ class Replica:
         """Turns calls and forwarded commands into inputs."""
         no_room = self._log.no_room if self._log is not None else ""
         if self._ingress.waiting:
-            accepts = self.view is not None and self.view.leading and not no_room
+            accepts = self.view is not None and self.view.is_leader and not no_room
             for bond, forward in self._ingress.admit(leadership if accepts else None):
                 self._submit_for(bond, forward)
             if self._ingress.waiting:
@@ -387,7 +387,7 @@ class Replica:
             else:
                 token = self._token(self._read_answered)
                 self.reads.gather(token, now, leadership)
-                self._inbox.append(Read(token))
+                self._inbox.append(ReadRequest(token))
 
     def _submit_for(self, bond: Bond, forward: Forward) -> None:
         def answered(answer: Answer) -> None:
@@ -442,14 +442,14 @@ class Replica:
     # -- carrying out -------------------------------------------------------------------------------
 
     def _carry_out(self, core: Consensus, opened: Attachment, effects: Effects) -> None:
-        if effects.restart:
+        if effects.reset_machine:
             self._restarted(effects.events)
         for event in effects.events:
             self._publisher.heard(event)
-            if event.notice is Notice.LEFT:
+            if event.kind is EventKind.LEFT:
                 self._left()
         # Before anything is sent or written: `Pipeline.departed` relies on that.
-        for answer in effects.answers:
+        for answer in effects.results:
             answered = self._answers.pop(answer.token, None)
             if answered is not None:
                 answered(answer)
@@ -474,7 +474,7 @@ class Replica:
     def _restarted(self, events: Sequence[Event]) -> None:
         """This replica's life in a history is over; it is empty again."""
         self.reads.refuse_all("the history ended")  # the next one counts its entries anew
-        if any(event.notice is Notice.CLUSTER_LOST for event in events):
+        if any(event.kind is EventKind.CLUSTER_LOST for event in events):
             self.pipeline.raise_all(lambda: ClusterLost("this node's history ended in flight"))
         else:
             # It was given up or dissolved, which happens only to one that never held a command
@@ -510,8 +510,8 @@ class Replica:
         self.wake()
         if self.view is not None:
             self._publisher.show(self.view, writable=False)
-            if self.view.leading:
-                self._push(Transfer(self._token(lambda answer: None)))
+            if self.view.is_leader:
+                self._push(TransferLeadership(self._token(lambda answer: None)))
 
     def _fetch(self, opened: Attachment, fetch: Fetch) -> None:
         def found(entries: list[Entry[Any]]) -> None:

@@ -29,7 +29,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from mosaik.consensus import LAST_VOTER, Consensus, Done, Leave, Refused, Transfer
+from mosaik.consensus import LAST_VOTER, Consensus, Done, Leave, Refused, TransferLeadership
 from mosaik.errors import (
     ApplyError,
     ConfigError,
@@ -452,11 +452,13 @@ class RunningGroup:
         if self._volatile:
             # What a store in memory knew is gone with it, so its vote is given back.
             # An only voter decides alone, at once or when the disk that is to take over has started again.
-            await self._try(Leave, alone=view.leading and not others)
-        elif view.leading and others:
-            await self._try(Transfer, alone=False)
+            await self._try(Leave, alone=view.is_leader and not others)
+        elif view.is_leader and others:
+            await self._try(TransferLeadership, alone=False)
 
-    async def _try(self, request: Callable[[int], Leave | Transfer], *, alone: bool) -> None:
+    async def _try(
+        self, request: Callable[[int], Leave | TransferLeadership], *, alone: bool
+    ) -> None:
         """Asks for something that closing goes on without: in time, or when nobody is left to grant it.
 
         Args:
@@ -523,7 +525,7 @@ class RunningGroup:
 
     async def transfer(self, peer: bytes | None) -> None:
         """Hands leadership over."""
-        await self._ask(lambda token: Transfer(token, peer), "transfer_leadership")
+        await self._ask(lambda token: TransferLeadership(token, peer), "transfer_leadership")
 
     async def caught_up(self) -> None:
         """Waits until this replica has applied all that was committed before this was called."""
@@ -540,7 +542,7 @@ class RunningGroup:
 
     async def _ask(
         self,
-        request: Callable[[int], Leave | Transfer],
+        request: Callable[[int], Leave | TransferLeadership],
         what: str,
         *,
         after: Callable[[], Awaitable[None]] | None = None,

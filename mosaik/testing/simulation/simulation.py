@@ -27,7 +27,7 @@ from zlib import crc32
 
 import msgspec
 
-from mosaik.consensus import Consensus, Effects, Gate, Input, Notice, View
+from mosaik.consensus import BootstrapGate, Consensus, Effects, EventKind, Input, View
 from mosaik.consensus.parameters import Parameters
 from mosaik.discovery import DiscoveryConfig
 from mosaik.groups import ConsensusConfig, GroupKey
@@ -84,7 +84,7 @@ class _ObservedCore(Consensus):
         node = self._node
         if node.simulation.apart:
             # This phase is about groups that bootstrap separately, which the gate would mostly prevent.
-            inputs = [item for item in inputs if not isinstance(item, Gate)]
+            inputs = [item for item in inputs if not isinstance(item, BootstrapGate)]
         effects = super().step(inputs, now, wall_ms)
         if node.core is self:
             self._shown = node.simulation.stepped(node, effects, self._shown)
@@ -329,12 +329,12 @@ class Simulation:
         with self.judging():
             view = monitor.after_step(self.ledger, node, effects, before)
         self.note(
-            f"{node.name} {view.role} t{view.term} i{view.last} c{view.commit} {len(effects.send)}"
+            f"{node.name} {view.role} t{view.term} i{view.last_index} c{view.commit_index} {len(effects.send)}"
         )
         self.ledger.counts["fetches"] += len(effects.fetch)
         for event in effects.events:
-            self.note(f"{node.name} reports {event.notice}: {event.detail}")
-            if event.notice is Notice.QUARANTINED:
+            self.note(f"{node.name} reports {event.kind}: {event.detail}")
+            if event.kind is EventKind.QUARANTINED:
                 with self.judging():
                     self.ledger.require(
                         node.replica in self.ledger.rolled_back,

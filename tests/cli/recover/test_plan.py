@@ -96,7 +96,7 @@ def unheard(tmp_path: Path) -> tuple[str, str, list[bytes]]:
         run.execute(command)
     leader, left, learner = run.nodes.values()
     assert leader.core is not None
-    committed = leader.store.range(left.store.last + 1, leader.core.view.commit)
+    committed = leader.store.range(left.store.last + 1, leader.core.view.commit_index)
     urls = [url_of(tmp_path, number) for number in (2, 3)]
     for url, node in zip(urls, (left, learner), strict=True):
         batch: WriteBatch[Any] = WriteBatch(

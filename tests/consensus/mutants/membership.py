@@ -15,11 +15,11 @@ from mosaik.consensus.membership import durability
 from mosaik.consensus.membership import incarnation as incarnations
 from mosaik.consensus.membership import merge as histories
 from mosaik.consensus.messages import (
-    ClientClass,
+    BootstrapReply,
+    BootstrapRequest,
+    BootstrapVerdict,
     ClusterInfo,
-    Propose,
-    ProposeReply,
-    ProposeVerdict,
+    CommandStatus,
 )
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind
@@ -56,19 +56,19 @@ def acceptance_is_not_persisted(patch: pytest.MonkeyPatch) -> None:
 
 
 def _accepts_again(patch: pytest.MonkeyPatch) -> None:
-    def on_propose(core: Core, sender: Replica, message: Propose) -> None:
-        attempt = message.attempt
+    def on_propose(core: Core, sender: Replica, message: BootstrapRequest) -> None:
+        attempt = message.proposal
         undecided = core.attempt is not None and core.log.last_index == 1
-        named = core.me in attempt.founders.voters
+        named = core.me in attempt.initial_config.voters
         if undecided and named and core.cluster_id != attempt.cluster_id:
             genesis.accept(core, attempt)
-            core.send(sender, ProposeReply(attempt.cluster_id, ProposeVerdict.ACCEPTED))
+            core.send(sender, BootstrapReply(attempt.cluster_id, BootstrapVerdict.ACCEPTED))
         else:
             before(core, sender, message)
 
     before = genesis.on_propose
     patch.setattr(genesis, "on_propose", on_propose)
-    patch.setitem(step._HANDLERS, Propose, on_propose)
+    patch.setitem(step._HANDLERS, BootstrapRequest, on_propose)
 
 
 @mutant(Property.ONE_CLUSTER, scenario=OVERLAP)
@@ -146,7 +146,7 @@ def founds_with_a_majority(patch: pytest.MonkeyPatch) -> None:
     def decide(core: Core) -> None:
         attempt = core.attempt
         if attempt is not None:
-            voters = attempt.founders.voters
+            voters = attempt.initial_config.voters
             if len(core.accepts & set(voters)) > len(voters) // 2:
                 core.accepts |= set(voters)
         before(core)
@@ -157,15 +157,17 @@ def founds_with_a_majority(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(Property.DURABLE_ACCEPT, scenario=GENESIS)
 def giving_up_is_answered_but_not_recorded(patch: pytest.MonkeyPatch) -> None:
-    def on_propose(core: Core, sender: Replica, message: Propose) -> None:
-        if message.giving_up and core.pristine:
-            core.send(sender, ProposeReply(message.attempt.cluster_id, ProposeVerdict.DEAD))
+    def on_propose(core: Core, sender: Replica, message: BootstrapRequest) -> None:
+        if message.cancel and core.pristine:
+            core.send(
+                sender, BootstrapReply(message.proposal.cluster_id, BootstrapVerdict.REJECTED)
+            )
         else:
             before(core, sender, message)
 
     before = genesis.on_propose
     patch.setattr(genesis, "on_propose", on_propose)
-    patch.setitem(step._HANDLERS, Propose, on_propose)
+    patch.setitem(step._HANDLERS, BootstrapRequest, on_propose)
 
 
 @mutant(Property.SAFE_INCARNATION_END, scenario=GENESIS)
@@ -242,9 +244,9 @@ def a_command_is_appended_after_dissolve(patch: pytest.MonkeyPatch) -> None:
 @mutant(Property.ABANDONED_IS_EMPTY, scenario=MEETING_UNDER_LOAD)
 def dissolve_over_an_uncommitted_command(patch: pytest.MonkeyPatch) -> None:
     def must_yield(core: Core, info: ClusterInfo) -> bool:
-        if core.fenced or core.client_class is ClientClass.SOME:
+        if core.fenced or core.client_class is CommandStatus.COMMITTED:
             return False
-        return info.client is ClientClass.SOME or info.cluster_id < core.cluster_id
+        return info.commands is CommandStatus.COMMITTED or info.cluster_id < core.cluster_id
 
     patch.setattr(histories, "must_yield", must_yield)
 
@@ -252,7 +254,7 @@ def dissolve_over_an_uncommitted_command(patch: pytest.MonkeyPatch) -> None:
 @mutant(Property.NO_ABANDON_CYCLE, scenario=MEETING)
 def dissolve_in_any_direction(patch: pytest.MonkeyPatch) -> None:
     def must_yield(core: Core, info: ClusterInfo) -> bool:
-        return not core.fenced and core.client_class is ClientClass.NONE
+        return not core.fenced and core.client_class is CommandStatus.NONE
 
     patch.setattr(histories, "must_yield", must_yield)
 

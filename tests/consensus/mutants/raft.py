@@ -14,8 +14,8 @@ from mosaik.consensus.effects import Outgoing
 from mosaik.consensus.inputs import Submit
 from mosaik.consensus.membership import reconfigure as changes
 from mosaik.consensus.messages import (
-    AppendReply,
-    VoteRequest,
+    AppendEntriesReply,
+    RequestVote,
 )
 from mosaik.consensus.raft import election
 from mosaik.consensus.raft import follower as following
@@ -63,7 +63,7 @@ def a_vote_is_spoken_before_it_is_synced(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(Property.ONE_VOTE, Property.STORE_CONTRACT, scenario=SPLIT)
 def a_voter_votes_twice_in_a_term(patch: pytest.MonkeyPatch) -> None:
-    def may_grant(core: Core, candidate: Replica, request: VoteRequest) -> bool:
+    def may_grant(core: Core, candidate: Replica, request: RequestVote) -> bool:
         return not request.last.is_behind(core.log.last_cursor)
 
     patch.setattr(election, "may_grant", may_grant)
@@ -71,8 +71,8 @@ def a_voter_votes_twice_in_a_term(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(Property.LEADER_COMPLETENESS)
 def a_candidate_that_is_behind_gets_votes(patch: pytest.MonkeyPatch) -> None:
-    def may_grant(core: Core, candidate: Replica, request: VoteRequest) -> bool:
-        return request.pre or core.voted_for in (None, candidate)
+    def may_grant(core: Core, candidate: Replica, request: RequestVote) -> bool:
+        return request.pre_vote or core.voted_for in (None, candidate)
 
     patch.setattr(election, "may_grant", may_grant)
 
@@ -131,7 +131,7 @@ def the_hard_state_names_entries_that_are_not_written_yet(patch: pytest.MonkeyPa
 @mutant(Property.DURABLE_ACK)
 def entries_are_acknowledged_before_they_are_synced(patch: pytest.MonkeyPatch) -> None:
     def say(core: Core, leader: Replica, round_: int) -> None:
-        core.send(leader, AppendReply(core.term, True, core.matched, round_))
+        core.send(leader, AppendEntriesReply(core.term, True, core.matched, round_))
 
     patch.setattr(following, "_say", say)
 
@@ -189,7 +189,7 @@ def a_learner_is_counted(patch: pytest.MonkeyPatch) -> None:
 @mutant(Property.COMMIT_QUORUM, scenario=GROWTH)
 def the_old_configuration_decides(patch: pytest.MonkeyPatch) -> None:
     def older(core: Core) -> Sequence[Replica]:
-        return core.marks.configs[-2:][0][1].voters
+        return core.summary.configs[-2:][0][1].voters
 
     _commits_by(patch, older)
 
@@ -250,7 +250,7 @@ def a_command_is_reported_at_the_index_of_another(patch: pytest.MonkeyPatch) -> 
 def a_command_is_answered_twice(patch: pytest.MonkeyPatch) -> None:
     def submit(core: Core, item: Submit) -> None:
         before(core, item)
-        core.effects.answers += core.effects.answers[-1:]
+        core.effects.results += core.effects.results[-1:]
 
     before = step._submit
     patch.setattr(step, "_submit", submit)

@@ -28,7 +28,7 @@ __all__ = ["ignores_the_term_of_the_commit"]
 
 def ignores_the_term_of_the_commit(patch: pytest.MonkeyPatch) -> None:
     def may_change(core: Core) -> bool:
-        return core.is_leader and core.established and core.marks.config_index <= core.commit
+        return core.is_leader and core.established and core.summary.config_index <= core.commit
 
     patch.setattr(changes, "may_change", may_change)
 

@@ -71,9 +71,9 @@ class Group(Transcript):
         super().observe(node, inputs, before, effects)
         assert node.core is not None
         view = node.core.view
-        if view.leading and self.configurations[-1:] != [view.configuration]:
+        if view.is_leader and self.configurations[-1:] != [view.configuration]:
             self.configurations.append(view.configuration)
-        self._answers += [(node, answer) for answer in effects.answers]
+        self._answers += [(node, answer) for answer in effects.results]
         self._sent += effects.send
 
     # -- what there is --------------------------------------------------------------------------------
@@ -84,7 +84,7 @@ class Group(Transcript):
     @property
     def _leader(self) -> SimNode | None:
         """Whoever leads, in the highest term."""
-        leading = [(view.term, node) for node, view in self._running() if view.leading]
+        leading = [(view.term, node) for node, view in self._running() if view.is_leader]
         return max(leading, key=lambda pair: pair[0])[1] if leading else None
 
     @property

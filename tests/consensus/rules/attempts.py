@@ -9,7 +9,7 @@ import msgspec
 
 from mosaik.consensus import step
 from mosaik.consensus.membership import bootstrap as genesis
-from mosaik.consensus.messages import Phase, Propose, ProposeReply, ProposeVerdict
+from mosaik.consensus.messages import BootstrapReply, BootstrapRequest, BootstrapVerdict, Phase
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.membership import (
@@ -180,11 +180,11 @@ def nobody_accepts_what_is_not_well_formed() -> None:
     for flaw in (of_another_group, by_too_many):
         transcript, draft = two_pristine()
         core = core_of(transcript, 1)
-        assert not tell(transcript, 2, 1, Propose(flaw(draft).attempt(core)))
+        assert not tell(transcript, 2, 1, BootstrapRequest(flaw(draft).attempt(core)))
         assert core.pristine
         attempt = draft.attempt(core)
-        answers = tell(transcript, 2, 1, Propose(attempt))
-        assert ProposeReply(attempt.cluster_id, ProposeVerdict.ACCEPTED) in answers
+        answers = tell(transcript, 2, 1, BootstrapRequest(attempt))
+        assert BootstrapReply(attempt.cluster_id, BootstrapVerdict.ACCEPTED) in answers
         assert core.cluster_id == attempt.cluster_id
 
 
@@ -199,8 +199,8 @@ def replica_is_busy_for_too_few_initial_voters() -> None:
     transcript, draft = two_pristine()
     core = core_of(transcript, 1)
     attempt = by_too_few(draft).attempt(core)
-    answers = tell(transcript, 2, 1, Propose(attempt))
-    assert ProposeReply(attempt.cluster_id, ProposeVerdict.BUSY) in answers
+    answers = tell(transcript, 2, 1, BootstrapRequest(attempt))
+    assert BootstrapReply(attempt.cluster_id, BootstrapVerdict.BUSY) in answers
     assert core.pristine
 
 
@@ -209,7 +209,7 @@ def replica_is_busy_for_too_few_initial_voters() -> None:
     "accept it",
     bug(
         "it says who it is now",
-        (step._receive, "if isinstance(body, messages.Propose):", "if False:"),
+        (step._receive, "if isinstance(body, messages.BootstrapRequest):", "if False:"),
     ),
     bug(
         "it accepts",
@@ -224,13 +224,13 @@ def an_earlier_life_is_over() -> None:
     transcript, draft = two_pristine()
     core = core_of(transcript, 1)
     attempt = draft.attempt(core)
-    given_up = Propose(attempt, giving_up=True)
+    given_up = BootstrapRequest(attempt, cancel=True)
     # The simulator's rule has to know the attempt: n2 has accepted it.
     transcript.ledger.cluster(attempt.cluster_id).attempt = attempt
     tell(transcript, 2, 1, given_up)
     assert core.me.incarnation == 1
-    answers = tell(transcript, 2, 1, Propose(attempt), incarnation=0)
-    assert ProposeReply(attempt.cluster_id, ProposeVerdict.DEAD) in answers
+    answers = tell(transcript, 2, 1, BootstrapRequest(attempt), incarnation=0)
+    assert BootstrapReply(attempt.cluster_id, BootstrapVerdict.REJECTED) in answers
     assert core.pristine
 
 
@@ -243,7 +243,7 @@ def a_later_life_was_rolled_back() -> None:
     core = core_of(transcript, 1)
     mine, theirs = draft.members
     later = Member(replace_life(mine.replica, 3), Role.VOTER)
-    tell(transcript, 2, 1, Propose(replace(draft, members=(later, theirs)).attempt(core)))
+    tell(transcript, 2, 1, BootstrapRequest(replace(draft, members=(later, theirs)).attempt(core)))
     assert core.quarantine
     assert core.pristine
 
@@ -266,9 +266,9 @@ def one_attempt_in_a_life() -> None:
     second = replace(draft, proposer=draft.members[0].replica).attempt(core)
     for attempt in (first, second):
         transcript.ledger.cluster(attempt.cluster_id).attempt = attempt
-    tell(transcript, 2, 1, Propose(first))
-    answers = tell(transcript, 2, 1, Propose(second))
-    assert ProposeReply(second.cluster_id, ProposeVerdict.DEAD) in answers
+    tell(transcript, 2, 1, BootstrapRequest(first))
+    answers = tell(transcript, 2, 1, BootstrapRequest(second))
+    assert BootstrapReply(second.cluster_id, BootstrapVerdict.REJECTED) in answers
     assert core.cluster_id == first.cluster_id
 
 
@@ -292,8 +292,8 @@ def an_observer_does_not_accept() -> None:
     core = core_of(transcript, 1)
     founders = tuple(Member(core_of(transcript, n).me, Role.VOTER) for n in (1, 2))
     attempt = Draft(founders, founders[1].replica).attempt(core)
-    answers = tell(transcript, 2, 1, Propose(attempt))
-    assert ProposeReply(attempt.cluster_id, ProposeVerdict.BUSY) in answers
+    answers = tell(transcript, 2, 1, BootstrapRequest(attempt))
+    assert BootstrapReply(attempt.cluster_id, BootstrapVerdict.BUSY) in answers
     assert core.pristine
 
 
@@ -344,7 +344,7 @@ def nobody_founds_beside_a_history() -> None:
     for seen in (
         status(has_client=True),
         status(phase=Phase.MEMBER, bootstrapped=False),
-        status(phase=Phase.ATTEMPT, bootstrapped=False),
+        status(phase=Phase.BOOTSTRAPPING, bootstrapped=False),
     ):
         transcript = Transcript()
         do(transcript, "node 1 2 expect=1", "bond all", "drop all")

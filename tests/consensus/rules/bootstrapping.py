@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from mosaik.consensus import Gate
+from mosaik.consensus import BootstrapGate
 from mosaik.consensus.faults import volatile as lost
 from mosaik.consensus.membership import bootstrap as genesis
 from mosaik.consensus.membership import reconfigure as changes
@@ -51,10 +51,10 @@ def max_voters_makes_room_for_expected_voters() -> None:
 def closed_gate_stops_bootstrap() -> None:
     transcript = Transcript()
     do(transcript, "node 1 2 expect=2")
-    ask(transcript, 1, Gate(closed=True))
+    ask(transcript, 1, BootstrapGate(closed=True))
     do(transcript, "bond all", "run 2")
     assert core_of(transcript, 1).pristine
-    ask(transcript, 1, Gate())
+    ask(transcript, 1, BootstrapGate())
     do(transcript, "run 1")
     assert core_of(transcript, 1).established
 
@@ -67,9 +67,9 @@ def closed_gate_stops_bootstrap() -> None:
 def isolated_replica_does_not_bootstrap_alone() -> None:
     transcript = Transcript()
     do(transcript, "node 1")
-    ask(transcript, 1, Gate(isolated=True))
+    ask(transcript, 1, BootstrapGate(isolated=True))
     do(transcript, "run 5")
-    ask(transcript, 1, Gate())
+    ask(transcript, 1, BootstrapGate())
     do(transcript, "run 0.4")
     assert core_of(transcript, 1).pristine
     do(transcript, "run 0.2")
@@ -149,6 +149,6 @@ def leader_records_settings_in_older_log() -> None:
     transcript = group(1)
     core = core_of(transcript, 1)
     older = type(core.configuration)(core.configuration.members)
-    core.marks.configs[-1] = (core.config_index, older)
+    core.summary.configs[-1] = (core.config_index, older)
     do(transcript, "node 2", "bond all", "run 1")
     assert core_of(transcript, 2).configuration.settings == GroupSettings(5, False)

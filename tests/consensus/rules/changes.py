@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from mosaik.consensus.membership import reconfigure as changes
-from mosaik.consensus.messages import ClientClass, ClusterInfo, JoinRequest
+from mosaik.consensus.messages import ClusterInfo, CommandStatus, JoinRequest
 from mosaik.consensus.raft import leader as replication
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Role
@@ -78,7 +78,7 @@ def no_change_behind_the_fence() -> None:
     transcript = group(1, 2, 3, 4)
     core = core_of(transcript, 1)
     do(transcript, "node 9", "bond 1 9", "drop all")
-    info = ClusterInfo(LOWEST, 1, bootstrapped=True, confirmed=True, client=ClientClass.NONE)
+    info = ClusterInfo(LOWEST, 1, bootstrapped=True, confirmed=True, commands=CommandStatus.NONE)
     tell(transcript, 9, 1, info)
     assert core.fenced
     do(transcript, "deliver persist=1 1>2 persist=2", "remove 1 4")
@@ -101,7 +101,7 @@ def nobody_joins_behind_the_fence() -> None:
     transcript = group(1, 2, 3)
     core = core_of(transcript, 1)
     do(transcript, "node 9", "bond 1 9", "drop all")
-    info = ClusterInfo(LOWEST, 1, bootstrapped=True, confirmed=True, client=ClientClass.NONE)
+    info = ClusterInfo(LOWEST, 1, bootstrapped=True, confirmed=True, commands=CommandStatus.NONE)
     tell(transcript, 9, 1, info)
     wish = JoinRequest(core_of(transcript, 9).member(Role.LEARNER))
     tell(transcript, 9, 1, wish, cluster_id=core.cluster_id)
@@ -140,7 +140,7 @@ def promotions_wait_as_well() -> None:
     transcript = group(1, 2)
     do(transcript, "node 3", "bond all", "run 1", "node 9", "bond 1 9", "drop all")
     core = core_of(transcript, 1)
-    info = ClusterInfo(LOWEST, 1, bootstrapped=True, confirmed=True, client=ClientClass.NONE)
+    info = ClusterInfo(LOWEST, 1, bootstrapped=True, confirmed=True, commands=CommandStatus.NONE)
     tell(transcript, 9, 1, info)
     assert core.fenced
     core.progress[core_of(transcript, 3).me].caught_up = changes.CAUGHT_UP_HEARTBEATS

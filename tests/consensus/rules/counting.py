@@ -6,12 +6,12 @@ from mosaik.consensus import step
 from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.messages import (
     AppendEntries,
-    AppendReply,
-    Propose,
-    ProposeReply,
-    ProposeVerdict,
-    VoteReply,
-    VoteRequest,
+    AppendEntriesReply,
+    BootstrapReply,
+    BootstrapRequest,
+    BootstrapVerdict,
+    RequestVote,
+    RequestVoteReply,
 )
 from mosaik.consensus.raft import leader as replication
 from mosaik.consensus.state.outbox import Outbox
@@ -53,7 +53,7 @@ _COUNTED = bug(
     (
         step._receive,
         "if isinstance(body, RAFT) and floors.doubtful(core, sender) and not leaves:",
-        "if isinstance(body, messages.VoteRequest) and floors.doubtful(core, sender):",
+        "if isinstance(body, messages.RequestVote) and floors.doubtful(core, sender):",
     ),
 )
 
@@ -67,7 +67,7 @@ def a_doubtful_acknowledgement_commits_nothing() -> None:
     core = core_of(transcript, 1)
     before = core.commit
     do(transcript, "submit 1 b", "deliver persist=1")
-    tell(transcript, 2, 1, AppendReply(core.term, True, core.log.last_index, core.round))
+    tell(transcript, 2, 1, AppendEntriesReply(core.term, True, core.log.last_index, core.round))
     assert core.commit == before
     do(transcript, "repair", "run 0.6")
     assert core.commit == core.log.last_index
@@ -82,9 +82,9 @@ def a_doubtful_answer_confirms_no_read() -> None:
     core = core_of(transcript, 1)
     do(transcript, "read 1")
     assert core.reads_confirming
-    tell(transcript, 2, 1, AppendReply(core.term, True, 2, core.round))
+    tell(transcript, 2, 1, AppendEntriesReply(core.term, True, 2, core.round))
     assert core.reads_confirming
-    tell(transcript, 3, 1, AppendReply(core.term, True, 2, core.round))
+    tell(transcript, 3, 1, AppendEntriesReply(core.term, True, 2, core.round))
     assert not core.reads_confirming
 
 
@@ -100,7 +100,7 @@ def a_doubtful_answer_is_no_quorum() -> None:
     do(transcript, "tick 0.4", "drop all")
     core.now = transcript.now
     assert replication.quorum_heard(core)
-    tell(transcript, 2, 1, AppendReply(core.term, True, 2, core.round))
+    tell(transcript, 2, 1, AppendEntriesReply(core.term, True, 2, core.round))
     assert core.progress[second].heard == heard
     do(transcript, *["tick 0.2", "drop all"] * 5)
     assert not core.is_leader
@@ -113,15 +113,15 @@ def a_doubtful_answer_is_no_quorum() -> None:
         (
             step._receive,
             "if isinstance(body, RAFT) and floors.doubtful(core, sender) and not leaves:",
-            "if isinstance(body, messages.AppendReply) and floors.doubtful(core, sender):",
+            "if isinstance(body, messages.AppendEntriesReply) and floors.doubtful(core, sender):",
         ),
     ),
 )
 def a_doubtful_candidate_is_not_heard() -> None:
     transcript = doubtful_follower()
     core = core_of(transcript, 1)
-    asked = VoteRequest(core.term + 1, core.log.last_cursor, forced=True)
-    assert not [a for a in tell(transcript, 2, 1, asked) if isinstance(a, VoteReply)]
+    asked = RequestVote(core.term + 1, core.log.last_cursor, forced=True)
+    assert not [a for a in tell(transcript, 2, 1, asked) if isinstance(a, RequestVoteReply)]
     assert core.term == 1
 
 
@@ -137,7 +137,7 @@ def an_answer_of_a_later_term_deposes() -> None:
     core = core_of(transcript, 1)
     do(transcript, "submit 1 a", "deliver persist=1")
     before = core.commit
-    tell(transcript, 2, 1, AppendReply(core.term + 1, True, core.log.last_index, core.round))
+    tell(transcript, 2, 1, AppendEntriesReply(core.term + 1, True, core.log.last_index, core.round))
     assert (core.is_leader, core.term, core.commit) == (False, 2, before)
 
 
@@ -157,9 +157,9 @@ def an_uncounted_acknowledgement_commits_nothing() -> None:
     core = core_of(transcript, 1)
     do(transcript, "submit 1 a", "deliver persist=1 1>2 persist=2", "drop 2>1")
     before, last = core.commit, core.log.last_index
-    tell(transcript, 2, 1, AppendReply(core.term, True, last, core.round, counted=False))
+    tell(transcript, 2, 1, AppendEntriesReply(core.term, True, last, core.round, counted=False))
     assert core.commit == before
-    tell(transcript, 2, 1, AppendReply(core.term, True, last, core.round))
+    tell(transcript, 2, 1, AppendEntriesReply(core.term, True, last, core.round))
     assert core.commit == last
 
 
@@ -231,9 +231,9 @@ def a_vote_is_written_first() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "cut 1/2,3", "tick 1", "drop all")
     core = core_of(transcript, 2)
-    asked = VoteRequest(core.term + 1, core.log.last_cursor)
+    asked = RequestVote(core.term + 1, core.log.last_cursor)
     assert not tell(transcript, 3, 2, asked, persist=False)
-    assert said(do(transcript, "deliver persist=2 2>3"), "n2 > n3: VoteReply t2 granted")
+    assert said(do(transcript, "deliver persist=2 2>3"), "n2 > n3: RequestVoteReply t2 granted")
 
 
 @rule("a new term is on disk before anything is acknowledged in it (§3.4)", _UNWRITTEN)
@@ -243,16 +243,16 @@ def a_term_is_written_first() -> None:
     assert core_of(transcript, 3).is_leader
     do(transcript, "deliver 3>2")
     assert core_of(transcript, 2).term == 2
-    assert not said(do(transcript, "deliver 2>3"), "n2 > n3: AppendReply")
-    assert said(do(transcript, "deliver persist=2 2>3"), "n2 > n3: AppendReply t2")
+    assert not said(do(transcript, "deliver 2>3"), "n2 > n3: AppendEntriesReply")
+    assert said(do(transcript, "deliver persist=2 2>3"), "n2 > n3: AppendEntriesReply t2")
 
 
 @rule("an accepted attempt is on disk before that is said", _UNWRITTEN)
 def an_acceptance_is_written_first() -> None:
     transcript, draft = two_pristine()
     attempt = draft.attempt(core_of(transcript, 1))
-    accepted = ProposeReply(attempt.cluster_id, ProposeVerdict.ACCEPTED)
-    assert accepted not in tell(transcript, 2, 1, Propose(attempt), persist=False)
+    accepted = BootstrapReply(attempt.cluster_id, BootstrapVerdict.ACCEPTED)
+    assert accepted not in tell(transcript, 2, 1, BootstrapRequest(attempt), persist=False)
     transcript._persist(transcript._one("1"))
     assert accepted in [outgoing.envelope.body for _, outgoing in transcript._under_way]
 
@@ -262,7 +262,7 @@ def the_end_of_a_life_is_written_first() -> None:
     # The simulator's rule would have to know the attempt, which nobody has proposed.
     transcript, draft = two_pristine(frozenset({Property.DURABLE_ACCEPT}))
     attempt = draft.attempt(core_of(transcript, 1))
-    dead = ProposeReply(attempt.cluster_id, ProposeVerdict.DEAD)
-    assert dead not in tell(transcript, 2, 1, Propose(attempt, giving_up=True), persist=False)
+    dead = BootstrapReply(attempt.cluster_id, BootstrapVerdict.REJECTED)
+    assert dead not in tell(transcript, 2, 1, BootstrapRequest(attempt, cancel=True), persist=False)
     transcript._persist(transcript._one("1"))
     assert dead in [outgoing.envelope.body for _, outgoing in transcript._under_way]

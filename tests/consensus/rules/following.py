@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mosaik.consensus.messages import AppendEntries, AppendReply
+from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
 from mosaik.consensus.raft import follower as following
 from mosaik.primitives.hard_state import LogId
 from tests.consensus.rules.registry import bug, rule
@@ -16,9 +16,11 @@ def heartbeat(term: int, previous: LogId, commit: int) -> AppendEntries:
     return AppendEntries(term, previous, b"", commit, round=99)
 
 
-def reply(transcript: Transcript, leader: int, follower: int, sent: AppendEntries) -> AppendReply:
+def reply(
+    transcript: Transcript, leader: int, follower: int, sent: AppendEntries
+) -> AppendEntriesReply:
     answers = tell(transcript, leader, follower, sent)
-    (answer,) = [body for body in answers if isinstance(body, AppendReply)]
+    (answer,) = [body for body in answers if isinstance(body, AppendEntriesReply)]
     return answer
 
 
@@ -113,7 +115,7 @@ def only_what_agrees_is_acknowledged() -> None:
     assert before is not None
     joint = LogId(before.term, before.index, before.checksum)
     answer = reply(transcript, 2, 3, heartbeat(2, joint, 2))
-    assert (answer.success, answer.match) == (True, 2)
+    assert (answer.success, answer.match_index) == (True, 2)
 
 
 @rule(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from mosaik.consensus.membership import bootstrap as genesis
 from mosaik.consensus.membership import merge as histories
-from mosaik.consensus.messages import ProposeReply, ProposeVerdict
+from mosaik.consensus.messages import BootstrapReply, BootstrapVerdict
 from mosaik.consensus.state.core import Standing
 from mosaik.primitives.entry import EntryKind
 from tests.consensus.rules.registry import bug, rule
@@ -23,7 +23,7 @@ def attempt_without_the_third(ignored: frozenset[Property] = frozenset()) -> Tra
     core = core_of(transcript, 1)
     assert core.is_leader
     assert core.attempt is not None
-    assert len(core.attempt.founders.voters) == 3
+    assert len(core.attempt.initial_config.voters) == 3
     return transcript
 
 
@@ -81,7 +81,7 @@ def a_founded_history_does_not_die() -> None:
     # That somebody says so is a bug somewhere, and is reported as one.
     transcript = group(1, 2, 3, ignored=frozenset({Property.NO_BUG_REPORTED}))
     core = core_of(transcript, 2)
-    tell(transcript, 3, 2, ProposeReply(core.cluster_id, ProposeVerdict.DEAD))
+    tell(transcript, 3, 2, BootstrapReply(core.cluster_id, BootstrapVerdict.REJECTED))
     assert (core.me.incarnation, core.bootstrapped) == (0, True)
 
 
@@ -91,15 +91,15 @@ def a_founded_history_does_not_die() -> None:
         "it is",
         (
             genesis.on_propose_reply,
-            "elif reply.verdict is ProposeVerdict.ABANDONED and not core.bootstrapped:",
-            "elif reply.verdict is ProposeVerdict.ABANDONED:",
+            "elif reply.verdict is BootstrapVerdict.ABANDONED and not core.bootstrapped:",
+            "elif reply.verdict is BootstrapVerdict.ABANDONED:",
         ),
     ),
 )
 def a_founded_history_is_not_dissolved_by_an_answer() -> None:
     transcript = group(1, 2, 3)
     core = core_of(transcript, 2)
-    tell(transcript, 3, 2, ProposeReply(core.cluster_id, ProposeVerdict.ABANDONED))
+    tell(transcript, 3, 2, BootstrapReply(core.cluster_id, BootstrapVerdict.ABANDONED))
     assert (core.me.incarnation, core.bootstrapped) == (0, True)
 
 
@@ -119,7 +119,7 @@ def a_stranger_accepts_nothing() -> None:
     transcript = attempt_without_the_third()
     core = core_of(transcript, 1)
     do(transcript, "node 9", "bond 1 9", "drop all")
-    tell(transcript, 9, 1, ProposeReply(core.cluster_id, ProposeVerdict.ACCEPTED))
+    tell(transcript, 9, 1, BootstrapReply(core.cluster_id, BootstrapVerdict.ACCEPTED))
     assert core_of(transcript, 9).me not in core.accepts
     assert kinds(core) == [EntryKind.CONFIG]
 
@@ -128,13 +128,13 @@ def a_stranger_accepts_nothing() -> None:
     "only `ACCEPTED` is an acceptance",
     bug(
         "any answer is one",
-        (genesis.on_propose_reply, "if reply.verdict is ProposeVerdict.ACCEPTED:", "if True:"),
+        (genesis.on_propose_reply, "if reply.verdict is BootstrapVerdict.ACCEPTED:", "if True:"),
     ),
 )
 def to_be_busy_is_not_to_accept() -> None:
     transcript = attempt_without_the_third()
     core = core_of(transcript, 1)
-    tell(transcript, 3, 1, ProposeReply(core.cluster_id, ProposeVerdict.BUSY))
+    tell(transcript, 3, 1, BootstrapReply(core.cluster_id, BootstrapVerdict.BUSY))
     assert core_of(transcript, 3).me not in core.accepts
     assert kinds(core) == [EntryKind.CONFIG]
 
@@ -143,7 +143,7 @@ def to_be_busy_is_not_to_accept() -> None:
     "an attempt that a founder declares dead is left at once; another founder's attempt is not meant",
     bug(
         "nobody listens",
-        (genesis.on_propose_reply, "elif reply.verdict is ProposeVerdict.DEAD:", "elif False:"),
+        (genesis.on_propose_reply, "elif reply.verdict is BootstrapVerdict.DEAD:", "elif False:"),
     ),
     bug(
         "every attempt is meant",
@@ -154,12 +154,12 @@ def an_attempt_is_left_when_it_is_dead() -> None:
     # No founder has said so on its disk, as the simulator's rule would have it.
     transcript = attempt_without_the_third(frozenset({Property.SAFE_INCARNATION_END}))
     core = core_of(transcript, 1)
-    tell(transcript, 3, 1, ProposeReply(bytes(32), ProposeVerdict.DEAD))
-    tell(transcript, 3, 1, ProposeReply(bytes(32), ProposeVerdict.ABANDONED))
-    tell(transcript, 3, 1, ProposeReply(bytes(32), ProposeVerdict.ACCEPTED))
+    tell(transcript, 3, 1, BootstrapReply(bytes(32), BootstrapVerdict.REJECTED))
+    tell(transcript, 3, 1, BootstrapReply(bytes(32), BootstrapVerdict.ABANDONED))
+    tell(transcript, 3, 1, BootstrapReply(bytes(32), BootstrapVerdict.ACCEPTED))
     assert core.me.incarnation == 0
     assert kinds(core) == [EntryKind.CONFIG]
-    tell(transcript, 3, 1, ProposeReply(core.cluster_id, ProposeVerdict.DEAD))
+    tell(transcript, 3, 1, BootstrapReply(core.cluster_id, BootstrapVerdict.REJECTED))
     assert (core.me.incarnation, core.cluster_id) == (1, b"")
 
 
@@ -181,7 +181,7 @@ def an_acceptance_is_a_vote_in_the_first_term() -> None:
     assert not core.is_leader
     do(transcript, "stand 1", "deliver 1>2 persist=2 2>1 persist=1")
     assert (core.standing, core.term) == (Standing.CANDIDATE, 2)
-    tell(transcript, 2, 1, ProposeReply(core.cluster_id, ProposeVerdict.ACCEPTED))
+    tell(transcript, 2, 1, BootstrapReply(core.cluster_id, BootstrapVerdict.ACCEPTED))
     assert core.standing is Standing.CANDIDATE
 
 

@@ -90,7 +90,7 @@ def none_of_several_with_commands() -> None:
     members = ((LOW, status(has_client=True)), (HIGH, status(has_client=True)), (HIGHEST, status()))
     transcript, lines = hears(*members)
     assert core_of(transcript, 1).pristine
-    assert "n1 reports: divergent history" in lines
+    assert "n1 reports: divergent cluster" in lines
 
 
 @rule(
@@ -101,7 +101,7 @@ def none_of_several_with_commands() -> None:
 )
 def what_cannot_be_joined() -> None:
     assert joins((LOW, status())) == LOW
-    assert not joins((LOW, status(phase=Phase.ATTEMPT, bootstrapped=False)))
+    assert not joins((LOW, status(phase=Phase.BOOTSTRAPPING, bootstrapped=False)))
     assert not joins((LOW, status(member=False)))
     assert not joins((LOW, status(lost=True)))
 

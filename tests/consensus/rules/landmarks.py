@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from mosaik.consensus.messages import ClientClass, ClusterInfo
-from mosaik.consensus.state.log_summary import Landmarks
+from mosaik.consensus.messages import ClusterInfo, CommandStatus
+from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.membership import Configuration
 from tests.consensus.rules.registry import bug, rule
@@ -19,7 +19,7 @@ EMPTY = Configuration()
     bug(
         "a history stays founded",
         (
-            Landmarks.truncate,
+            LogSummary.truncate,
             "self.bootstrapped = self.bootstrapped if self.bootstrapped < at else 0",
             "pass",
         ),
@@ -27,35 +27,35 @@ EMPTY = Configuration()
     bug(
         "a command still keeps a history from being dissolved",
         (
-            Landmarks.truncate,
+            LogSummary.truncate,
             "self.first_command = self.first_command if self.first_command < at else 0",
             "pass",
         ),
     ),
     bug(
         "a history stays fenced",
-        (Landmarks.truncate, "self.abandon = self.abandon if self.abandon < at else 0", "pass"),
+        (LogSummary.truncate, "self.abandon = self.abandon if self.abandon < at else 0", "pass"),
     ),
     bug(
         "a configuration stays in force",
-        (Landmarks.truncate, "self.configs.pop()", "break"),
+        (LogSummary.truncate, "self.configs.pop()", "break"),
     ),
     bug(
         "what comes before goes as well",
-        (Landmarks.truncate, "self.bootstrapped if self.bootstrapped < at else 0", "0"),
+        (LogSummary.truncate, "self.bootstrapped if self.bootstrapped < at else 0", "0"),
     ),
     bug(
         "the fence goes, wherever it stands",
-        (Landmarks.truncate, "self.abandon if self.abandon < at else 0", "0"),
+        (LogSummary.truncate, "self.abandon if self.abandon < at else 0", "0"),
     ),
     bug(
         "the first command goes, wherever it stands",
-        (Landmarks.truncate, "self.first_command if self.first_command < at else 0", "0"),
+        (LogSummary.truncate, "self.first_command if self.first_command < at else 0", "0"),
     ),
 )
 def truncation_takes_back() -> None:
     for at in range(2, 8):
-        marks = Landmarks()
+        marks = LogSummary()
         marks.configs = [(1, EMPTY), (3, EMPTY)]
         marks.bootstrapped, marks.first_command, marks.abandon = 2, 4, 5
         marks.truncate(at)
@@ -70,7 +70,7 @@ def truncation_takes_back() -> None:
     bug(
         "the founding is",
         (
-            Landmarks.recover,
+            LogSummary.recover,
             "hard.bootstrapped if hard.bootstrapped <= end else 0",
             "hard.bootstrapped",
         ),
@@ -78,20 +78,20 @@ def truncation_takes_back() -> None:
     bug(
         "the first command is",
         (
-            Landmarks.recover,
+            LogSummary.recover,
             "hard.first_command if hard.first_command <= end else 0",
             "hard.first_command",
         ),
     ),
     bug(
         "the fence is",
-        (Landmarks.recover, "hard.abandon if hard.abandon <= end else 0", "hard.abandon"),
+        (LogSummary.recover, "hard.abandon if hard.abandon <= end else 0", "hard.abandon"),
     ),
 )
 def damage_takes_back() -> None:
     hard = HardState(bootstrapped=2, first_command=4, abandon=5)
     for end in range(1, 7):
-        marks = Landmarks.recover(hard, [(1, EMPTY)], end)
+        marks = LogSummary.recover(hard, [(1, EMPTY)], end)
         assert marks.bootstrapped == (2 if end >= 2 else 0)
         assert marks.first_command == (4 if end >= 4 else 0)
         assert marks.abandon == (5 if end >= 5 else 0)
@@ -101,14 +101,14 @@ def damage_takes_back() -> None:
     "a fence that another leader's entries replace is none: the history goes on",
     bug(
         "it stays",
-        (Landmarks.truncate, "self.abandon = self.abandon if self.abandon < at else 0", "pass"),
+        (LogSummary.truncate, "self.abandon = self.abandon if self.abandon < at else 0", "pass"),
     ),
 )
 def a_fence_may_be_taken_back() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "cut 1/2,3", "node 9", "bond 1 9", "drop all")
     core = core_of(transcript, 1)
-    info = ClusterInfo(bytes(32), 1, bootstrapped=True, confirmed=True, client=ClientClass.NONE)
+    info = ClusterInfo(bytes(32), 1, bootstrapped=True, confirmed=True, commands=CommandStatus.NONE)
     tell(transcript, 9, 1, info)
     assert core.fenced
     do(transcript, "run 4", "unbond 1 9", "repair", "run 2")

@@ -12,8 +12,8 @@ from mosaik.consensus.messages import (
     AppendEntries,
     JoinRequest,
     LeaveRequest,
+    RequestVote,
     RolledBack,
-    VoteRequest,
 )
 from mosaik.consensus.raft import election
 from mosaik.consensus.raft import leader as replication
@@ -207,7 +207,7 @@ def who_left_stays_away() -> None:
     transcript.network.cut.clear()
     do(transcript, "tick 3")
     asked = [o.envelope.body for _, o in transcript._under_way if o.envelope.sender == core.me]
-    assert not [body for body in asked if isinstance(body, JoinRequest | VoteRequest)]
+    assert not [body for body in asked if isinstance(body, JoinRequest | RequestVote)]
 
 
 @rule(

@@ -6,7 +6,7 @@ import msgspec
 
 from mosaik.consensus import step
 from mosaik.consensus.membership import merge as histories
-from mosaik.consensus.messages import ClientClass, ClusterInfo
+from mosaik.consensus.messages import ClusterInfo, CommandStatus
 from mosaik.primitives.entry import EntryKind
 from tests.consensus.rules.founding import attempt_without_the_third
 from tests.consensus.rules.registry import bug, rule
@@ -19,7 +19,7 @@ __all__: list[str] = []
 LOWEST, HIGHEST = bytes(32), b"\xff" * 32
 
 #: What is believed, and makes a history without commands give way.
-BELIEVED = ClusterInfo(LOWEST, 1, bootstrapped=True, confirmed=True, client=ClientClass.NONE)
+BELIEVED = ClusterInfo(LOWEST, 1, bootstrapped=True, confirmed=True, commands=CommandStatus.NONE)
 
 
 def with_a_stranger(transcript: Transcript) -> Transcript:
@@ -90,7 +90,7 @@ def divergence_is_not_rumoured() -> None:
         "bond 3 9",
         "drop all",
     )
-    theirs = msgspec.structs.replace(BELIEVED, client=ClientClass.SOME)
+    theirs = msgspec.structs.replace(BELIEVED, commands=CommandStatus.COMMITTED)
     core = core_of(transcript, 3)
     for doubtful in (
         msgspec.structs.replace(theirs, confirmed=False),
@@ -112,7 +112,7 @@ def divergence_is_not_rumoured() -> None:
 def no_divergence_without_commands() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "crash 1", "crash 2", "run 3", "node 9", "bond 3 9", "drop all")
-    tell(transcript, 9, 3, msgspec.structs.replace(BELIEVED, client=ClientClass.SOME))
+    tell(transcript, 9, 3, msgspec.structs.replace(BELIEVED, commands=CommandStatus.COMMITTED))
     assert not core_of(transcript, 3).divergent
 
 
@@ -199,19 +199,19 @@ def founded_means_committed() -> None:
 )
 def the_higher_id_gives_way() -> None:
     transcript = with_a_stranger(group(1, 2, 3))
-    for client in (ClientClass.NONE, ClientClass.PENDING):
-        higher = msgspec.structs.replace(BELIEVED, cluster_id=HIGHEST, client=client)
+    for client in (CommandStatus.NONE, CommandStatus.UNCOMMITTED):
+        higher = msgspec.structs.replace(BELIEVED, cluster_id=HIGHEST, commands=client)
         assert not yields(transcript, higher)
     assert yields(transcript, BELIEVED)
 
 
 @rule(
     "a history without commands gives way to one that committed some, whatever their ids",
-    bug("only to a lower id", (histories.must_yield, "info.client is ClientClass.SOME or ", "")),
+    bug("only to a lower id", (histories.must_yield, "info.client is CommandStatus.SOME or ", "")),
 )
 def commands_are_given_way_to() -> None:
     transcript = with_a_stranger(group(1, 2, 3))
-    theirs = msgspec.structs.replace(BELIEVED, cluster_id=HIGHEST, client=ClientClass.SOME)
+    theirs = msgspec.structs.replace(BELIEVED, cluster_id=HIGHEST, commands=CommandStatus.COMMITTED)
     assert yields(transcript, theirs)
 
 
@@ -221,17 +221,17 @@ def commands_are_given_way_to() -> None:
         "only committed commands stop it",
         (
             histories.must_yield,
-            "core.client_class is not ClientClass.NONE",
-            "core.client_class is ClientClass.SOME",
+            "core.client_class is not CommandStatus.NONE",
+            "core.client_class is CommandStatus.SOME",
         ),
     ),
 )
 def no_dissolution_over_a_pending_command() -> None:
     transcript = with_a_stranger(group(1, 2, 3))
     do(transcript, "submit 1 a")
-    assert core_of(transcript, 1).client_class is ClientClass.PENDING
-    for client in ClientClass:
-        assert not yields(transcript, msgspec.structs.replace(BELIEVED, client=client))
+    assert core_of(transcript, 1).client_class is CommandStatus.UNCOMMITTED
+    for client in CommandStatus:
+        assert not yields(transcript, msgspec.structs.replace(BELIEVED, commands=client))
 
 
 @rule(
@@ -240,12 +240,12 @@ def no_dissolution_over_a_pending_command() -> None:
         "one of them gives way",
         (
             histories.must_yield,
-            "core.fenced or core.client_class is not ClientClass.NONE",
+            "core.fenced or core.client_class is not CommandStatus.NONE",
             "core.fenced",
         ),
         (
             histories.on_cluster_info,
-            "core.client_class is ClientClass.SOME and info.client is ClientClass.SOME",
+            "core.client_class is CommandStatus.SOME and info.client is CommandStatus.SOME",
             "False",
         ),
     ),
@@ -253,7 +253,7 @@ def no_dissolution_over_a_pending_command() -> None:
         "they do not say so",
         (
             histories.on_cluster_info,
-            "core.client_class is ClientClass.SOME and info.client is ClientClass.SOME",
+            "core.client_class is CommandStatus.SOME and info.client is CommandStatus.SOME",
             "False",
         ),
     ),
@@ -262,9 +262,9 @@ def committed_commands_stay() -> None:
     transcript = with_a_stranger(group(1, 2, 3))
     do(transcript, "submit 1 a", "deliver 1>2 1>3", "deliver", "drop all")
     core = core_of(transcript, 1)
-    assert core.client_class is ClientClass.SOME
-    for client in ClientClass:
-        assert not yields(transcript, msgspec.structs.replace(BELIEVED, client=client))
+    assert core.client_class is CommandStatus.COMMITTED
+    for client in CommandStatus:
+        assert not yields(transcript, msgspec.structs.replace(BELIEVED, commands=client))
     assert core.divergent == {LOWEST}
 
 
@@ -300,7 +300,7 @@ def no_command_behind_an_old_fence() -> None:
     do(transcript, *["deliver 2>3 persist=3 3>2 persist=2"] * 2)
     core = core_of(transcript, 2)
     assert core.is_leader
-    assert core.marks.abandon > core.commit
+    assert core.summary.abandon > core.commit
     lines = do(transcript, "submit 2 a")
     assert said(lines, "n2 answers: refused: the history is being dissolved"), lines
 

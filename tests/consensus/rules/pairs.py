@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from mosaik.consensus.faults import volatile as lost
-from mosaik.consensus.messages import ClientClass
+from mosaik.consensus.messages import CommandStatus
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import answer, core_of, do, group, said
 from tests.consensus.transcript import Transcript
@@ -23,9 +23,9 @@ __all__: list[str] = []
 def who_led_a_pair_misses_nothing() -> None:
     transcript = group(1, 2, more="volatile")
     do(transcript, "submit 1 a", "run 1", "crash 2", "run 3", "start 2", "bond all")
-    assert not said(do(transcript, "run 10", "submit 1 b", "run 1"), "n1 reports: history lost")
+    assert not said(do(transcript, "run 10", "submit 1 b", "run 1"), "n1 reports: cluster lost")
     first, second = core_of(transcript, 1), core_of(transcript, 2)
-    assert first.client_class is ClientClass.SOME
+    assert first.client_class is CommandStatus.COMMITTED
     assert first.commit == first.log.last_index == second.commit
     assert len(first.configuration.voters) == 2
     for numbers, gone in (((1, 2), (1,)), ((1, 2, 3), (2, 3))):
@@ -33,7 +33,7 @@ def who_led_a_pair_misses_nothing() -> None:
         left = next(number for number in numbers if number not in gone)
         do(transcript, "submit 1 a", "run 1", *[f"crash {number}" for number in gone], "run 3")
         lines = do(transcript, *[f"start {number}" for number in gone], "bond all", "run 10")
-        assert said(lines, f"n{left} reports: history lost")
+        assert said(lines, f"n{left} reports: cluster lost")
 
     transcript = pair_that_meets_another_group()
     lines = do(transcript, "run 60")
@@ -57,7 +57,7 @@ def a_learner_judges_after_the_voters() -> None:
     do(transcript, "submit 1 a", "run 1", "node 3 observer", "bond all", "run 0.3")
     lines = do(transcript, "crash 2", "run 2", "start 2", "bond all", "run 20")
     assert core_of(transcript, 1).is_leader
-    assert not said(lines, "n3 reports: history lost")
+    assert not said(lines, "n3 reports: cluster lost")
 
 
 def pair_that_meets_another_group() -> Transcript:
@@ -101,7 +101,7 @@ def a_term_without_a_commit_replaces_nobody() -> None:
     while not core_of(transcript, 2).is_leader:
         do(transcript, "deliver persist=1 persist=2 1>2 2>1", "tick 0.001")
     do(transcript, "drop all", "crash 1", "run 3", "start 1", "bond all")
-    assert said(do(transcript, "run 30"), "n2 reports: history lost")
+    assert said(do(transcript, "run 30"), "n2 reports: cluster lost")
 
 
 @rule(
@@ -144,7 +144,7 @@ def one_of_two_histories_goes_on() -> None:
     do(transcript, "node 3 volatile", "bond 2 3", "run 8")
     other = 2 if core_of(transcript, 2).is_leader else 3
     lines = do(transcript, f"submit {other} b", "run 1", "repair", "bond all", "run 20")
-    assert said(lines, "n1 reports: history lost")
+    assert said(lines, "n1 reports: cluster lost")
     assert "accepted" not in "".join(do(transcript, "submit 1 c"))
     assert "accepted" in "".join(do(transcript, f"submit {other} d"))
 
@@ -198,5 +198,5 @@ def an_empty_history_gives_way() -> None:
     do(transcript, "submit 1 a", "run 1", "cut 1/2", "crash 2", "run 3", "start 2")
     do(transcript, "node 3 volatile", "bond 2 3", "run 8", "repair", "bond all", "run 30")
     first, second = core_of(transcript, 1), core_of(transcript, 2)
-    assert first.client_class is ClientClass.SOME
+    assert first.client_class is CommandStatus.COMMITTED
     assert first.cluster_id == second.cluster_id

@@ -55,8 +55,8 @@ def each_read_has_its_round() -> None:
         "it names the round",
         (
             following.on_append_entries,
-            "AppendReply(core.term, False, 0, 0, ",
-            "AppendReply(core.term, False, 0, message.round, ",
+            "AppendEntriesReply(core.term, False, 0, 0, ",
+            "AppendEntriesReply(core.term, False, 0, message.round, ",
         ),
     ),
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import Busy, step
+from mosaik.consensus import InTransit, step
 from mosaik.consensus.messages import AppendEntries
 from mosaik.consensus.raft import follower as following
 from mosaik.consensus.raft import leader as replication
@@ -27,8 +27,8 @@ def slowly(transcript: Transcript, seconds: int) -> Core:
     """n1 says something to n2 that takes so long; the two know that some of it has arrived."""
     first, second = core_of(transcript, 1), core_of(transcript, 2)
     for _ in range(2 * seconds):
-        ask(transcript, 1, Busy(second.me.peer, sends=False))
-        ask(transcript, 2, Busy(first.me.peer, sends=True))
+        ask(transcript, 1, InTransit(second.me.peer, inbound=False))
+        ask(transcript, 2, InTransit(first.me.peer, inbound=True))
         do(transcript, "tick 0.5")
     return first
 
@@ -66,7 +66,7 @@ def puts_off_an_election(peer: int, *, sends: bool) -> bool:
     transcript = group(1, 2, 3)
     second = core_of(transcript, 2)
     before = second.election_due
-    ask(transcript, 2, Busy(core_of(transcript, peer).me.peer, sends=sends))
+    ask(transcript, 2, InTransit(core_of(transcript, peer).me.peer, inbound=sends))
     return second.election_due != before
 
 
@@ -98,7 +98,7 @@ def many_refusals_are_one() -> None:
     transcript = group(1, 2)
     do(transcript, "submit 1 a", "run 1", "submit 1 b", "drop 1>2")
     sent = do(transcript, *["tick 0.25"] * 3, "deliver 1>2", "deliver 2>1")
-    assert len(said(sent, "n2 > n1: AppendReply t1 refused")) > 1
+    assert len(said(sent, "n2 > n1: AppendEntriesReply t1 refused")) > 1
     assert len(under_way(transcript, 2)) == 1
     do(transcript, "run 1")
     assert core_of(transcript, 2).commit == core_of(transcript, 1).log.last_index
@@ -149,7 +149,7 @@ def who_was_away_is_not_sent_everything() -> None:
     core = core_of(transcript, 3)
     held = core.log.last_index
     assert held == 7
-    assert [message.previous.index for message in under_way(transcript, 3)] == [held]
+    assert [message.prev_log.index for message in under_way(transcript, 3)] == [held]
     do(transcript, "deliver")
     assert core.log.last_index == held + 1
 

@@ -10,12 +10,12 @@ from mosaik.consensus.faults import rollback as acked_positions
 from mosaik.consensus.faults import volatile as lost
 from mosaik.consensus.messages import (
     AbandonedNotice,
-    AppendReply,
+    AppendEntriesReply,
     Envelope,
+    RequestVote,
     RolledBack,
     Status,
     Target,
-    VoteRequest,
 )
 from mosaik.consensus.state.core import Core, status_of
 from mosaik.consensus.state.outbox import Context, Outbox
@@ -63,7 +63,7 @@ def a_message_for_somebody_else() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "cut 1/2,3", "tick 1", "drop all")
     core = core_of(transcript, 2)
-    asked = VoteRequest(core.term + 1, core.log.last_cursor)
+    asked = RequestVote(core.term + 1, core.log.last_cursor)
     for answers in (
         tell(transcript, 3, 2, asked, store=b"another store id"),
         tell(transcript, 3, 2, asked, incarnation=core.me.incarnation + 1),
@@ -90,7 +90,7 @@ def a_message_of_another_history() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "cut 1/2,3", "tick 1", "drop all")
     core = core_of(transcript, 2)
-    asked = VoteRequest(core.term + 1, core.log.last_cursor)
+    asked = RequestVote(core.term + 1, core.log.last_cursor)
     answers = tell(transcript, 3, 2, asked, cluster_id=bytes(32))
     assert answers
     assert all(isinstance(answer, Status) for answer in answers)
@@ -105,7 +105,7 @@ def a_quarantined_store_takes_no_part() -> None:
     transcript = quarantined()
     core = core_of(transcript, 2)
     do(transcript, "tick 1", "drop all")
-    answers = tell(transcript, 3, 2, VoteRequest(core.term + 1, Cursor(9, 99)))
+    answers = tell(transcript, 3, 2, RequestVote(core.term + 1, Cursor(9, 99)))
     assert answers
     assert all(isinstance(answer, Status) for answer in answers)
     assert core.term == 1
@@ -188,7 +188,7 @@ def floors_only_rise() -> None:
     other = core_of(transcript, 2).me
     before = core.acked_positions[other]
     assert before == Cursor(1, 5)
-    tell(transcript, 2, 1, AppendReply(1, True, 3, core.round))
+    tell(transcript, 2, 1, AppendEntriesReply(1, True, 3, core.round))
     assert core.acked_positions[other] == before
 
 
@@ -232,7 +232,7 @@ def abandoned() -> tuple[Transcript, int, bytes]:
 def dissolved_histories_survive_a_restart() -> None:
     transcript, loser, gone = abandoned()
     do(transcript, f"crash {loser}", f"start {loser}", "bond all", "drop all")
-    answers = tell(transcript, 3 - loser, loser, VoteRequest(9, Cursor(9, 9)), cluster_id=gone)
+    answers = tell(transcript, 3 - loser, loser, RequestVote(9, Cursor(9, 9)), cluster_id=gone)
     assert AbandonedNotice(gone, core_of(transcript, loser).cluster_id) in answers
 
 
@@ -289,7 +289,7 @@ def a_durable_store_is_never_gone() -> None:
         before = (core.me, core.cluster_id)
         do(transcript, "crash 1", "crash 2", "wipe 1", "wipe 2", "start 1", "start 2", "bond all")
         lines = do(transcript, "run 5")
-        assert not said(lines, "n3 reports: history lost"), lines
+        assert not said(lines, "n3 reports: cluster lost"), lines
         assert not core.lost
         assert (core.me, core.cluster_id) == before
 
@@ -332,12 +332,12 @@ def what_waits_for_a_disk_is_bounded() -> None:
     me = core_of(group(1), 1).me
     box.mark()
     for number in range(10_000):
-        answer = AppendReply(1, True, 0, number)
+        answer = AppendEntriesReply(1, True, 0, number)
         box.post(Outgoing(b"", Envelope(b"", me, Target(b"", 0), answer)), context, said_late)
     assert not said_late
     box.complete(box.begin(), context, said_late)
     bodies = [one.envelope.body for one in said_late]
-    rounds = [body.round for body in bodies if isinstance(body, AppendReply)]
+    rounds = [body.round for body in bodies if isinstance(body, AppendEntriesReply)]
     assert rounds == list(range(10_000 - len(rounds), 10_000)), "the newest, in their order"
     assert 0 < len(rounds) < 5_000
 
@@ -381,7 +381,7 @@ def a_lost_history_with_commands_is_kept() -> None:
     before = (core.me, core.cluster_id, core.log.last_index)
     do(transcript, "crash 1", "crash 2", "start 1", "start 2", "bond all")
     lines = do(transcript, "run 3", "submit 3 b")
-    assert said(lines, "n3 reports: history lost")
+    assert said(lines, "n3 reports: cluster lost")
     assert said(lines, "n3 answers: refused")
     assert core.lost
     assert (core.me, core.cluster_id, core.log.last_index) == before

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from mosaik.consensus.faults import corrupt_tail as suspect
 from mosaik.consensus.faults import volatile as lost
-from mosaik.consensus.messages import VoteRequest
+from mosaik.consensus.messages import RequestVote
 from mosaik.consensus.raft import election
 from mosaik.consensus.raft import leader as replication
 from mosaik.consensus.state import core as status_module
 from mosaik.consensus.state.core import Core
-from mosaik.consensus.state.log_summary import Landmarks
+from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.primitives.position import Cursor
 from tests.consensus.rules.registry import bug, rule
 from tests.consensus.rules.world import answer, core_of, do, group, mixed_group, said, tell
@@ -165,7 +165,7 @@ def an_old_candidacy_proves_nothing() -> None:
         "drop all",
     )
     assert core_of(transcript, 2).suspect
-    tell(transcript, 1, 2, VoteRequest(1, Cursor(1, 1), forced=True))
+    tell(transcript, 1, 2, RequestVote(1, Cursor(1, 1), forced=True))
     assert core_of(transcript, 2).suspect
 
 
@@ -188,7 +188,7 @@ def a_pre_candidate_proves_nothing_of_its_next_term() -> None:
         "bond all",
         "drop all",
     )
-    tell(transcript, 1, 2, VoteRequest(2, Cursor(1, 1), forced=True, pre=True))
+    tell(transcript, 1, 2, RequestVote(2, Cursor(1, 1), forced=True, pre_vote=True))
     assert core_of(transcript, 2).suspect
 
 
@@ -283,7 +283,7 @@ def half_supplied(*numbers: int, behind: str) -> Transcript:
     "that others may have decided about a damaged tail is remembered until it is mended",
     bug(
         "the next vote writes a hard state that does not name what is damaged",
-        (Landmarks.durable, "if index > written]", "if False]"),
+        (LogSummary.durable, "if index > written]", "if False]"),
     ),
 )
 def a_damaged_promotion_is_not_forgotten() -> None:
@@ -292,7 +292,7 @@ def a_damaged_promotion_is_not_forgotten() -> None:
     do(transcript, "node 3", "bond 1 3", "run 4", "cut 2/1,3", "submit 1 a", "run 0.4")
     store = transcript._one("1").store
     do(transcript, "crash 1", f"damage 1 {store.hard_state.configs[-1]}", "start 1", "bond 1 3")
-    tell(transcript, 3, 1, VoteRequest(9, core_of(transcript, 3).log.last_cursor))
+    tell(transcript, 3, 1, RequestVote(9, core_of(transcript, 3).log.last_cursor))
     assert store.hard_state.term == 9
     do(transcript, "crash 3", "crash 1", "repair", "start 1", "bond 1 2", "run 8")
     assert not core_of(transcript, 2).is_leader
@@ -359,7 +359,7 @@ def a_damaged_command_is_not_given_up() -> None:
     "what stood in a damaged tail is named by every hard state until somebody supplies it",
     bug(
         "the first command is forgotten",
-        (Landmarks.durable, "damaged if damaged > written else 0", "0"),
+        (LogSummary.durable, "damaged if damaged > written else 0", "0"),
     ),
 )
 def a_damaged_first_command_is_named_on() -> None:
@@ -375,7 +375,7 @@ def a_damaged_first_command_is_named_on() -> None:
         "bond 1 2",
         "drop all",
     )
-    tell(transcript, 1, 2, VoteRequest(9, Cursor(1, 3), forced=True))
+    tell(transcript, 1, 2, RequestVote(9, Cursor(1, 3), forced=True))
     hard = transcript._one("2").store.hard_state
     assert (hard.term, hard.first_command) == (9, 3)
 
@@ -385,7 +385,7 @@ def a_damaged_first_command_is_named_on() -> None:
     bug(
         "whatever was named at the start is named on",
         (
-            Landmarks.recover,
+            LogSummary.recover,
             "for index in hard.configs if index > end",
             "for index in hard.configs",
         ),

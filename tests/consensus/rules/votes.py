@@ -6,7 +6,7 @@ from mosaik.consensus import step
 from mosaik.consensus.faults import corrupt_tail as suspect
 from mosaik.consensus.membership import leave as leaving
 from mosaik.consensus.membership import reconfigure as changes
-from mosaik.consensus.messages import TimeoutNow, Vote, VoteReply, VoteRequest
+from mosaik.consensus.messages import RequestVote, RequestVoteReply, TimeoutNow, Vote
 from mosaik.consensus.raft import election
 from mosaik.consensus.state.core import Standing
 from mosaik.primitives.membership import Member, Role
@@ -18,15 +18,17 @@ from tests.consensus.transcript import Transcript
 __all__: list[str] = []
 
 
-def request(transcript: Transcript, number: int, *, pre: bool, forced: bool = False) -> VoteRequest:
+def request(transcript: Transcript, number: int, *, pre: bool, forced: bool = False) -> RequestVote:
     """What a node that stands in the term after the present one says."""
     core = core_of(transcript, number)
-    return VoteRequest(core.term + 1, core.log.last_cursor, pre=pre, forced=forced)
+    return RequestVote(core.term + 1, core.log.last_cursor, pre_vote=pre, forced=forced)
 
 
-def vote(transcript: Transcript, candidate: int, voter: int, asked: VoteRequest) -> Vote:
+def vote(transcript: Transcript, candidate: int, voter: int, asked: RequestVote) -> Vote:
     (reply,) = [
-        body for body in tell(transcript, candidate, voter, asked) if isinstance(body, VoteReply)
+        body
+        for body in tell(transcript, candidate, voter, asked)
+        if isinstance(body, RequestVoteReply)
     ]
     return reply.vote
 
@@ -143,7 +145,7 @@ def a_learner_knows_what_was_committed_before_it_was_one() -> None:
     assert learner.config_index < learner.log.last_index
     before = learner.config_index - 1
     for last, expected in ((before - 1, Vote.DENIED), (before, Vote.GRANTED)):
-        asked = VoteRequest(2, Cursor(1, last), pre=True, forced=True)
+        asked = RequestVote(2, Cursor(1, last), pre_vote=True, forced=True)
         assert vote(transcript, 3, 4, asked) is expected
 
 
@@ -267,7 +269,7 @@ def no_vote_in_the_past() -> None:
     assert core.term == 2
     core.voted_for = None
     for pre in (False, True):
-        asked = VoteRequest(1, core.log.last_cursor, pre=pre)
+        asked = RequestVote(1, core.log.last_cursor, pre_vote=pre)
         assert vote(transcript, 1, 3, asked) is Vote.DENIED
     assert core.voted_for is None
 
@@ -288,7 +290,7 @@ def no_vote_is_kept_for_later() -> None:
     do(transcript, "cut 1/2,3", "tick 1.6", "drop all", "stand 2", "deliver 2>3 3>2 persist=2")
     core = core_of(transcript, 2)
     assert (core.standing, core.term) == (Standing.CANDIDATE, 2)
-    tell(transcript, 3, 2, VoteReply(1, Vote.GRANTED))
+    tell(transcript, 3, 2, RequestVoteReply(1, Vote.GRANTED))
     assert core.standing is Standing.CANDIDATE
 
 

@@ -151,7 +151,7 @@ def status(
         term=term,
         last=Cursor(*last),
         bootstrapped=bootstrapped,
-        has_client=has_client,
+        has_commands=has_client,
         leader=leader,
         observer=False,
         volatile=False,

@@ -133,7 +133,7 @@ class Faults:
         return self.chance.choice(running) if running else None
 
     def _leader(self) -> SimNode | None:
-        leading = [n for n in self._running() if n.core is not None and n.core.view.leading]
+        leading = [n for n in self._running() if n.core is not None and n.core.view.is_leader]
         return self.chance.choice(leading) if leading else self._any()
 
     # -- what ---------------------------------------------------------------------------------------
@@ -166,7 +166,7 @@ class Faults:
     def _isolate_leader(self) -> None:
         """A leader cut off goes on taking commands, which the next one's will replace."""
         node = self._leader()
-        if node is None or node.core is None or not node.core.view.leading:
+        if node is None or node.core is None or not node.core.view.is_leader:
             # There will be one soon.
             self._while(0.1, 1.0, self._isolate_leader)
             return

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
-from mosaik.consensus import Consensus, Effects, Input, Parameters, Write
+from mosaik.consensus import Consensus, Effects, Input, Parameters, Persist
 from mosaik.testing.simulation.checks import MonitoredNode, PlainStore
 
 __all__ = ["SimNode"]
@@ -25,7 +25,7 @@ class SimNode(MonitoredNode):
         super().__init__(name, peer, store)
         self.parameters = parameters
         self.bonds: set[bytes] = set()
-        self.writing: Write | None = None
+        self.writing: Persist | None = None
         self.paused = False
         self.left = False
         self.queued: list[Input] = []
@@ -48,7 +48,7 @@ class SimNode(MonitoredNode):
         self.wake_at = float("inf")
         self.cluster_id, self.commit = self.store.hard_state.cluster_id, 0
 
-    def stop(self) -> Write | None:
+    def stop(self) -> Persist | None:
         """Ends the process; answers the write that was in flight."""
         writing, self.writing = self.writing, None
         self.core = None

@@ -80,12 +80,12 @@ class Settling:
             for node in nodes:
                 assert node.core is not None
                 view = node.core.view
-                if not (view.leading and view.bootstrapped) or not cluster_id:
+                if not (view.is_leader and view.bootstrapped) or not cluster_id:
                     continue
                 chain = self.simulation.ledger.cluster(cluster_id).chain
                 if len(chain) > self.probed.get(cluster_id, len(chain)):
                     continue
-                if view.commit == view.last and view.commit == len(chain):
+                if view.commit_index == view.last_index and view.commit_index == len(chain):
                     self.probed.setdefault(cluster_id, len(chain))
                     self.simulation.step(node, (self.simulation.workload.submit(node, 1),))
 
@@ -123,7 +123,7 @@ class Settling:
     def _unsettled_history(self, cluster_id: bytes, nodes: list[SimNode]) -> str:
         ledger = self.simulation.ledger.cluster(cluster_id)
         views = [node.core.view for node in nodes if node.core is not None]
-        leaders = [node for node in nodes if node.core is not None and node.core.view.leading]
+        leaders = [node for node in nodes if node.core is not None and node.core.view.is_leader]
         if len(leaders) != 1:
             return f"{ledger.name} has {len(leaders)} leaders"
         leader = leaders[0]
@@ -131,8 +131,10 @@ class Settling:
         view = leader.core.view
         if cluster_id not in self.probed or len(ledger.chain) <= self.probed[cluster_id]:
             return f"{ledger.name} has committed nothing new"
-        if any(v.commit != len(ledger.chain) or v.last != v.commit for v in views):
-            return f"{ledger.name}: logs differ: {[(v.last, v.commit) for v in views]}"
+        if any(
+            v.commit_index != len(ledger.chain) or v.last_index != v.commit_index for v in views
+        ):
+            return f"{ledger.name}: logs differ: {[(v.last_index, v.commit_index) for v in views]}"
         for node in nodes:
             if view.configuration.find(node.replica) is None:
                 return f"{node.name} is no member of {ledger.name}"

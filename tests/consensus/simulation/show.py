@@ -110,42 +110,44 @@ def _status(show: Show, body: m.Status) -> str:
 
 def _append(show: Show, body: m.AppendEntries) -> str:
     entries = " ".join(show.entry(entry) for entry in split_sealed(body.entries))
-    previous = f"{body.previous.index}/t{body.previous.term}"
-    return f" t{body.term} after {previous} [{entries}] commit={body.commit}"
+    previous = f"{body.prev_log.index}/t{body.prev_log.term}"
+    return f" t{body.term} after {previous} [{entries}] commit={body.leader_commit}"
 
 
-def _append_reply(show: Show, body: m.AppendReply) -> str:
+def _append_reply(show: Show, body: m.AppendEntriesReply) -> str:
     del show
     if body.success:
-        return f" t{body.term} match={body.match}"
+        return f" t{body.term} match={body.match_index}"
     return f" t{body.term} refused, try {body.hint.index}/t{body.hint.term}"
 
 
-def _vote(show: Show, body: m.VoteRequest) -> str:
+def _vote(show: Show, body: m.RequestVote) -> str:
     del show
-    kind = " pre" if body.pre else " forced" if body.forced else ""
+    kind = " pre" if body.pre_vote else " forced" if body.forced else ""
     return f"{kind} t{body.term} last={body.last.index}/t{body.last.term}"
 
 
-def _vote_reply(show: Show, body: m.VoteReply) -> str:
+def _vote_reply(show: Show, body: m.RequestVoteReply) -> str:
     del show
     reason = f" ({body.reason})" if body.reason else ""
-    return f"{' pre' if body.pre else ''} t{body.term} {body.vote.name.lower()}{reason}"
+    return f"{' pre' if body.pre_vote else ''} t{body.term} {body.vote.name.lower()}{reason}"
 
 
-def _propose(show: Show, body: m.Propose) -> str:
-    giving_up = " or give it up" if body.giving_up else ""
-    founders = show.configuration(body.attempt.founders)
-    return f" {show.names.cluster_id(body.attempt.cluster_id)}{founders}{giving_up}"
+def _propose(show: Show, body: m.BootstrapRequest) -> str:
+    giving_up = " or give it up" if body.cancel else ""
+    founders = show.configuration(body.proposal.initial_config)
+    return f" {show.names.cluster_id(body.proposal.cluster_id)}{founders}{giving_up}"
 
 
-def _propose_reply(show: Show, body: m.ProposeReply) -> str:
+def _propose_reply(show: Show, body: m.BootstrapReply) -> str:
     return f" {show.names.cluster_id(body.cluster_id)} {body.verdict.name.lower()}"
 
 
 def _info(show: Show, body: m.ClusterInfo) -> str:
     confirmed = " confirmed" if body.confirmed else ""
-    return f" {show.names.cluster_id(body.cluster_id)} client={body.client.name.lower()}{confirmed}"
+    return (
+        f" {show.names.cluster_id(body.cluster_id)} client={body.commands.name.lower()}{confirmed}"
+    )
 
 
 def _join_reply(show: Show, body: m.JoinReply) -> str:
@@ -163,21 +165,21 @@ def _leave_reply(show: Show, body: m.LeaveReply) -> str:
 
 def _rolled_back(show: Show, body: m.RolledBack) -> str:
     del show
-    return f" seen={body.seen.index}/t{body.seen.term} in life {body.incarnation}"
+    return f" seen={body.acked.index}/t{body.acked.term} in life {body.incarnation}"
 
 
 def _dissolved(show: Show, body: m.AbandonedNotice) -> str:
-    return f" {show.names.cluster_id(body.cluster_id)} into {show.names.cluster_id(body.into)}"
+    return f" {show.names.cluster_id(body.cluster_id)} into {show.names.cluster_id(body.successor)}"
 
 
 _BODIES: Final[dict[type, Callable[[Show, Any], str]]] = {
     m.Status: _status,
     m.AppendEntries: _append,
-    m.AppendReply: _append_reply,
-    m.VoteRequest: _vote,
-    m.VoteReply: _vote_reply,
-    m.Propose: _propose,
-    m.ProposeReply: _propose_reply,
+    m.AppendEntriesReply: _append_reply,
+    m.RequestVote: _vote,
+    m.RequestVoteReply: _vote_reply,
+    m.BootstrapRequest: _propose,
+    m.BootstrapReply: _propose_reply,
     m.ClusterInfo: _info,
     m.JoinReply: _join_reply,
     m.LeaveRequest: _leave,

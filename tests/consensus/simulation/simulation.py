@@ -27,11 +27,11 @@ from mosaik.consensus import (
     Fetched,
     Input,
     Outgoing,
+    Persist,
     Persisted,
     Received,
     Unbonded,
     View,
-    Write,
 )
 from mosaik.testing.simulation.checks import monitor
 from mosaik.testing.simulation.checks.ledger import Ledger
@@ -208,7 +208,7 @@ class Simulation:
         committed = node.commit
         view = monitor.after_step(self.ledger, node, effects, before)
         self.note(
-            f"{node.name} {view.role} t{view.term} i{view.last} c{view.commit} "
+            f"{node.name} {view.role} t{view.term} i{view.last_index} c{view.commit_index} "
             f"#{node.log.last.checksum:08x} {len(effects.send)}"
         )
         self.observe(node, inputs, before, effects)
@@ -223,7 +223,7 @@ class Simulation:
             self.send(node, outgoing)
         for fetch in effects.fetch:
             self._fetch(node, fetch)
-        for answer in effects.answers:
+        for answer in effects.results:
             self.workload.answered(node, answer)
         while self.workload.gone:
             self.faults.leave_for_good(self.workload.gone.pop())
@@ -251,7 +251,7 @@ class Simulation:
 
     # -- the disk -----------------------------------------------------------------------------------
 
-    def write(self, node: SimNode, write: Write) -> None:
+    def write(self, node: SimNode, write: Persist) -> None:
         node.writing = write
         low, high = node.disk_seconds
         incarnation = node.incarnation
@@ -264,7 +264,7 @@ class Simulation:
 
         self.after(low + (high - low) * self.chance.random(), done)
 
-    def commit(self, node: SimNode, write: Write) -> None:
+    def commit(self, node: SimNode, write: Persist) -> None:
         monitor.before_write(self.ledger, node, write.batch)
         node.store.apply(write.batch)
         monitor.after_write(self.ledger, node, write.batch)
@@ -338,8 +338,8 @@ class Simulation:
         ]
         if effects.write is not None:
             lines.append(f"writes {show.batch(effects.write.batch)}")
-        lines += [f"reports {event.notice}: {event.detail}" for event in effects.events]
-        lines += [f"answers {answer.token}: {show.answer(answer)}" for answer in effects.answers]
+        lines += [f"reports {event.kind}: {event.detail}" for event in effects.events]
+        lines += [f"answers {answer.token}: {show.answer(answer)}" for answer in effects.results]
         for line in lines:
             print(f"            {node.name} {line}", file=out)
 

@@ -13,11 +13,11 @@ from mosaik.consensus import (
     Done,
     Input,
     Leave,
-    Read,
     ReadReady,
+    ReadRequest,
     Refused,
     Submit,
-    Transfer,
+    TransferLeadership,
 )
 from mosaik.primitives.entry import EntryKind
 from mosaik.testing.simulation.checks.ledger import Ledger
@@ -79,25 +79,25 @@ class Workload:
         self._ask(node, token, item, now)
         return item
 
-    def read(self, node: SimNode) -> Read:
+    def read(self, node: SimNode) -> ReadRequest:
         """Asks a node for a read; it must see whatever is committed anywhere by now."""
         token = self._token(node)
-        item = Read(token)
+        item = ReadRequest(token)
         request = self._ask(node, token, item, 0.0)
         request.floor = len(self.ledger.cluster(node.cluster_id).chain) if node.cluster_id else 0
         return item
 
-    def transfer(self, node: SimNode, peer: bytes | None = None) -> Transfer:
+    def transfer(self, node: SimNode, peer: bytes | None = None) -> TransferLeadership:
         """Asks a node to hand over."""
         token = self._token(node)
-        item = Transfer(token, peer)
+        item = TransferLeadership(token, peer)
         self._ask(node, token, item, 0.0)
         return item
 
     def leave(self, node: SimNode, replica_of: bytes | None = None) -> Leave:
         """Asks a node to leave for good, or to have another removed."""
         token = self._token(node)
-        item = Leave(token, replica_of=replica_of)
+        item = Leave(token, peer=replica_of)
         self._ask(node, token, item, 0.0)
         return item
 

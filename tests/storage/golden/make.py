@@ -80,7 +80,7 @@ def _fill_first(environment: Store, replicas: Sequence[Replica], founders: Confi
         store=STORES[0],
         incarnation=2,
         cluster_id=HISTORY,
-        attempt=attempt,
+        bootstrap_proposal=attempt,
         configs=(1, 61),
         bootstrapped=2,
         first_command=3,

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from mosaik.consensus import Write
+from mosaik.consensus import Persist
 from mosaik.errors import StorageError, StorageFull
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
@@ -80,7 +80,7 @@ class Attachment:
         """Hears no answer from now on."""
         self._over = True
 
-    def write(self, write: Write, pause: float = _FULL_PAUSE) -> None:
+    def write(self, write: Persist, pause: float = _FULL_PAUSE) -> None:
         """Makes a step's batch durable; one that finds no room is tried again until there is some."""
         if self._over:
             return

@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from mosaik.consensus import Recovered
+from mosaik.consensus import RecoveredState
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -161,7 +161,7 @@ def _require_identity(node: Node, storage: str) -> None:
         )
 
 
-def recover(log: GroupLog[Any], peer: bytes) -> Recovered:
+def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
     """What a log holds, as consensus starts from it. Reads a few entries and scans nothing.
 
     Raises:
@@ -177,14 +177,14 @@ def recover(log: GroupLog[Any], peer: bytes) -> Recovered:
         if entry is None:
             raise CorruptEntry(index, "the configuration that the hard state names is missing")
         configurations.append((index, configuration_codec.decode(entry.payload)))
-    return Recovered(
+    return RecoveredState(
         peer=peer,
         hard_state=hard,
         last_pruned=anchor,
-        tail=tail,
+        last_id=tail,
         term_starts=log.term_starts,
         configurations=configurations,
-        newest=_newest(log),
+        recent_entries=_newest(log),
         suspect=suspect.end if suspect is not None else 0,
         suspect_term=log.suspect_term,
     )
@@ -210,7 +210,7 @@ class OpenedLog:
         writer: Writer,
         log: GroupLog[Any],
         identity: LogIdentity,
-        recovered: Recovered,
+        recovered: RecoveredState,
         checksum_at_applied: int,
         store_check: StoreCheck | None = None,
     ) -> None:

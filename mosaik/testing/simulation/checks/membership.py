@@ -6,11 +6,11 @@ from itertools import combinations
 from typing import Any
 
 from mosaik.consensus.messages import (
+    BootstrapReply,
+    BootstrapRequest,
+    BootstrapVerdict,
     ClusterInfo,
     Envelope,
-    Propose,
-    ProposeReply,
-    ProposeVerdict,
 )
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState
@@ -56,10 +56,13 @@ def written(ledger: Ledger, node: MonitoredNode, hard: HardState) -> None:
         Property.ONE_CLUSTER,
         f"{node.replica} serves {bound[:3].hex()} and {hard.cluster_id[:3].hex()}",
     )
-    if hard.attempt is not None and hard.attempt.cluster_id == hard.cluster_id:
+    if (
+        hard.bootstrap_proposal is not None
+        and hard.bootstrap_proposal.cluster_id == hard.cluster_id
+    ):
         cluster_id = ledger.cluster(hard.cluster_id)
-        cluster_id.attempt = hard.attempt
-        durable_voters(ledger, cluster_id, node, hard.attempt.founders)
+        cluster_id.attempt = hard.bootstrap_proposal
+        durable_voters(ledger, cluster_id, node, hard.bootstrap_proposal.initial_config)
         if node.store.last:
             cluster_id.accepted.add(node.replica)
 
@@ -106,8 +109,8 @@ def identity_is_durable(ledger: Ledger, node: MonitoredNode, envelope: Envelope)
 def on_propose(ledger: Ledger, node: MonitoredNode, envelope: Envelope, _: bytes) -> None:
     """A founder that proposes has accepted, durably."""
     body = envelope.body
-    assert isinstance(body, Propose)
-    _accepted(ledger, node, body.attempt.cluster_id)
+    assert isinstance(body, BootstrapRequest)
+    _accepted(ledger, node, body.proposal.cluster_id)
 
 
 def _accepted(ledger: Ledger, node: MonitoredNode, attempt: bytes) -> None:
@@ -124,15 +127,15 @@ def _accepted(ledger: Ledger, node: MonitoredNode, attempt: bytes) -> None:
 def on_propose_reply(ledger: Ledger, node: MonitoredNode, envelope: Envelope, _: bytes) -> None:
     """``ACCEPTED`` is durable; ``DEAD`` is a proof, and stays true."""
     body = envelope.body
-    assert isinstance(body, ProposeReply)
-    if body.verdict is ProposeVerdict.ACCEPTED:
+    assert isinstance(body, BootstrapReply)
+    if body.verdict is BootstrapVerdict.ACCEPTED:
         _accepted(ledger, node, body.cluster_id)
-    elif body.verdict is ProposeVerdict.DEAD:
+    elif body.verdict is BootstrapVerdict.REJECTED:
         cluster_id = ledger.cluster(body.cluster_id)
         hard = node.store.hard_state
         cited = [
             founder.incarnation
-            for founder in (cluster_id.attempt.founders.voters if cluster_id.attempt else ())
+            for founder in (cluster_id.attempt.initial_config.voters if cluster_id.attempt else ())
             if (founder.peer, founder.store) == (node.peer, hard.store)
         ]
         never = bool(cited) and (hard.incarnation > cited[0] or bool(hard.cluster_id))
@@ -160,7 +163,7 @@ def dead_is_never_founded(ledger: Ledger, cluster_id: ClusterLedger) -> None:
 def founded_by_all(ledger: Ledger, cluster_id: ClusterLedger, node: MonitoredNode) -> None:
     """``BOOTSTRAPPED`` is appended only when every founder has accepted."""
     founders: set[Replica] = (
-        set(cluster_id.attempt.founders.voters) if cluster_id.attempt else set()
+        set(cluster_id.attempt.initial_config.voters) if cluster_id.attempt else set()
     )
     missing = founders - cluster_id.accepted
     ledger.require(
@@ -176,7 +179,7 @@ def durable_voters(
     """A group with a durable initial voter has only durable voters, and no group changes its kind."""
     if cluster_id.attempt is None:
         return
-    durable = any(not member.volatile for member in cluster_id.attempt.founders.members)
+    durable = any(not member.volatile for member in cluster_id.attempt.initial_config.members)
     voters = [member for member in configuration.members if member.role is Role.VOTER]
     ledger.require(
         not (durable and any(voter.volatile for voter in voters)),
@@ -217,7 +220,7 @@ def entry_committed(ledger: Ledger, cluster_id: ClusterLedger, entry: Entry[Any]
 def no_shared_store(ledger: Ledger) -> None:
     """Two histories that are founded and not dissolved have no founder in common (S3)."""
     living = [
-        (cluster_id, {founder[:2] for founder in cluster_id.attempt.founders.voters})
+        (cluster_id, {founder[:2] for founder in cluster_id.attempt.initial_config.voters})
         for cluster_id in ledger.clusters.values()
         if cluster_id.bootstrapped
         and cluster_id.abandoned_for is None

@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from mosaik.consensus import Effects, Notice, View
+from mosaik.consensus import Effects, EventKind, View
 from mosaik.consensus.messages import (
-    AppendReply,
+    AppendEntriesReply,
+    BootstrapReply,
+    BootstrapRequest,
     Envelope,
-    Propose,
-    ProposeReply,
-    VoteReply,
-    VoteRequest,
+    RequestVote,
+    RequestVoteReply,
 )
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import WriteBatch
@@ -29,11 +29,11 @@ from mosaik.testing.simulation.checks.violation import Property
 __all__ = ["after_step", "after_write", "before_write"]
 
 _SPOKEN: Final[dict[type, Callable[[Ledger, MonitoredNode, Envelope, bytes], None]]] = {
-    VoteReply: raft.on_vote_reply,
-    VoteRequest: raft.on_vote_request,
-    AppendReply: raft.acknowledgement_is_durable,
-    Propose: membership.on_propose,
-    ProposeReply: membership.on_propose_reply,
+    RequestVoteReply: raft.on_vote_reply,
+    RequestVote: raft.on_vote_request,
+    AppendEntriesReply: raft.acknowledgement_is_durable,
+    BootstrapRequest: membership.on_propose,
+    BootstrapReply: membership.on_propose_reply,
 }
 
 
@@ -65,15 +65,15 @@ def after_step(ledger: Ledger, node: MonitoredNode, effects: Effects, before: Vi
     core = node.core
     assert core is not None
     view = core.view
-    if effects.restart and before.leading:
+    if effects.reset_machine and before.is_leader:
         _committed_and_gone(ledger, node, before)
-    if view.cluster_id != node.cluster_id or effects.restart:
+    if view.cluster_id != node.cluster_id or effects.reset_machine:
         node.cluster_id, node.commit = view.cluster_id, 0
-    leadership = _leadership(ledger, node, view) if view.leading else None
-    if view.commit > node.commit:
+    leadership = _leadership(ledger, node, view) if view.is_leader else None
+    if view.commit_index > node.commit:
         in_force = (before.configuration, view.configuration)
-        _commit(ledger, node, view, node.entries(node.commit + 1, view.commit), in_force)
-    if leadership is not None and view.last > len(leadership.log):
+        _commit(ledger, node, view, node.entries(node.commit + 1, view.commit_index), in_force)
+    if leadership is not None and view.last_index > len(leadership.log):
         _grow(ledger, node, leadership)
     for outgoing in effects.send:
         envelope = outgoing.envelope
@@ -83,7 +83,7 @@ def after_step(ledger: Ledger, node: MonitoredNode, effects: Effects, before: Vi
             spoken(ledger, node, envelope, outgoing.peer)
     for event in effects.events:
         ledger.require(
-            event.notice is not Notice.BUG,
+            event.kind is not EventKind.BUG,
             Property.NO_BUG_REPORTED,
             f"{node.name} reports: {event.detail}",
         )
@@ -114,7 +114,7 @@ def _leadership(ledger: Ledger, node: MonitoredNode, view: View) -> Leadership |
 def _take_office(
     ledger: Ledger, cluster_id: ClusterLedger, node: MonitoredNode, view: View
 ) -> Leadership:
-    log = [(entry.term, entry.checksum) for entry in node.entries(1, view.last)]
+    log = [(entry.term, entry.checksum) for entry in node.entries(1, view.last_index)]
     inherited = sum(1 for term, _ in log if term < view.term) if view.term > 1 else 1
     leadership = Leadership(node.replica, node.incarnation, log[:inherited], inherited)
     for entry in node.entries(1, inherited):
@@ -145,7 +145,7 @@ def _grow(ledger: Ledger, node: MonitoredNode, leadership: Leadership) -> None:
     raft.log_matching(ledger, cluster_id, entries)
     # A step that commits BOOTSTRAPPED may take what waited for it: the commit of now counts.
     assert node.core is not None
-    commit = node.core.view.commit
+    commit = node.core.view.commit_index
     for entry in entries:
         leadership.log.append((entry.term, entry.checksum))
         raft.founded_first(ledger, node, commit, leadership, entry)
@@ -184,7 +184,7 @@ def _commit(
     if not new:
         return
     ledger.require(
-        view.leading,
+        view.is_leader,
         Property.STATE_MACHINE_SAFETY,
         f"{node.name} commits {new[-1]}, which no leader has committed",
     )

@@ -58,7 +58,7 @@ class MonitoredNode:
     def configuration_at(self, index: int) -> Configuration | None:
         """The newest configuration up to an index that the core has in mind."""
         assert self.core is not None
-        known = self.core._core.marks.configs  # pyright: ignore[reportPrivateUsage]  # as above
+        known = self.core._core.summary.configs  # pyright: ignore[reportPrivateUsage]  # as above
         return next((configuration for at, configuration in reversed(known) if at <= index), None)
 
     def entries(self, first: int, last: int) -> list[Entry[Any]]:

@@ -8,7 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from mosaik.consensus.messages import AppendReply, Envelope, Vote, VoteReply, VoteRequest
+from mosaik.consensus.messages import (
+    AppendEntriesReply,
+    Envelope,
+    RequestVote,
+    RequestVoteReply,
+    Vote,
+)
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.primitives.membership import Configuration, Replica
@@ -61,7 +67,7 @@ def vote_is_durable(
     """A vote is on disk before it is spoken; a candidate's own included."""
     hard = node.store.hard_state
     body = envelope.body
-    assert isinstance(body, VoteRequest | VoteReply)
+    assert isinstance(body, RequestVote | RequestVoteReply)
     ledger.require(
         (hard.cluster_id, hard.term, hard.voted_for) == (envelope.cluster_id, body.term, candidate),
         Property.DURABLE_VOTE,
@@ -73,8 +79,8 @@ def vote_is_durable(
 def on_vote_reply(ledger: Ledger, node: MonitoredNode, envelope: Envelope, peer: bytes) -> None:
     """Rules for a vote that is spoken."""
     body = envelope.body
-    assert isinstance(body, VoteReply)
-    if body.pre or body.vote is not Vote.GRANTED:
+    assert isinstance(body, RequestVoteReply)
+    if body.pre_vote or body.vote is not Vote.GRANTED:
         return
     candidate = Replica(peer, envelope.target.store, envelope.target.incarnation)
     vote_is_durable(ledger, node, envelope, candidate)
@@ -84,8 +90,8 @@ def on_vote_reply(ledger: Ledger, node: MonitoredNode, envelope: Envelope, peer:
 def on_vote_request(ledger: Ledger, node: MonitoredNode, envelope: Envelope, _: bytes) -> None:
     """Rules for a candidacy: it is a vote for oneself."""
     body = envelope.body
-    assert isinstance(body, VoteRequest)
-    if not body.pre:
+    assert isinstance(body, RequestVote)
+    if not body.pre_vote:
         vote_is_durable(ledger, node, envelope, envelope.sender)
         one_vote(
             ledger,
@@ -193,28 +199,28 @@ def acknowledgement_is_durable(
 ) -> None:
     """What a follower acknowledges is on its disk, and is what the leader of that term has there."""
     body = envelope.body
-    assert isinstance(body, AppendReply)
-    if not body.success or not body.match:
+    assert isinstance(body, AppendEntriesReply)
+    if not body.success or not body.match_index:
         return
     cluster_id = ledger.cluster(envelope.cluster_id)
     leadership = cluster_id.leaders.get(body.term)
-    held = node.store.entry(body.match)
+    held = node.store.entry(body.match_index)
     same = (
         leadership is not None
         and leadership.replica.peer == peer
         and held is not None
-        and len(leadership.log) >= body.match
-        and leadership.log[body.match - 1][1] == held.checksum
+        and len(leadership.log) >= body.match_index
+        and leadership.log[body.match_index - 1][1] == held.checksum
     )
     if not same:
         ledger.fail(
             Property.DURABLE_ACK,
-            f"{node.name} acknowledges {body.match} to the leader of term {body.term}; "
+            f"{node.name} acknowledges {body.match_index} to the leader of term {body.term}; "
             f"its disk ends at {node.store.last} and holds {held}",
         )
     if body.counted:
         acked = cluster_id.acked.setdefault(body.term, {})
-        acked[envelope.sender] = max(acked.get(envelope.sender, 0), body.match)
+        acked[envelope.sender] = max(acked.get(envelope.sender, 0), body.match_index)
 
 
 # -- commits ----------------------------------------------------------------------------------------
@@ -283,7 +289,7 @@ def one_change(
     (index, new), (before_index, before) = change, replaced
     core = node.core
     assert core is not None
-    commit = core.view.commit
+    commit = core.view.commit_index
     different = set(new.voters) ^ set(before.voters)
     peers = {m.replica.peer for m in new.members} ^ {m.replica.peer for m in before.members}
     own_term = commit > 0 and cluster_id.chain[commit - 1].term == core.view.term

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from mosaik.consensus import Recovered
+from mosaik.consensus import RecoveredState
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.membership import Configuration, configuration_codec
@@ -162,7 +162,7 @@ class PlainStore:
         if cut or batch.entries:
             self.behind = []
 
-    def recovered(self, peer: bytes, newest: int) -> Recovered:
+    def recovered(self, peer: bytes, newest: int) -> RecoveredState:
         """What a replica that opens this store is told.
 
         Args:
@@ -173,18 +173,18 @@ class PlainStore:
             if not starts or starts[-1][1] != entry.term:
                 starts.append((entry.index, entry.term))
         named = [self.entry(index) for index in self.hard_state.configs]
-        return Recovered(
+        return RecoveredState(
             peer=peer,
             hard_state=self.hard_state,
             last_pruned=self.last_pruned,
-            tail=self.tail,
+            last_id=self.tail,
             term_starts=starts,
             configurations=[
                 (entry.index, configuration_codec.decode(entry.payload))
                 for entry in named
                 if entry is not None
             ],
-            newest=self.entries[-newest:],
+            recent_entries=self.entries[-newest:],
             suspect=self.suspect,
             suspect_term=self.suspect_term,
         )

@@ -100,7 +100,9 @@ def _committed_without(leader: SimNode, gone: SimNode) -> bool:
         return False
     view, named = leader.core.view, leader.store.hard_state.configs
     return (
-        gone.replica not in view.configuration.voters and bool(named) and named[-1] <= view.commit
+        gone.replica not in view.configuration.voters
+        and bool(named)
+        and named[-1] <= view.commit_index
     )
 
 

@@ -157,7 +157,7 @@ class SimNode(MonitoredNode):
     @property
     def leading(self) -> bool:
         core = self.core
-        return self.up and core is not None and core.view.leading
+        return self.up and core is not None and core.view.is_leader
 
     def disk_delay(self) -> float:
         """Seconds that the next commit takes."""

@@ -37,7 +37,7 @@ class Voter(Node):
         """How many entries it starts with."""
         with closing(open_storage(self.url, peer=self.peer, data_dir=self.place)) as environment:
             log = environment.log(identity(peer=self.peer))
-            found = recover(log, self.peer).tail
+            found = recover(log, self.peer).last_id
             log.append(entries(appends, found, term=2, time_ms=9))
             return found.index
 

@@ -18,7 +18,7 @@ from mosaik.consensus.raft import follower as following
 from mosaik.consensus.raft import leader as replication
 from mosaik.consensus.state import departures, quorum
 from mosaik.consensus.state.core import Core
-from mosaik.consensus.state.log_summary import Landmarks
+from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.primitives.membership import Replica
 from mosaik.testing.simulation import Property
 from mosaik.testing.simulation.faults.over_budget import Beyond
@@ -89,12 +89,12 @@ def a_tail_is_cut_without_a_majority(patch: pytest.MonkeyPatch) -> None:
 def a_damaged_change_is_forgotten(patch: pytest.MonkeyPatch) -> None:
     """The next write names only what can be read, so that the old voters seem to decide again."""
 
-    def durable(marks: Landmarks, written: int) -> Any:
+    def durable(marks: LogSummary, written: int) -> Any:
         marks.forget_damaged()
         return before(marks, written)
 
-    before = Landmarks.durable
-    patch.setattr(Landmarks, "durable", durable)
+    before = LogSummary.durable
+    patch.setattr(LogSummary, "durable", durable)
 
 
 @bug(Property.CONFIRMED_CHANGE, seeds=20)
@@ -244,6 +244,6 @@ def whoever_is_accused_quarantines_itself(patch: pytest.MonkeyPatch) -> None:
     """A late message says that a store was rolled back, and its owner is told to throw it away."""
 
     def believe(core: Core, sender: Replica, message: RolledBack) -> None:
-        acked_positions.quarantine(core, f"{sender} saw it at {message.seen}")
+        acked_positions.quarantine(core, f"{sender} saw it at {message.acked}")
 
     patch.setitem(step._HANDLERS, RolledBack, believe)

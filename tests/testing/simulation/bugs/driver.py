@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.consensus.effects import Write
+from mosaik.consensus.effects import Persist
 from mosaik.errors import Offline
 from mosaik.groups import group
 from mosaik.groups.bonds.bond import Bond
@@ -41,7 +41,7 @@ Found = Answer | Past | Expired | None
 def a_failed_write_is_taken_for_done(patch: pytest.MonkeyPatch) -> None:
     """The index is used again: what should be there is not."""
 
-    def write(opened: Attachment, write: Write) -> None:
+    def write(opened: Attachment, write: Persist) -> None:
         def done(error: Outcome) -> None:
             del error
             if not opened._over:
@@ -242,7 +242,7 @@ def a_command_is_applied_twice(patch: pytest.MonkeyPatch) -> None:
 def a_store_that_failed_is_not_opened_again(patch: pytest.MonkeyPatch) -> None:
     """Nothing false is said, and nothing is done any more."""
 
-    def write(opened: Attachment, write: Write) -> None:
+    def write(opened: Attachment, write: Persist) -> None:
         def done(error: Outcome) -> None:
             if error is None and not opened._over:
                 opened._persisted(write.sequence)
