@@ -81,8 +81,8 @@ def _file(directory: Path, batches: Batches) -> Rates:
 def _store(scheme: str) -> Callable[[Path, Batches], Rates]:
     def measure(directory: Path, batches: Batches) -> Rates:
         entries = sum(map(len, batches))
-        environment = open_storage(scheme, peer=PEER, data_dir=directory)
-        log = environment.log(IDENTITY)
+        store = open_storage(scheme, peer=PEER, data_dir=directory)
+        log = store.log(IDENTITY)
         started = time.perf_counter()
         for batch in batches:
             log.append(batch)
@@ -91,7 +91,7 @@ def _store(scheme: str) -> Callable[[Path, Batches], Rates]:
         while found := log.get_range(index, entries, limit=SLICE):
             index += len(found)
         read = entries / (time.perf_counter() - started)
-        environment.close()
+        store.close()
         assert index == entries + 1, "everything was read"
         return Rates(append, read)
 

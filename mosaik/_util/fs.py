@@ -9,7 +9,7 @@ import os
 import sys
 from pathlib import Path
 
-__all__ = ["make_directory", "sync_directory", "write_anew"]
+__all__ = ["make_directory", "sync_directory", "rewrite_and_sync"]
 
 
 def make_directory(path: Path) -> None:
@@ -30,7 +30,7 @@ def sync_directory(path: Path) -> None:
         os.close(descriptor)
 
 
-def write_anew(path: Path, end: int = sys.maxsize) -> None:
+def rewrite_and_sync(path: Path, end: int = sys.maxsize) -> None:
     """Writes a file's bytes over themselves, and syncs them; nothing if there is no such file.
 
     After a sync that failed the kernel takes pages for written that are not, and no sync writes those.

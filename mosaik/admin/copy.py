@@ -101,7 +101,7 @@ def read_header(identity: LogIdentity, log: GroupLog[Any]) -> LogHeader:
             log.suspect.start,
             f"the entries {log.suspect} of group {short(identity.group)} are suspect, and a copy would "
             f"forget that; start the node, so that its peers supply them, and stop it again",
-            url=log.environment.describe().url,
+            url=log.store.describe().url,
         )
     return intact_header(identity, log)
 
@@ -134,7 +134,7 @@ def intact_header(identity: LogIdentity, log: GroupLog[Any]) -> LogHeader:
         identity=identity,
         hard_state=log.hard_state,
         last_pruned=log.last_pruned,
-        tail=log.tail,
+        tail=log.last_id,
         term_starts=tuple((first, term) for first, term in log.term_starts),
         snapshot=log.snapshot,
     )
@@ -169,28 +169,28 @@ def follow(before: LogId, run: list[Entry[Any]]) -> LogId:
     return LogId(last.term, last.index, last.checksum)
 
 
-def require_empty(environment: Store) -> None:
+def require_empty(store: Store) -> None:
     """Refuses a store that holds logs.
 
     Raises:
         StorageMismatch: it holds some.
     """
-    if held := environment.logs():
+    if held := store.logs():
         named = ", ".join(short(identity.group) for identity in held)
         raise StorageMismatch(
             f"the destination holds logs already ({named}), and nothing is written over a log; name a new "
             f"place, or remove that store first",
-            url=environment.describe().url,
+            url=store.describe().url,
         )
 
 
-def begin_log(environment: Store, head: LogHeader) -> GroupLog[Any]:
+def begin_log(store: Store, head: LogHeader) -> GroupLog[Any]:
     """Makes a log in a store that has none of this group, or begins it again, quarantined for now.
 
     Raises:
         StorageError: the store refuses it.
     """
-    log = environment.log(head.identity)
+    log = store.log(head.identity)
     hard = HardState(
         store=head.hard_state.store, incarnation=head.hard_state.incarnation, quarantine=True
     )
@@ -218,22 +218,19 @@ def complete_log(log: GroupLog[Any], head: LogHeader) -> None:
     Raises:
         CorruptEntry: it has not.
     """
-    if log.tail != head.tail:
-        raise CorruptEntry(log.tail.index + 1, "it is missing in what was to be written")
+    if log.last_id != head.tail:
+        raise CorruptEntry(log.last_id.index + 1, "it is missing in what was to be written")
     log.write(WriteBatch(hard_state=_quarantined(head).hard_state, snapshot=head.snapshot))
 
 
-def activate_logs(environment: Store, heads: Iterable[LogHeader]) -> None:
+def activate_logs(store: Store, heads: Iterable[LogHeader]) -> None:
     """Ends the quarantine of complete logs, of all of them at once.
 
     Raises:
         StorageError: the store refuses it.
     """
-    environment.commit(
-        [
-            (environment.log(head.identity), WriteBatch[Any](hard_state=head.hard_state))
-            for head in heads
-        ]
+    store.commit(
+        [(store.log(head.identity), WriteBatch[Any](hard_state=head.hard_state)) for head in heads]
     )
 
 
@@ -299,8 +296,8 @@ def require_equal(
         report(done % 4096)
 
 
-def _difference(identity: LogIdentity, what: str, environment: Store) -> StorageError:
+def _difference(identity: LogIdentity, what: str, store: Store) -> StorageError:
     return StorageError(
         f"the copy of group {short(identity.group)} differs from its source: {what}; do not use it",
-        url=environment.describe().url,
+        url=store.describe().url,
     )

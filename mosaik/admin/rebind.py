@@ -10,12 +10,12 @@ from __future__ import annotations
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import LogIdentity, Store
-from mosaik.storage.offline import engine_of
+from mosaik.storage.offline import as_engine_store
 
 __all__ = ["rebind"]
 
 
-def rebind(environment: Store, identity: LogIdentity) -> LogIdentity:
+def rebind(store: Store, identity: LogIdentity) -> LogIdentity:
     """Gives the log that has this identity's key the rest of this identity.
 
     Interrupted at any moment, the log is whole under the old identity or under the new one.
@@ -27,7 +27,7 @@ def rebind(environment: Store, identity: LogIdentity) -> LogIdentity:
         ConfigError: the store holds no log with this key, or it is of a kind that cannot do this.
         StorageMismatch: the store is another node's.
     """
-    inner = engine_of(environment)
+    inner = as_engine_store(store)
     for held in inner.logs():
         if held.key == identity.key:
             if held.group != identity.group:

@@ -16,9 +16,9 @@ from mosaik.admin.copy import ProgressCallback, index_reporter
 from mosaik.errors import CorruptEntry
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE
-from mosaik.storage.offline import engine_of, opened_closed
-from mosaik.storage.store.store import EngineEnvironment
-from mosaik.storage.store.verify import Finding, find_damage_in_look
+from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.store import EngineStore
+from mosaik.storage.store.verify import Finding, scan_inspected_log
 from mosaik.storage.url import StorageURL
 
 __all__ = ["RepairResult", "repair_stores"]
@@ -52,7 +52,7 @@ def repair_stores(urls: Iterable[str], report: ProgressCallback) -> list[RepairR
 
     Raises:
         CorruptEntry: one of them cannot even be opened.
-        StorageLocked, StorageUnavailable, ConfigError: as `opened_closed`.
+        StorageLocked, StorageUnavailable, ConfigError: as `open_offline`.
     """
     logs: list[_Log] = []
     lost: list[RepairResult] = []
@@ -60,7 +60,7 @@ def repair_stores(urls: Iterable[str], report: ProgressCallback) -> list[RepairR
         for url in urls:
             shown, engine = (
                 StorageURL.parse(url).text(),
-                engine_of(stack.enter_context(opened_closed(url))),
+                as_engine_store(stack.enter_context(open_offline(url))),
             )
             for group, found in engine.survey():
                 if isinstance(found, CorruptEntry):
@@ -77,7 +77,7 @@ def repair_stores(urls: Iterable[str], report: ProgressCallback) -> list[RepairR
 
 class _Log:
     def __init__(
-        self, url: str, engine: EngineEnvironment, identity: LogIdentity, report: ProgressCallback
+        self, url: str, engine: EngineStore, identity: LogIdentity, report: ProgressCallback
     ) -> None:
         self._url, self._engine, self._report = url, engine, report
         self._identity, self._group = identity, bytes(identity.group)
@@ -105,9 +105,7 @@ class _Log:
 
     def _read(self) -> list[Finding]:
         look = self._engine.look(self._group)
-        return [
-            *find_damage_in_look(look, index_reporter(look.log.last_pruned.index, self._report))
-        ]
+        return [*scan_inspected_log(look, index_reporter(look.log.last_pruned.index, self._report))]
 
     def _fill(self, gap: int, other: _Log) -> bool:
         first = self._engine.first_corrupt(self._identity, gap)

@@ -60,7 +60,10 @@ def as_new_replica(head: LogHeader, peer: bytes, replaces: bytes = b"") -> LogHe
     old = head.hard_state
     store = next_store_id(replaces or old.store, os.urandom(STORE_ID_SIZE))
     identity = LogIdentity(
-        group=head.identity.group, peer=peer, key=head.identity.key, parts=head.identity.parts
+        group=head.identity.group,
+        peer=peer,
+        key=head.identity.key,
+        components=head.identity.components,
     )
     if not is_bootstrapped(head):
         pristine = HardState(store=store, abandoned=old.abandoned)
@@ -122,7 +125,7 @@ def force_new_cluster(head: LogHeader, time_ms: int) -> tuple[LogHeader, Entry[b
 
 
 def restore_log(
-    environment: Store,
+    store: Store,
     backup: Path,
     head: LogHeader,
     peer: bytes,
@@ -150,7 +153,7 @@ def restore_log(
     made = as_new_replica(head, peer, replaces)
     if new_cluster:
         force_new_cluster(made, 0)  # what is wrong with that is said before anything is written
-    log = begin_log(environment, made)
+    log = begin_log(store, made)
     if made.count:
         fill_log(log, read_runs(backup, head), report)
     if new_cluster:

@@ -93,13 +93,13 @@ def unfinished(url: str) -> Generator[None]:
         raise
 
 
-def require_durable(environment: Store) -> None:
+def require_durable(store: Store) -> None:
     """Refuses a destination that forgets.
 
     Raises:
         ConfigError: it does not survive this process.
     """
-    described = environment.describe()
+    described = store.describe()
     if Capability.KILL_SAFE not in described.capabilities:
         raise ConfigError(
             f"{described.url} keeps nothing beyond this process; name a durable store"

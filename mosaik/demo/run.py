@@ -23,7 +23,7 @@ from mosaik.machines import Map
 from mosaik.network import Network
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.storage.registry import examine_storage
-from mosaik.storage.url import StorageURL, in_memory
+from mosaik.storage.url import StorageURL, is_memory_url
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.node import ClusterNode
 
@@ -87,7 +87,7 @@ async def run_demo(options: Options, directory: Path, progress: Progress) -> Rep
     """
     started = time.monotonic()
     report = Report(
-        backend=StorageURL.shown(options.backend), nodes=options.nodes, seed=options.seed
+        backend=StorageURL.redact(options.backend), nodes=options.nodes, seed=options.seed
     )
     storage = store_of_each_node(options.backend)
     # There is none yet, but what is wrong with its name shows.
@@ -267,7 +267,7 @@ def store_of_each_node(backend: str) -> str:
     Raises:
         ConfigError: the store would not survive a kill.
     """
-    if in_memory(backend):
+    if is_memory_url(backend):
         raise ConfigError(
             "the demo kills its nodes; choose a store that survives that, such as sqlite"
         )

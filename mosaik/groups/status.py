@@ -167,7 +167,7 @@ async def _log_report(running: RunningGroup) -> LogReport:
             capabilities=tuple(sorted(described.capabilities)),
             settings=described.settings,
             pruned=log.last_pruned.index,
-            last=log.tail.index,
+            last=log.last_id.index,
             suspect=(suspect.start, suspect.end) if suspect else None,
         )
 

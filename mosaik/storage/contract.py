@@ -84,7 +84,8 @@ class LogIdentity(msgspec.Struct, frozen=True, kw_only=True):
     group: bytes
     peer: bytes
     key: bytes
-    parts: Mapping[str, str] = {}
+    # The struct is stored as a map, and existing stores have this field under the key "parts".
+    components: Mapping[str, str] = msgspec.field(default={}, name="parts")
 
 
 @runtime_checkable
@@ -96,7 +97,7 @@ class GroupLog(Protocol[C]):
     """
 
     @property
-    def environment(self) -> Store:
+    def store(self) -> Store:
         """The store that holds this log."""
         ...
 
@@ -116,7 +117,7 @@ class GroupLog(Protocol[C]):
         ...
 
     @property
-    def tail(self) -> LogId:
+    def last_id(self) -> LogId:
         """The last entry's cursor and checksum; the `anchor` when there is no entry."""
         ...
 
@@ -193,11 +194,11 @@ class GroupLog(Protocol[C]):
         """Removes every entry up to and including ``up_to``; the rest keep their indices."""
         ...
 
-    def reset_to(self, anchor: LogId) -> None:
+    def reset_to(self, last_pruned: LogId) -> None:
         """Removes everything; the next entry continues after ``anchor``."""
         ...
 
-    def retire(self) -> None:
+    def delete(self) -> None:
         """Forgets this log and its identity for good; a later opening makes a new store id."""
         ...
 

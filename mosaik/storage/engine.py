@@ -46,7 +46,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     drop: bool = False
     delete_from: int | None = None
     delete_below: int | None = None
-    rows: Sequence[tuple[int, bytes]] = ()
+    segments: Sequence[tuple[int, bytes]] = ()
     meta: bytes | None = None
 
 
@@ -58,7 +58,7 @@ class Engine(Protocol):
     itself reports damage. Anything else that a `commit` raises poisons the environment.
     """
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         """Makes all that this opening can read durable, before any of it is served.
 
         Pages of a commit whose sync failed may be clean in the kernel's cache and absent on disk;
@@ -74,7 +74,7 @@ class Engine(Protocol):
         """A log's meta."""
         ...
 
-    def rows(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
+    def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         """Rows that may hold the indices ``first`` to ``last``, ascending.
 
         Starts with the row of the greatest first index at or below ``first`` (or the next one, when
@@ -110,7 +110,7 @@ class Fenced(Protocol):
         ...
 
     @property
-    def written(self) -> int:
+    def last_write_epoch(self) -> int:
         """The epoch of the last opening that committed anything; 0 when none has. Part of the store, too:
         a commit makes it this opening's epoch."""
         ...
@@ -130,10 +130,10 @@ class SavesCopy(Protocol):
     """An engine that copies what its opening would drop for damage, since that may have been acknowledged."""
 
     @property
-    def set_aside(self) -> bool:
+    def has_saved_copy(self) -> bool:
         """Whether there is such a copy."""
         ...
 
-    def discard(self) -> None:
+    def discard_saved_copy(self) -> None:
         """Removes it: all that was acknowledged is there without it."""
         ...

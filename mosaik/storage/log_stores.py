@@ -29,9 +29,9 @@ from mosaik.storage.contract import SyncMode
 from mosaik.storage.engine import Change, Engine
 from mosaik.storage.plugin import EnginePlugin, Location
 from mosaik.storage.protocol import METHODS, Batch
-from mosaik.storage.store.fork_safety import store_files
+from mosaik.storage.store.fork_safety import store_file_matcher
 from mosaik.storage.store.format.metadata import STORE_KEY
-from mosaik.storage.store.open import Beside, StoreLock, driver_needed
+from mosaik.storage.store.open import SidecarFiles, StoreLock, require_driver
 from mosaik.storage.url import Size, StorageURL, read_options
 
 __all__ = [
@@ -86,7 +86,7 @@ class LogStore:
         """
         with ExitStack() as resources:
             engine = self._connect(resources)
-            engine.settle()
+            engine.sync()
             if engine.meta(STORE_KEY) is not None:
                 raise StorageMismatch(
                     f"this store was written through its URL or a plain {self.plugin.scheme} store class. "
@@ -106,7 +106,7 @@ class LogStore:
         return [
             (index, data)
             for key, start, end in _windows(first, last)
-            for index, data in engine.rows(key, start, end, _ALL)
+            for index, data in engine.segments(key, start, end, _ALL)
             if start <= index <= end
         ]
 
@@ -120,7 +120,7 @@ class LogStore:
         rows: dict[bytes, list[tuple[int, bytes]]] = {}
         for index, data in batch.entries:
             rows.setdefault(_key(index // WINDOW), []).append((index, data))
-        puts = [Change(log=key, rows=each) for key, each in rows.items()]
+        puts = [Change(log=key, segments=each) for key, each in rows.items()]
         self._opened().commit([*deletions, *puts, Change(log=_STATE_KEY, meta=batch.state)])
 
     def close(self) -> None:
@@ -133,12 +133,12 @@ class LogStore:
         assert path is not None, "the in-memory store overrides this"
         if self.url.query.get("sync") == SyncMode.OS:
             raise ConfigError(f'a wrapped or subclassed {plugin.scheme} store needs sync="full"')
-        lock = Beside.of(path, plugin.layout).lock
+        lock = SidecarFiles.of(path, plugin.layout).lock
         make_directory(lock.parent)
         resources.callback(StoreLock(lock).release)
-        resources.callback(track_files(store_files(path, plugin.files)))
+        resources.callback(track_files(store_file_matcher(path, plugin.files)))
         options = read_options(self.url, plugin.options)
-        with driver_needed(plugin, self.url.text()):
+        with require_driver(plugin, self.url.text()):
             engine = plugin.connect(Location(url=self.url, path=path), options)
         resources.callback(engine.close)
         return engine
@@ -153,14 +153,14 @@ class LogStore:
     ) -> Change:
         """An engine deletes a prefix or a suffix. For a range in the middle the rest is written again."""
         engine = self._opened()
-        if all(index >= first for index, _ in engine.rows(key, 0, 0, 1)):
+        if all(index >= first for index, _ in engine.segments(key, 0, 0, 1)):
             return Change(log=key, delete_below=last + 1)
         rest = [
             (index, data)
-            for index, data in engine.rows(key, last, last | (WINDOW - 1), _ALL)
+            for index, data in engine.segments(key, last, last | (WINDOW - 1), _ALL)
             if index > last and not any(start <= index <= end for start, end in deleted)
         ]
-        return Change(log=key, delete_from=first, rows=rest)
+        return Change(log=key, delete_from=first, segments=rest)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.url}>"
@@ -274,7 +274,7 @@ def _url(
                 query[name] = str(int(Size.parse(size)))
             except ValueError as error:
                 raise ConfigError(f"{name}: {error}") from None
-    return StorageURL.of_path(scheme, Path(path).absolute(), query)
+    return StorageURL.from_path(scheme, Path(path).absolute(), query)
 
 
 def _is_path(path: object) -> bool:

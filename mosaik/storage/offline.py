@@ -14,30 +14,30 @@ from shlex import quote
 from mosaik.errors import ConfigError, StorageUnavailable
 from mosaik.storage.contract import Store
 from mosaik.storage.registry import examine_storage, load_plugin, open_existing
-from mosaik.storage.store.pool import SharedEnvironment
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.pool import SharedStore
+from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
-__all__ = ["engine_of", "opened_closed", "require_its_user"]
+__all__ = ["as_engine_store", "open_offline", "require_file_owner"]
 
 
 @contextmanager
-def opened_closed(
+def open_offline(
     where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None
 ) -> Generator[Store]:
     """A store that nobody has open, open for the time of a block.
 
     Raises:
         CorruptEntry: the engine's own structures are damaged; it was not handed to the engine.
-        StorageUnavailable, StorageLocked, ConfigError: as `open_existing`, and as `require_its_user`.
+        StorageUnavailable, StorageLocked, ConfigError: as `open_existing`, and as `require_file_owner`.
     """
-    require_its_user(where, data_dir=data_dir)
+    require_file_owner(where, data_dir=data_dir)
     examine_storage(where, data_dir=data_dir)
-    with closing(open_existing(where, data_dir=data_dir)) as environment:
-        yield environment
+    with closing(open_existing(where, data_dir=data_dir)) as store:
+        yield store
 
 
-def require_its_user(
+def require_file_owner(
     where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None
 ) -> None:
     """Keeps root away from the files of a store that is another user's.
@@ -68,16 +68,16 @@ def require_its_user(
     )
 
 
-def engine_of(environment: Store) -> EngineEnvironment:
+def as_engine_store(store: Store) -> EngineStore:
     """The environment over an engine behind this handle: what can be looked into and mended.
 
     Raises:
         ConfigError: it is of another kind.
     """
-    inner = environment.shared if isinstance(environment, SharedEnvironment) else environment
-    if not isinstance(inner, EngineEnvironment):
+    inner = store.shared if isinstance(store, SharedStore) else store
+    if not isinstance(inner, EngineStore):
         raise ConfigError(
-            f"{environment.describe().url} is not a store over an engine; if its URL names a store behind "
+            f"{store.describe().url} is not a store over an engine; if its URL names a store behind "
             f"another, name that one"
         )
     return inner

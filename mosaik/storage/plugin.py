@@ -111,13 +111,13 @@ class Layout(StrEnum):
     """Where a backend keeps its bytes, and with it where the framework's own two files lie.
 
     ``DIRECTORY``: a directory of its own, which also takes ``mosaik.lock`` and ``mosaik.watermark``;
-    ``FILE``: one file, with the two beside it; ``NOWHERE``: no files here (memory, or a server that
+    ``FILE``: one file, with the two beside it; ``NO_FILES``: no files here (memory, or a server that
     has a lock of its own).
     """
 
     DIRECTORY = "directory"
     FILE = "file"
-    NOWHERE = "nowhere"
+    NO_FILES = "nowhere"
 
 
 class Schema(NamedTuple):
@@ -128,8 +128,8 @@ class Schema(NamedTuple):
         newest: the one that this mosaik writes.
     """
 
-    found: str
-    newest: str
+    current: str
+    latest: str
 
 
 class Probe(NamedTuple):
@@ -156,7 +156,7 @@ class Location(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         url: as it was given.
         path: the absolute directory or file; the directory (of the file) exists and is locked for
-            this process. None for ``Layout.NOWHERE``.
+            this process. None for ``Layout.NO_FILES``.
     """
 
     url: StorageURL
@@ -222,10 +222,10 @@ class EnginePlugin(Generic[O]):
             StorageMismatch: the store belongs to another node.
         """
         from mosaik.storage.store.open import (
-            open_engine_store,
+            open_store,
         )  # it loads more than a plugin's table needs
 
-        return open_engine_store(self, url, options, data_dir=data_dir, peer=peer)
+        return open_store(self, url, options, data_dir=data_dir, peer=peer)
 
     def probe(
         self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes
@@ -235,10 +235,10 @@ class EnginePlugin(Generic[O]):
         Raises:
             StorageUnavailable: its location cannot be read.
         """
-        from mosaik.storage.store.open import probe_engine_store
+        from mosaik.storage.store.open import probe_store
 
         del options
-        return probe_engine_store(self, url, data_dir=data_dir, peer=peer)
+        return probe_store(self, url, data_dir=data_dir, peer=peer)
 
     def examine(self, url: StorageURL, *, data_dir: Path | None) -> None:
         """Looks at a closed store in a way that no damage can make end the process; see ``inspect``.
@@ -247,9 +247,9 @@ class EnginePlugin(Generic[O]):
             CorruptEntry: the engine's own structures are damaged.
             StorageLocked: it is open.
         """
-        from mosaik.storage.store.open import examine_engine_store
+        from mosaik.storage.store.open import examine_store
 
-        examine_engine_store(self, url, data_dir=data_dir)
+        examine_store(self, url, data_dir=data_dir)
 
     def owner(self, url: StorageURL, options: O, *, data_dir: Path | None) -> bytes:
         """The id of the node that a closed store belongs to. Makes nothing that is not there.
@@ -259,9 +259,9 @@ class EnginePlugin(Generic[O]):
             StorageLocked: it is open.
             CorruptEntry: whose it is cannot be read.
         """
-        from mosaik.storage.store.open import engine_store_owner
+        from mosaik.storage.store.open import read_store_owner
 
-        return engine_store_owner(self, url, options, data_dir=data_dir)
+        return read_store_owner(self, url, options, data_dir=data_dir)
 
     def format(self, url: StorageURL, options: O, *, data_dir: Path | None) -> Schema:
         """The version of what a closed store is written in, and the one that an opening makes of it.
@@ -270,17 +270,17 @@ class EnginePlugin(Generic[O]):
             StorageUnavailable: there is no store.
             StorageLocked: it is open.
         """
-        from mosaik.storage.store.open import engine_store_format
+        from mosaik.storage.store.open import read_store_format
 
-        return engine_store_format(self, url, options, data_dir=data_dir)
+        return read_store_format(self, url, options, data_dir=data_dir)
 
     def size(self, url: StorageURL, *, data_dir: Path | None) -> int:
         """The bytes that a store's files take on the disk; 0 for one without files, or that is not there."""
-        from mosaik.storage.store.open import engine_store_size
+        from mosaik.storage.store.open import measure_store
 
-        return engine_store_size(self, url, data_dir=data_dir)
+        return measure_store(self, url, data_dir=data_dir)
 
-    def notes(self, url: StorageURL, data_dir: Path | None) -> Path | None:
+    def watermark_path(self, url: StorageURL, data_dir: Path | None) -> Path | None:
         """Where this node keeps the watermark of a store that is not in files; None when it keeps none."""
         del url, data_dir
         return None

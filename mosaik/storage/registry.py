@@ -108,7 +108,7 @@ def open_storage(
         StorageUnavailable, StorageLocked, StorageMismatch, StorageFormatTooNew, CorruptEntry: see there.
     """
     if isinstance(where, GroupLog):
-        return where.environment
+        return where.store
     if isinstance(where, Store):
         return where
     if len(peer) != DIGEST_SIZE:

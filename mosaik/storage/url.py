@@ -25,7 +25,7 @@ __all__ = [
     "Size",
     "StorageURL",
     "check_option_names",
-    "in_memory",
+    "is_memory_url",
     "option_names",
     "read_options",
 ]
@@ -102,7 +102,7 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
     query: Mapping[str, str] = {}
 
     @classmethod
-    def shown(cls, text: str) -> str:
+    def redact(cls, text: str) -> str:
         """A name or URL as it may be shown, its password hidden; of one that cannot be read its length."""
         try:
             return cls.parse(text).text()
@@ -155,7 +155,7 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     @classmethod
-    def of_path(cls, scheme: str, path: Path, query: Mapping[str, str] | None = None) -> Self:
+    def from_path(cls, scheme: str, path: Path, query: Mapping[str, str] | None = None) -> Self:
         """The URL of a store in files.
 
         Raises:
@@ -201,7 +201,7 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _masked(option: str) -> str:
-    return StorageURL.shown(option) if "@" in option or "://" in option else option
+    return StorageURL.redact(option) if "@" in option or "://" in option else option
 
 
 def _malformed(scheme: str, text: str) -> ConfigError:
@@ -220,7 +220,7 @@ def _from_text(kind: type, value: Any) -> Any:
     raise NotImplementedError(f"options of type {kind.__name__} are unsupported")
 
 
-def in_memory(url: str) -> bool:
+def is_memory_url(url: str) -> bool:
     """Whether a store's name or URL means the process's own memory, which ends with it."""
     return url.partition(":")[0] == "memory"
 

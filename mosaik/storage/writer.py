@@ -14,7 +14,7 @@ nothing of what is on the disk, whether or not the store poisons itself.
 
 Completions go back to the loop they came from, all of a transaction in one wake-up, and are called there.
 When nothing has been submitted for `IDLE` seconds the store may do what may be late (`idle`). Whoever reads
-without a pause gives it that time every `LATENESS` seconds, between two reads; commits see to it themselves.
+without a pause gives it that time every `MAX_LAG` seconds, between two reads; commits see to it themselves.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ from mosaik.errors import (
 )
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage.contract import GroupLog, Store
-from mosaik.storage.store.fork_safety import Guard
-from mosaik.storage.store.format.watermark import LATENESS
-from mosaik.storage.store.pool import SharedEnvironment
+from mosaik.storage.store.fork_safety import ForkSafeLock
+from mosaik.storage.store.format.watermark import MAX_LAG
+from mosaik.storage.store.pool import SharedStore
 
 __all__ = ["IDLE", "MAX_TRANSACTION", "Job", "Stop", "Worker", "Write", "Writer"]
 
@@ -93,8 +93,8 @@ class Worker:
         broken: the first exception out of the store's writing that was the backend's own.
     """
 
-    def __init__(self, environment: Store) -> None:
-        self.environment: Final = environment
+    def __init__(self, store: Store) -> None:
+        self.store: Final = store
         self.users = 0
         self.queue: Final[SimpleQueue[Item]] = SimpleQueue()
         self.left: Item | None = None
@@ -105,7 +105,7 @@ class Worker:
         """Begins to work."""
         # A daemon: a process that forgot to close its stores can still end. What was not acknowledged
         # then is lost, as in any crash.
-        name = f"mosaik-writer {self.environment.key}"
+        name = f"mosaik-writer {self.store.key}"
         Thread(target=self._run, name=name, daemon=True).start()
 
     def submit(self, item: Item) -> None:
@@ -115,7 +115,7 @@ class Worker:
     def _run(self) -> None:
         while not isinstance(item := self._next(), Stop):
             if isinstance(item, Job):
-                if time.monotonic() - self._idled >= LATENESS:
+                if time.monotonic() - self._idled >= MAX_LAG:
                     self.idle()
                 self.work(item)
             else:
@@ -135,9 +135,9 @@ class Worker:
         """Lets the store do what may be late."""
         self._idled = time.monotonic()
         if not self._is_poisoned:
-            error = _outcome(self.environment.idle)
+            error = _outcome(self.store.idle)
             if isinstance(error, MosaikError):
-                _logger.warning("%s: %s", self.environment.key, error)
+                _logger.warning("%s: %s", self.store.key, error)
             elif error is not None:
                 self._break(error)
 
@@ -175,7 +175,7 @@ class Worker:
     def _try(self, writes: list[Write]) -> StorageError | None:
         batches = [(write.log, write.batch) for write in writes]
         if self.broken is None:
-            error = _outcome(lambda: self.environment.commit(batches))
+            error = _outcome(lambda: self.store.commit(batches))
             if error is None or isinstance(error, StorageError):
                 return error
             self._break(error)
@@ -188,12 +188,12 @@ class Worker:
 
     @property
     def _is_poisoned(self) -> bool:
-        return self.environment.poisoned is not None or self.broken is not None
+        return self.store.poisoned is not None or self.broken is not None
 
     def _break(self, error: Exception) -> None:
         """Nobody knows what is on the disk any more."""
         self.broken = error
-        _logger.error("%s failed with an exception of its own: %r", self.environment.key, error)
+        _logger.error("%s failed with an exception of its own: %r", self.store.key, error)
 
 
 def _size(write: Write) -> int:
@@ -235,7 +235,7 @@ def _call(loop: asyncio.AbstractEventLoop, calls: list[tuple[Callable[[Any], Non
 
 
 workers: Final[dict[int, Worker]] = {}
-_lock: Final = Guard()
+_lock: Final = ForkSafeLock()
 # A forked child has none of these threads, and may have other stores under the same ids.
 os.register_at_fork(after_in_child=workers.clear)
 
@@ -254,12 +254,12 @@ class _Opening:
         self._given_up = False
 
     def open(self) -> Store:
-        environment = self._opener()
+        store = self._opener()
         with self._lock:
-            self._opened = environment
+            self._opened = store
             if not self._given_up:
-                return environment
-        environment.close()
+                return store
+        store.close()
         raise StorageClosed("nobody waits for this store any more")
 
     def give_up(self) -> None:
@@ -280,11 +280,11 @@ class Writer:
         owned: `close` closes it.
     """
 
-    def __init__(self, environment: Store, *, owned: bool = False) -> None:
-        self.environment: Final = environment
+    def __init__(self, store: Store, *, owned: bool = False) -> None:
+        self.store: Final = store
         self._owned = owned
-        inner = environment.shared if isinstance(environment, SharedEnvironment) else environment
-        self.store: Final = inner
+        inner = store.shared if isinstance(store, SharedStore) else store
+        self.shared_store: Final = inner
         """The store itself, on which other writers may stand."""
         self._closed = False
         self._pid = os.getpid()
@@ -307,15 +307,15 @@ class Writer:
         opening = _Opening(opener)
         opened = asyncio.get_running_loop().run_in_executor(None, opening.open)
         try:
-            environment = await asyncio.shield(opened)
+            store = await asyncio.shield(opened)
         except asyncio.CancelledError:
             opened.add_done_callback(lambda done: done.cancelled() or done.exception())
             opening.give_up()
             raise
         try:
-            return cls(environment, owned=True)
+            return cls(store, owned=True)
         except BaseException:  # whatever it was, the store is closed
-            environment.close()
+            store.close()
             raise
 
     def write(
@@ -369,13 +369,13 @@ class Writer:
         nobody else uses it. Closing twice does nothing."""
         if self._closed or self._pid != os.getpid():
             return  # the store is the parent's
-        closing = self._ask(self.environment.close if self._owned else _nothing)
+        closing = self._ask(self.store.close if self._owned else _nothing)
         self._closed = True
         with _lock:
             self._worker.users -= 1
             if not self._worker.users:
                 self._worker.submit(Stop())
-                del workers[id(self.store)]
+                del workers[id(self.shared_store)]
         await asyncio.shield(closing)
 
     def _submit(self, item: Write | Job) -> None:

@@ -34,21 +34,21 @@ def read_log(
     """
     identity = Identity.in_directory(Path(data_dir))
     try:
-        environment = open_storage(storage, peer=identity.peer, data_dir=identity.data_dir)
+        store = open_storage(storage, peer=identity.peer, data_dir=identity.data_dir)
         try:
-            logs = environment.logs()
+            logs = store.logs()
             if len(logs) != 1:
                 raise ConfigError(
                     f"the store {storage} in {data_dir} holds {len(logs)} logs, not one"
                 )
             decode = Codec[Any](command_type).decode if command_type is not None else None
-            log = environment.log(logs[0], decode)
+            log = store.log(logs[0], decode)
             start, end = log.available()
             entries: list[Entry[Any]] = []
             for first in range(start + 1, end + 1, _SLICE):
                 entries += log.get_range(first, min(end, first + _SLICE - 1))
             return entries
         finally:
-            environment.close()
+            store.close()
     finally:
         identity.close()

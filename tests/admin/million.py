@@ -91,10 +91,10 @@ def _fill(url: str, length: int) -> None:
     with closing(open_storage(url, peer=PEER)) as environment:
         log = environment.log(identity())
         term = 1
-        while log.tail.index < length:
-            count = min(_BATCH, length - log.tail.index)
-            term += log.tail.index % (_BATCH * 16) == 0
-            run = entries(count, log.tail, term=term, size=_SIZE)
+        while log.last_id.index < length:
+            count = min(_BATCH, length - log.last_id.index)
+            term += log.last_id.index % (_BATCH * 16) == 0
+            run = entries(count, log.last_id, term=term, size=_SIZE)
             log.write(WriteBatch(hard_state=hard_state(log, term=term), entries=run))
 
 
@@ -169,16 +169,16 @@ def open_once(end: str, url: str, length: int) -> None:
     started = time.perf_counter()
     environment = open_storage(url, peer=PEER)
     log = environment.log(identity())
-    last = log.get(log.tail.index)
+    last = log.get(log.last_id.index)
     took = time.perf_counter() - started
-    assert log.tail.index == length
+    assert log.last_id.index == length
     assert last is None or last.index == length
     print(took * 1000, flush=True)
     if end == "close":
         environment.close()
         return
     for _ in range(64):  # entries that stand in the engine's own log, and are taken back
-        log.append(entries(_BATCH, log.tail, term=log.tail.term, size=_SIZE))
+        log.append(entries(_BATCH, log.last_id, term=log.last_id.term, size=_SIZE))
     log.truncate(length + 1)
     os.kill(os.getpid(), signal.SIGKILL)
 

@@ -56,9 +56,9 @@ OTHERS = (Replica(OTHER, b"other store id..", 0), Replica(b"z" * 32, b"third sto
 HEAD = BackupHeader(1_790_000_000_000, "0.1.0", "memory", PEER, hot=False)
 
 
-def bootstrapped(environment: Store, count: int = 1000) -> GroupLog[Any]:
+def bootstrapped(store: Store, count: int = 1000) -> GroupLog[Any]:
     """A log of a founded history, pruned at its beginning, with everything set that can be."""
-    log = environment.log(IDENTITY)
+    log = store.log(IDENTITY)
     members = Configuration(tuple(Member(each, Role.VOTER) for each in sorted((ME, *OTHERS))))
     parts = [(EntryKind.CONFIG, configuration_codec.encode(members)), (EntryKind.BOOTSTRAPPED, b"")]
     run: list[Entry[Any]] = []
@@ -148,15 +148,15 @@ def test_a_difference_is_found(source: Store, difference: str) -> None:
     if difference == "hard state":
         log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=6)))
     elif difference == "parts":
-        log.retire()
+        log.delete()
         head = read_header(IDENTITY, source.log(IDENTITY))
         other = identity(speed="2")
         begin_log(destination, msgspec.structs.replace(head, identity=other))
     else:
-        at = log.tail.index
+        at = log.last_id.index
         log.truncate(at)
         if difference == "entry":
-            log.append(entries(1, after=log.tail, term=2, size=201, time_ms=8))
+            log.append(entries(1, after=log.last_id, term=2, size=201, time_ms=8))
     with pytest.raises(StorageError, match="do not use it"):
         require_equal(source, destination, IDENTITY)
 

@@ -18,7 +18,7 @@ from mosaik.errors import (
 )
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Change, LogIdentity, Store, open_storage
-from mosaik.storage.store.format.segments import all_rows
+from mosaik.storage.store.format.segments import all_segments
 from tests.storage.conftest import OpenBackend
 from tests.storage.support import (
     OTHER,
@@ -34,40 +34,40 @@ from tests.storage.support import (
 )
 
 OLD = identity("a", speed="1")
-NEW = LogIdentity(group=b"n" * 32, peer=PEER, key=OLD.key, parts={"speed": "2"})
+NEW = LogIdentity(group=b"n" * 32, peer=PEER, key=OLD.key, components={"speed": "2"})
 RUN = entries(3_000, size=1_000)
 
 
-def fill(environment: Store) -> bytes:
-    log = environment.log(OLD)
+def fill(store: Store) -> bytes:
+    log = store.log(OLD)
     log.append(RUN)
     log.write(WriteBatch(truncate_from=2_990, prune_to=10))
-    environment.close()
+    store.close()
     return log.hard_state.store
 
 
-def check(environment: Store, store: bytes) -> None:
-    assert environment.logs() == [NEW]
-    log = environment.log(NEW)
+def check(handle: Store, store: bytes) -> None:
+    assert handle.logs() == [NEW]
+    log = handle.log(NEW)
     assert log.get_range(0, 9_999) == RUN[10:2_989]
     assert log.hard_state.store == store
-    environment.verify(log)
+    handle.verify(log)
     with pytest.raises(StorageMismatch):
-        environment.log(OLD)
+        handle.log(OLD)
 
 
 def test_the_log_is_found_under_the_new_identity(durable_backend: str, tmp_path: Path) -> None:
     store = fill(open_storage(durable_backend, peer=PEER, data_dir=tmp_path))
-    environment = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
+    handle = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
     with pytest.raises(StorageMismatch, match="mosaik log rebind"):
-        environment.log(NEW)
-    assert rebind(environment, NEW) == OLD
-    assert rebind(environment, NEW) == NEW
-    check(environment, store)
-    environment.close()
-    environment = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
-    check(environment, store)
-    environment.close()
+        handle.log(NEW)
+    assert rebind(handle, NEW) == OLD
+    assert rebind(handle, NEW) == NEW
+    check(handle, store)
+    handle.close()
+    handle = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
+    check(handle, store)
+    handle.close()
 
 
 class _Dies(DiskEngine):
@@ -88,18 +88,18 @@ def test_it_may_be_interrupted_anywhere(tmp_path: Path) -> None:
     steps = 0
     while True:
         steps += 1
-        environment = open_disk(disk, tmp_path, engine=_Dies)
+        handle = open_disk(disk, tmp_path, engine=_Dies)
         _Dies.left = steps
         try:
-            rebind(environment, NEW)
+            rebind(handle, NEW)
         except StoragePoisoned:
             again = open_disk(disk, tmp_path)
             assert again.logs() == [OLD]
             assert again.log(OLD).get_range(0, 9_999) == RUN[10:2_989]
             again.close()
         else:
-            check(environment, store)
-            abandon(environment)
+            check(handle, store)
+            abandon(handle)
             break
     assert steps > 3
     # The watermark went with it.
@@ -119,78 +119,78 @@ def test_for_want_of_room_the_log_keeps_what_is_known_of_it(tmp_path: Path) -> N
             super().commit(changes)
 
     fill(open_disk(disk, tmp_path))
-    environment = open_disk(disk, tmp_path, engine=Full)
+    store = open_disk(disk, tmp_path, engine=Full)
     with pytest.raises(StorageFull):
-        rebind(environment, NEW)
-    environment.close()
+        rebind(store, NEW)
+    store.close()
     disk.cache = {key: blob for key, blob in disk.cache.items() if key[1] < 2_900}
-    environment = open_disk(disk, tmp_path)
+    store = open_disk(disk, tmp_path)
     with pytest.raises(CorruptEntry, match="2989 entries were acknowledged"):
-        environment.log(OLD)
-    environment.close()
+        store.log(OLD)
+    store.close()
 
 
 def test_what_it_cannot_do_is_said(opened: OpenBackend) -> None:
-    environment = opened()
+    store = opened()
     with pytest.raises(ConfigError, match="no log under this group key"):
-        rebind(environment, NEW)
-    log = environment.log(OLD)
+        rebind(store, NEW)
+    log = store.log(OLD)
     log.append(RUN[:1])
     with pytest.raises(StorageLocked):
-        rebind(environment, NEW)
+        rebind(store, NEW)
     foreign = LogIdentity(group=NEW.group, peer=OTHER, key=NEW.key)
     with pytest.raises(StorageMismatch):
-        rebind(environment, foreign)
-    assert log.tail == end_of(RUN[:1])
+        rebind(store, foreign)
+    assert log.last_id == end_of(RUN[:1])
 
 
 def test_every_row_is_found_behind_a_large_one_and_a_gap(tmp_path: Path) -> None:
     """As `mosaik log rebind` reads a log before it gives up the old one."""
     disk = Disk()
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity())
     for size in (16, 3 << 20, 16, 16):
-        log.append(entries(2, log.tail, size=size))
-    environment.close()
+        log.append(entries(2, log.last_id, size=size))
+    store.close()
     del disk.cache[identity().group, 5]
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity())
-    with environment.reading(log.slot) as rows:
-        found = [first for run in all_rows(rows) for first, _ in run]
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity())
+    with store.reading(log.slot) as rows:
+        found = [first for run in all_segments(rows) for first, _ in run]
     assert found == [1, 3, 4, 7], "entries 5 and 6 are lost, and no others"
-    environment.close()
+    store.close()
 
 
 def test_a_log_that_lacks_what_was_acknowledged_is_not_moved(tmp_path: Path) -> None:
     """Cut short, that would lose the mark that tells of it."""
     disk = Disk()
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(OLD)
+    store = open_disk(disk, tmp_path)
+    log = store.log(OLD)
     log.append(RUN[:9])
     before = dict(disk.cache)
     log.write(WriteBatch(hard_state=hard(log, term=7)))
-    environment.close()
+    store.close()
     disk.cache = dict(before)
-    environment = open_disk(disk, tmp_path)
+    store = open_disk(disk, tmp_path)
     with pytest.raises(CorruptEntry, match="lacks the last vote"):
-        rebind(environment, NEW)
-    environment.close()
+        rebind(store, NEW)
+    store.close()
     assert disk.cache == before
 
 
 def test_what_a_killed_move_left_is_not_in_the_way_of_a_new_group(tmp_path: Path) -> None:
     disk = Disk()
     fill(open_disk(disk, tmp_path))
-    environment = open_disk(disk, tmp_path, engine=_Dies)
+    store = open_disk(disk, tmp_path, engine=_Dies)
     _Dies.left = 3
     with pytest.raises(StoragePoisoned):
-        rebind(environment, NEW)
-    environment = open_disk(disk, tmp_path)
-    environment.log(OLD).retire()
+        rebind(store, NEW)
+    store = open_disk(disk, tmp_path)
+    store.log(OLD).delete()
     assert any(log == NEW.group for log, _ in disk.cache)
-    log = environment.log(NEW)
+    log = store.log(NEW)
     assert log.get_range(0, 9_999) == []
-    environment.close()
-    environment = open_disk(disk, tmp_path)
-    assert environment.log(NEW).tail.index == 0
-    environment.close()
+    store.close()
+    store = open_disk(disk, tmp_path)
+    assert store.log(NEW).last_id.index == 0
+    store.close()

@@ -26,8 +26,8 @@ def made(backend: str, directory: Path, count: int = 1000) -> str:
     if backend != "file":  # which a fixture installs
         require(backend)
     url = url_of(backend, directory)
-    with closing(open_storage(url, peer=PEER)) as environment:
-        bootstrapped(environment, count)
+    with closing(open_storage(url, peer=PEER)) as store:
+        bootstrapped(store, count)
     return url
 
 

@@ -96,7 +96,7 @@ def one_row(first: int, blob: bytes) -> None:
     def read(start: int, end: int, limit: int) -> list[tuple[int, bytes]]:
         return [(first, blob)]
 
-    good, last = segments.good_prefix(first, blob)
+    good, last = segments.valid_prefix(first, blob)
     found: list[Entry[Any]] = (
         list(segments.read(read, first, good.index, 1 << 20, None)) if good else []
     )

@@ -156,8 +156,8 @@ class FakeNode:
 class FakeLog:
     """A log in a list. What `fail` returns for a batch is raised instead of writing it."""
 
-    def __init__(self, environment: FakeStore, identity: LogIdentity) -> None:
-        self.environment: Any = environment
+    def __init__(self, store: FakeStore, identity: LogIdentity) -> None:
+        self.store: Any = store
         self.identity = identity
         self.hard_state = HardState(store=os.urandom(16))
         self.last_pruned = LogId()
@@ -167,7 +167,7 @@ class FakeLog:
         self.suspect_term = 0
 
     @property
-    def tail(self) -> LogId:
+    def last_id(self) -> LogId:
         if not self.rows:
             return self.last_pruned
         last = self.rows[-1]
@@ -182,10 +182,10 @@ class FakeLog:
         return starts
 
     def available(self) -> IndexRange:
-        return IndexRange(self.last_pruned.index, self.tail.index)
+        return IndexRange(self.last_pruned.index, self.last_id.index)
 
     def last(self) -> Cursor:
-        return self.tail.cursor
+        return self.last_id.cursor
 
     def term_at(self, index: int) -> int | None:
         entry = self.get(index)
@@ -206,7 +206,7 @@ class FakeLog:
         return found
 
     def write(self, batch: WriteBatch[Any]) -> None:
-        self.environment.commit([(self, batch)])
+        self.store.commit([(self, batch)])
 
     def append(self, entries: Sequence[Entry[Any]]) -> None:
         self.write(WriteBatch(entries=entries))
@@ -217,13 +217,13 @@ class FakeLog:
     def prune_prefix(self, up_to: int) -> None:
         raise AssertionError("nothing prunes here")
 
-    def reset_to(self, anchor: LogId) -> None:
-        self.write(WriteBatch(reset_to=anchor))
+    def reset_to(self, last_pruned: LogId) -> None:
+        self.write(WriteBatch(reset_to=last_pruned))
 
-    def retire(self) -> None:
+    def delete(self) -> None:
         self.rows.clear()
         self.hard_state = HardState(store=os.urandom(16))
-        self.environment.retired += 1
+        self.store.retired += 1
 
     def take(self, batch: WriteBatch[Any]) -> None:
         if batch.reset_to is not None:
@@ -232,7 +232,7 @@ class FakeLog:
         if batch.truncate_from is not None:
             del self.rows[batch.truncate_from - 1 :]
         for entry in batch.entries:
-            assert entry.index == self.tail.index + 1
+            assert entry.index == self.last_id.index + 1
             self.rows.append(entry)
         if batch.hard_state is not None:
             self.hard_state = batch.hard_state

@@ -323,7 +323,7 @@ async def test_a_log_that_was_opened_for_somebody_else_is_refused(
     peer = os.urandom(32) if part == "peer" else node.peer
     key = KEY.fingerprint if part == "query_timeout" else os.urandom(32)
     identity = LogIdentity(
-        group=os.urandom(32), peer=peer, key=key, parts={"query_timeout": "3.0 s"}
+        group=os.urandom(32), peer=peer, key=key, components={"query_timeout": "3.0 s"}
     )
     store = open_storage("memory", peer=peer)
     stage = node.groups.with_key(KEY).with_state_machine(Counter())
@@ -340,7 +340,7 @@ async def test_a_log_of_ones_own_is_taken(node: FakeNode) -> None:
     stage = node.groups.with_key(KEY).with_state_machine(Counter()).with_consensus_config(FAST)
     config = stage._config(Counter())
     identity = LogIdentity(
-        group=config.group_id, peer=node.peer, key=KEY.fingerprint, parts=config.parts
+        group=config.group_id, peer=node.peer, key=KEY.fingerprint, components=config.parts
     )
     log = store.log(identity)
     async with stage.with_log_storage(log).join() as group:

@@ -52,14 +52,14 @@ class Site:
         self.disk = Disk()
 
     def join(self) -> CounterGroup:
-        self.environment = open_disk(self.disk, self.path, engine=Engine, peer=self.node.peer)
+        self.store = open_disk(self.disk, self.path, engine=Engine, peer=self.node.peer)
         stage = self.node.groups.with_key(KEY).with_state_machine(Counter())
         config = fast(bootstrap_expect=self.members)
-        return stage.with_log_storage(self.environment).with_consensus_config(config).join()
+        return stage.with_log_storage(self.store).with_consensus_config(config).join()
 
     async def close(self, group: CounterGroup) -> None:
         await group.close()
-        self.environment.close()
+        self.store.close()
 
     def flip(self, index: int) -> None:
         """Changes a bit of the row that holds an entry."""
@@ -103,12 +103,12 @@ async def test_two_of_three_get_back_what_rotted(world: World, tmp_path: Path) -
     applied = await count_on(sites)
     logs: list[object] = []
     for site in sites:
-        environment = open_disk(site.disk, site.path, peer=site.node.peer)
-        [whose] = environment.logs()
-        log = environment.log(whose)
+        store = open_disk(site.disk, site.path, peer=site.node.peer)
+        [whose] = store.logs()
+        log = store.log(whose)
         assert log.suspect is None
         logs.append(log.get_range(1, applied))
-        environment.close()
+        store.close()
     assert logs[0] == logs[1] == logs[2]
 
 
@@ -322,6 +322,6 @@ async def test_who_has_no_log_yet_cannot_be_what_one_goes_on_with(
 
 def test_a_lost_vote_is_nothing_that_peers_could_supply(tmp_path: Path) -> None:
     """It is no entry, and has the index 0."""
-    environment = open_disk(Disk(), tmp_path)
-    assert not open._distrust(environment, identity(), CorruptEntry(0, "a vote is lost"))
-    environment.close()
+    store = open_disk(Disk(), tmp_path)
+    assert not open._distrust(store, identity(), CorruptEntry(0, "a vote is lost"))
+    store.close()

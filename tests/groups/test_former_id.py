@@ -51,7 +51,7 @@ async def test_log_under_former_id_is_moved_with_its_data(
     directory: Path, settings: dict[str, Any]
 ) -> None:
     (before,) = logs(directory)
-    assert before.parts["max_voters"] == "3"
+    assert before.components["max_voters"] == "3"
     assert await add(directory, 1, settings) == 8
     (after,) = logs(directory)
     assert after.group != before.group

@@ -17,7 +17,7 @@ from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.membership import next_store_id
 from mosaik.storage import open_storage
 from mosaik.storage.data_dir.manifest import Manifest
-from mosaik.storage.offline import engine_of, opened_closed
+from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.tickets import Ticket
 from tests.groups.fakes import fast
 from tests.groups.test_bootstrap import AnyGroup, Nodes, nodes
@@ -96,7 +96,7 @@ async def test_empty_log_that_was_used_still_refuses_other_parameters(
     nodes: Nodes, past: str, tmp_path: Path
 ) -> None:
     network = await refused_node(nodes, tmp_path, "sqlite")
-    with opened_closed("sqlite", data_dir=tmp_path) as store:
+    with open_offline("sqlite", data_dir=tmp_path) as store:
         [identity] = store.logs()
         log = store.log(identity)
         store.commit([(log, WriteBatch(hard_state=HardState(term=1, store=log.hard_state.store)))])
@@ -104,8 +104,8 @@ async def test_empty_log_that_was_used_still_refuses_other_parameters(
             fresh = HardState(store=next_store_id(log.hard_state.store, bytes(8)))
             store.commit([(log, WriteBatch(hard_state=fresh, reset_to=LogId()))])
     if past == "reset":
-        with opened_closed("sqlite", data_dir=tmp_path) as store:
-            engine_of(store).empty(identity.group)
+        with open_offline("sqlite", data_dir=tmp_path) as store:
+            as_engine_store(store).empty(identity.group)
     error = await failure(nodes.join(network, store="sqlite"))
     assert isinstance(error, StorageMismatch)
     assert error.part == "query_timeout"
@@ -126,5 +126,5 @@ async def test_unused_copy_in_place_of_the_used_log_is_refused_unchanged(
     error = await failure(nodes.join(network, store=url))
     assert isinstance(error, UnexpectedStore)
     assert "an older copy" in error.found
-    with opened_closed(url) as store:
+    with open_offline(url) as store:
         assert store.logs()[0].group != group.id

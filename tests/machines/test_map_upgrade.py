@@ -44,8 +44,8 @@ async def write_as_first_release(directory: Path) -> None:
         peer = network.peer
     with closing(open_storage("sqlite", peer=peer, data_dir=directory)) as store:
         (held,) = store.logs()
-        parts = {**held.parts, **FIRST_RELEASE}
-        rebind(store, msgspec.structs.replace(held, group=Digest("old id"), parts=parts))
+        parts = {**held.components, **FIRST_RELEASE}
+        rebind(store, msgspec.structs.replace(held, group=Digest("old id"), components=parts))
 
 
 async def test_log_with_the_former_signature_opens_only_for_the_same_group(tmp_path: Path) -> None:

@@ -52,16 +52,16 @@ def durable_backend(request: pytest.FixtureRequest) -> str:
 @pytest.fixture
 def opened(backend: str, tmp_path: Path) -> Iterator[OpenBackend]:
     """Opens the backend's store in a directory of the test; closed at the end."""
-    environments: list[Store] = []
+    stores: list[Store] = []
 
     def open_() -> Store:
-        environment = open_storage(backend, peer=PEER, data_dir=tmp_path)
-        environments.append(environment)
-        return environment
+        store = open_storage(backend, peer=PEER, data_dir=tmp_path)
+        stores.append(store)
+        return store
 
     yield open_
-    for environment in environments:
-        environment.close()
+    for store in stores:
+        store.close()
 
 
 @pytest.fixture(scope="session", params=["mariadb", "postgres"])

@@ -16,8 +16,8 @@ from mosaik.storage import Change, Description, LogIdentity, SyncMode
 from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.plugin import Layout
 from mosaik.storage.store.log import EngineLog
-from mosaik.storage.store.open import Beside, engine_environment
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.open import SidecarFiles, open_engine_store
+from mosaik.storage.store.store import EngineStore
 
 PEER = b"p" * 32
 OTHER = b"o" * 32
@@ -27,7 +27,9 @@ ORIGIN = LogId()
 def identity(name: str = "group", *, peer: bytes = PEER, **parts: str) -> LogIdentity:
     """The identity of a log; the name stands for group and key."""
     tag = name.encode()
-    return LogIdentity(group=tag.ljust(32, b"g"), peer=peer, key=tag.ljust(32, b"k"), parts=parts)
+    return LogIdentity(
+        group=tag.ljust(32, b"g"), peer=peer, key=tag.ljust(32, b"k"), components=parts
+    )
 
 
 def entries(
@@ -115,7 +117,7 @@ class DiskEngine(MemoryEngine):
                 [Change(log=log, meta=blob) if first == _META else _row(log, first, blob)]
             )
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         # Everything is written anew: what the cache holds as clean may not be on the medium.
         self.disk.dirty |= set(self.disk.cache) | set(self.disk.medium)
         self.disk.sync()
@@ -126,9 +128,9 @@ class DiskEngine(MemoryEngine):
         super().commit(changes)
         self.disk.write(self._pages())
         if self._mode is SyncMode.FULL:
-            self.sync()
+            self.sync_commit()
 
-    def sync(self) -> None:
+    def sync_commit(self) -> None:
         self.disk.sync()
 
     def describe(self) -> Description:
@@ -142,7 +144,7 @@ class DiskEngine(MemoryEngine):
 
 
 def _row(log: bytes, first: int, blob: bytes) -> Change:
-    return Change(log=log, rows=[(first, blob)])
+    return Change(log=log, segments=[(first, blob)])
 
 
 def open_disk(
@@ -152,18 +154,18 @@ def open_disk(
     engine: type[DiskEngine] = DiskEngine,
     sync: SyncMode = SyncMode.FULL,
     peer: bytes = PEER,
-) -> EngineEnvironment:
+) -> EngineStore:
     """Opens a store on a disk; lock and watermark are real files under ``path``."""
     path.mkdir(exist_ok=True)
-    return engine_environment(
+    return open_engine_store(
         lambda: engine(disk, sync=sync),
         key=f"disk:{path}",
         url=f"disk://{path}",
         peer=peer,
-        beside=Beside.of(path, Layout.DIRECTORY),
+        sidecars=SidecarFiles.of(path, Layout.DIRECTORY),
     )
 
 
-def abandon(environment: EngineEnvironment) -> None:
+def abandon(store: EngineStore) -> None:
     """What a SIGKILL leaves: nothing is flushed, and the kernel lets go of the files."""
-    environment._poisoned_by(KeyboardInterrupt("killed"))
+    store._poisoned_by(KeyboardInterrupt("killed"))

@@ -27,12 +27,12 @@ def test_a_store_of_this_format_reads_the_same(name: str, backend: str, tmp_path
         pytest.skip(problem)
     shutil.copytree(GOLDEN / name, tmp_path, dirs_exist_ok=True)
     for _ in range(2):  # as it was kept, and as this version leaves it
-        environment = open_storage(backend, peer=PEER, data_dir=tmp_path)
-        identities = sorted(environment.logs(), key=lambda each: each.group)
-        found = [read_all(environment.log(identity), identity) for identity in identities]
+        handle = open_storage(backend, peer=PEER, data_dir=tmp_path)
+        identities = sorted(handle.logs(), key=lambda each: each.group)
+        found = [read_all(handle.log(identity), identity) for identity in identities]
         for identity in identities:
-            environment.verify(environment.log(identity))
-        environment.close()
+            handle.verify(handle.log(identity))
+        handle.close()
         expected = read_expected(name)
         assert all(len(each.hard_state.store) == 16 for each in found)
         for index, each in enumerate(expected):

@@ -67,12 +67,12 @@ def install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Install:
 
 def test_a_backend_of_another_package_works_like_ours(install: Install, tmp_path: Path) -> None:
     install("toy-store", "toy_a")
-    environment = open_storage(f"toy://{tmp_path}/data?colour=blue", peer=PEER)
-    assert environment.describe().url == "toy:data:blue"
-    log = environment.log(identity())
+    store = open_storage(f"toy://{tmp_path}/data?colour=blue", peer=PEER)
+    assert store.describe().url == "toy:data:blue"
+    log = store.log(identity())
     log.append(entries(2))
     assert log.last().index == 2
-    environment.close()
+    store.close()
     with pytest.raises(ConfigError, match="did you mean colour"):
         open_storage(f"toy://{tmp_path}/data?color=blue", peer=PEER)
     (found,) = [backend for backend in list_backends() if backend.scheme == "toy"]
@@ -149,11 +149,11 @@ def test_a_bare_name_needs_a_data_directory(install: Install) -> None:
 
 
 def test_an_open_store_is_given_back() -> None:
-    environment = open_storage("memory", peer=PEER)
-    assert open_storage(environment, peer=PEER) is environment
-    log = environment.log(identity())
-    assert open_storage(log, peer=PEER) is log.environment
-    environment.close()
+    store = open_storage("memory", peer=PEER)
+    assert open_storage(store, peer=PEER) is store
+    log = store.log(identity())
+    assert open_storage(log, peer=PEER) is log.store
+    store.close()
 
 
 def test_a_directory_without_permission_is_named(install: Install, tmp_path: Path) -> None:

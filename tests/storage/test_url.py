@@ -73,7 +73,7 @@ def test_the_password_of_a_url_in_an_option_is_hidden(second: str) -> None:
     text = f"tee+sqlite:///a?second={quote(second, safe='/:')}"
     url = StorageURL.parse(text)
     assert url.text(password=True) == text
-    assert "cret" not in f"{url} {url!r} {StorageURL.shown(text)}"
+    assert "cret" not in f"{url} {url!r} {StorageURL.redact(text)}"
     assert "tee+sqlite:///a?second=" in str(url)
 
 
@@ -163,6 +163,6 @@ def test_what_is_no_size(text: str) -> None:
 
 
 def test_paths_of_urls_are_absolute() -> None:
-    assert StorageURL.of_path("lmdb", Path("/a"), {"sync": "os"}).text() == "lmdb:///a?sync=os"
+    assert StorageURL.from_path("lmdb", Path("/a"), {"sync": "os"}).text() == "lmdb:///a?sync=os"
     with pytest.raises(ConfigError, match="absolute"):
-        StorageURL.of_path("lmdb", Path("a"))
+        StorageURL.from_path("lmdb", Path("a"))

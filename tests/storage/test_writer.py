@@ -23,8 +23,8 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Change, GroupLog, Store, Writer, open_storage, writer
 from mosaik.storage.store.format.watermark import Watermark
-from mosaik.storage.store.open import engine_environment
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.open import open_engine_store
+from mosaik.storage.store.store import EngineStore
 from tests.storage.support import PEER, Disk, DiskEngine, entries, identity, open_disk
 from tests.waiting import turns
 
@@ -51,12 +51,12 @@ class Rig:
         self.commits: list[int] = []
         self.path = path
         engine = type("Gated", (Held,), {"gate": self.gate, "commits": self.commits})
-        self.environment: EngineEnvironment = open_disk(self.disk, path, engine=engine)
-        self.writer = Writer(self.environment, owned=True)
+        self.store: EngineStore = open_disk(self.disk, path, engine=engine)
+        self.writer = Writer(self.store, owned=True)
         self.outcomes: list[tuple[str, StorageError | None]] = []
 
     def log(self, name: str) -> GroupLog[Any]:
-        log = self.environment.log(identity(name))
+        log = self.store.log(identity(name))
         self.commits.clear()
         return log
 
@@ -99,13 +99,13 @@ async def test_one_log_has_one_batch_in_a_transaction_and_keeps_its_order(
 ) -> None:
     log = rig.log("a")
     tried: list[int] = []
-    commit = rig.environment.commit
+    commit = rig.store.commit
 
     def counted(batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
         tried.append(len(batches))
         commit(batches)
 
-    monkeypatch.setattr(rig.environment, "commit", counted)
+    monkeypatch.setattr(rig.store, "commit", counted)
     run = entries(5)
     rig.gate.clear()
     for entry in run:
@@ -146,7 +146,7 @@ async def test_an_invalid_batch_fails_its_own_group_only(rig: Rig) -> None:
 
 async def test_a_log_that_was_retired_fails_its_own_group_only(rig: Rig) -> None:
     logs = {name: rig.log(name) for name in ("first", "gone", "other")}
-    logs["gone"].retire()
+    logs["gone"].delete()
     rig.gate.clear()
     for name, log in logs.items():
         rig.submit(name, log, batch(entries(1)[0]))
@@ -172,7 +172,7 @@ async def test_a_full_disk_fails_only_what_does_not_fit(
     commit = DiskEngine.commit
 
     def limited(self: DiskEngine, changes: Sequence[Change]) -> None:
-        if sum(len(blob) for change in changes for _, blob in change.rows) > 500:
+        if sum(len(blob) for change in changes for _, blob in change.segments) > 500:
             raise StorageFull("no space left on the disk")
         commit(self, changes)
 
@@ -186,7 +186,7 @@ async def test_a_full_disk_fails_only_what_does_not_fit(
     outcomes = dict(rig.outcomes)
     assert outcomes["small"] is None
     assert isinstance(outcomes["large"], StorageFull)
-    assert rig.environment.poisoned is None
+    assert rig.store.poisoned is None
 
 
 async def test_poison_fails_everything_from_then_on(rig: Rig) -> None:
@@ -242,7 +242,7 @@ async def test_idleness_writes_the_watermark(rig: Rig, monkeypatch: pytest.Monke
     await asyncio.wait_for(flushed.wait(), 10)
     mark = Watermark.open(rig.path / "mosaik.watermark")
     assert mark is not None
-    assert mark.mark(identity("a").group).tail.index == 3
+    assert mark.mark(identity("a").group).last_id.index == 3
     mark.close()
 
 
@@ -250,12 +250,12 @@ async def test_reads_without_a_pause_do_not_hold_the_watermark_up(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(writer, "IDLE", 600.0)
-    monkeypatch.setattr(writer, "LATENESS", 0.0)
+    monkeypatch.setattr(writer, "MAX_LAG", 0.0)
     rig.submit("a", rig.log("a"), batch(*entries(3)))
     await rig.settle()
     mark = Watermark.open(rig.path / "mosaik.watermark")
     assert mark is not None
-    assert mark.mark(identity("a").group).tail.index == 3
+    assert mark.mark(identity("a").group).last_id.index == 3
     mark.close()
 
 
@@ -326,7 +326,7 @@ async def test_a_driver_that_panics_does_not_end_the_thread(
         raise Panic("called `Option::unwrap()` on a `None` value")
 
     other = Writer(open_disk(Disk(), tmp_path), owned=True)
-    log = await other.call(lambda: other.environment.log(identity()))
+    log = await other.call(lambda: other.store.log(identity()))
     with pytest.raises(RuntimeError, match="panicked: Panic"):
         await asyncio.wait_for(other.call(panics), 30)
     monkeypatch.setattr(DiskEngine, "commit", panics)
@@ -365,20 +365,20 @@ async def test_closing_finishes_what_was_submitted(tmp_path: Path) -> None:
     with pytest.raises(StorageClosed):
         log.get(1)
     for thread in threading.enumerate():
-        if rig.environment.key in thread.name:
+        if rig.store.key in thread.name:
             thread.join(10)
             assert not thread.is_alive()
 
 
 async def test_users_of_one_store_share_its_thread(tmp_path: Path) -> None:
-    environment = open_disk(Disk(), tmp_path)
-    a, b = Writer(environment), Writer(environment)
+    store = open_disk(Disk(), tmp_path)
+    a, b = Writer(store), Writer(store)
     names: list[str] = [await w.call(lambda: threading.current_thread().name) for w in (a, b)]
     assert names[0] == names[1]
     await a.close()
     assert await b.call(lambda: threading.current_thread().name) == names[1]
     await b.close()
-    environment.close()
+    store.close()
 
 
 async def test_a_store_whose_thread_cannot_start_is_closed(
@@ -392,7 +392,7 @@ async def test_a_store_whose_thread_cannot_start_is_closed(
         with pytest.raises(RuntimeError, match="new thread"):
             await Writer.open(lambda: open_disk(Disk(), tmp_path))
     opened = await Writer.open(lambda: open_disk(Disk(), tmp_path))
-    assert await opened.call(lambda: opened.environment.logs()) == []
+    assert await opened.call(lambda: opened.store.logs()) == []
     await opened.close()
 
 
@@ -405,7 +405,7 @@ async def test_a_store_is_opened_off_the_loop() -> None:
 
     opened = await Writer.open(opener)
     assert threads != [threading.current_thread().name]
-    log = await opened.call(lambda: opened.environment.log(identity()))
+    log = await opened.call(lambda: opened.store.log(identity()))
     assert log.last().index == 0
     await opened.close()
 
@@ -450,25 +450,27 @@ def test_a_log_that_cannot_be_read_fails_its_own_batch_only(tmp_path: Path) -> N
     class Blind(DiskEngine):
         blind = False
 
-        def rows(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
+        def segments(
+            self, log: bytes, first: int, last: int, limit: int
+        ) -> list[tuple[int, bytes]]:
             if self.blind and log == identity("a").group:
                 raise OSError(5, "Input/output error")
-            return super().rows(log, first, last, limit)
+            return super().segments(log, first, last, limit)
 
     engine = Blind(Disk())
-    environment = engine_environment(lambda: engine, key="blind", url="blind", peer=PEER)
-    logs = [environment.log(identity(name)) for name in "ab"]
+    store = open_engine_store(lambda: engine, key="blind", url="blind", peer=PEER)
+    logs = [store.log(identity(name)) for name in "ab"]
     for log in logs:
         log.append(entries(5))
     engine.blind = True
 
     async def write() -> list[Any]:
         outcomes: list[Any] = []
-        writer = Writer(environment, owned=True)
+        writer = Writer(store, owned=True)
         ready = threading.Event()
         writer.run(lambda: ready.wait(10), lambda _: None)  # so that both go in one transaction
         writer.write(logs[0], WriteBatch(truncate_from=3), outcomes.append)
-        writer.write(logs[1], WriteBatch(entries=entries(1, logs[1].tail)), outcomes.append)
+        writer.write(logs[1], WriteBatch(entries=entries(1, logs[1].last_id)), outcomes.append)
         ready.set()
         await writer.close()
         return outcomes

@@ -31,7 +31,7 @@ def open_(path: Path) -> Iterator[Open]:
 
     def opener(options: FileOptions | None = None) -> FileEngine:
         engine = FileEngine(path, options or FileOptions(), "file")
-        engine.settle()
+        engine.sync()
         opened.append(engine)
         return engine
 
@@ -41,11 +41,11 @@ def open_(path: Path) -> Iterator[Open]:
 
 
 def put(engine: FileEngine, first: int, blob: bytes, **more: Any) -> None:
-    engine.commit([Change(log=LOG, rows=[(first, blob)], **more)])
+    engine.commit([Change(log=LOG, segments=[(first, blob)], **more)])
 
 
 def held(engine: FileEngine) -> list[tuple[int, bytes]]:
-    return engine.rows(LOG, 0, 1 << 62, 1 << 62)
+    return engine.segments(LOG, 0, 1 << 62, 1 << 62)
 
 
 def test_what_was_committed_is_found_again(open_: Open) -> None:
@@ -68,10 +68,10 @@ def test_rows_begin_with_the_one_that_may_hold_the_first_index(open_: Open) -> N
     engine = open_()
     for first in (10, 20, 30):
         put(engine, first, b"0123456789")
-    assert [first for first, _ in engine.rows(LOG, 25, 25, 100)] == [20]
-    assert [first for first, _ in engine.rows(LOG, 5, 20, 100)] == [10, 20]
-    assert [first for first, _ in engine.rows(LOG, 10, 99, 15)] == [10, 20]
-    assert [first for first, _ in engine.rows(LOG, 99, 99, 0)] == [30]
+    assert [first for first, _ in engine.segments(LOG, 25, 25, 100)] == [20]
+    assert [first for first, _ in engine.segments(LOG, 5, 20, 100)] == [10, 20]
+    assert [first for first, _ in engine.segments(LOG, 10, 99, 15)] == [10, 20]
+    assert [first for first, _ in engine.segments(LOG, 99, 99, 0)] == [30]
 
 
 @pytest.mark.parametrize("cut", [1, 10, 24, 30])
@@ -141,7 +141,7 @@ def test_a_later_format_is_named(open_: Open, path: Path) -> None:
 
 def test_what_is_dead_is_left_behind(open_: Open, path: Path) -> None:
     engine = open_(FileOptions(compact_above=Size(10_000)))
-    engine.commit([Change(log=OTHER, meta=b"other", rows=[(n, b"y") for n in range(40)])])
+    engine.commit([Change(log=OTHER, meta=b"other", segments=[(n, b"y") for n in range(40)])])
     for first in range(200):
         put(engine, first, b"x" * 1000, delete_below=first - 1, meta=b"m%d" % first)
     assert path.stat().st_size < 13_000
@@ -150,7 +150,7 @@ def test_what_is_dead_is_left_behind(open_: Open, path: Path) -> None:
     engine = open_()
     assert [first for first, _ in held(engine)] == [198, 199]
     assert engine.meta(LOG) == b"m199"
-    assert engine.rows(OTHER, 0, 99, 999) == [(n, b"y") for n in range(40)]
+    assert engine.segments(OTHER, 0, 99, 999) == [(n, b"y") for n in range(40)]
 
 
 def test_a_write_for_which_there_is_no_space_leaves_nothing(open_: Open, path: Path) -> None:

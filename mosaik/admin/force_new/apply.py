@@ -17,8 +17,8 @@ from mosaik.admin.force_new.survey import (
 from mosaik.admin.restore import force_new_cluster
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
 from mosaik.primitives.hard_state import LogId
-from mosaik.storage.offline import engine_of, opened_closed
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.store import EngineStore
 
 __all__ = ["apply_plan", "identify_store"]
 
@@ -30,8 +30,8 @@ def identify_store(plan: RecoveryPlan, url: str) -> SurvivingStore:
         ConfigError: the plan does not speak of this store.
         StorageMismatch: its node has another replica there by now.
     """
-    with opened_closed(url) as environment:
-        return _identified(plan, engine_of(environment))[0]
+    with open_offline(url) as store:
+        return _identified(plan, as_engine_store(store))[0]
 
 
 def apply_plan(plan: RecoveryPlan, url: str, report: ProgressCallback = ignore_progress) -> bool:
@@ -49,8 +49,8 @@ def apply_plan(plan: RecoveryPlan, url: str, report: ProgressCallback = ignore_p
         CorruptEntry: it is to go on, and is damaged by now; nothing was done.
     """
     group = bytes.fromhex(plan.group)
-    with opened_closed(url) as environment:
-        engine = engine_of(environment)
+    with open_offline(url) as store:
+        engine = as_engine_store(store)
         survivor, done = _identified(plan, engine)
         if done:
             if plan.is_chosen(survivor) or not _is_missed(engine, group):
@@ -70,7 +70,7 @@ def apply_plan(plan: RecoveryPlan, url: str, report: ProgressCallback = ignore_p
     return True
 
 
-def _identified(plan: RecoveryPlan, engine: EngineEnvironment) -> tuple[SurvivingStore, bool]:
+def _identified(plan: RecoveryPlan, engine: EngineStore) -> tuple[SurvivingStore, bool]:
     """Which of the plan's stores this is, and whether what the plan says was done to it."""
     group, peer = bytes.fromhex(plan.group), engine.record.peer.hex()
     theirs = [each for each in plan.surviving_stores if each.peer == peer]
@@ -96,7 +96,7 @@ def _identified(plan: RecoveryPlan, engine: EngineEnvironment) -> tuple[Survivin
     )
 
 
-def _replica(engine: EngineEnvironment, group: bytes) -> tuple[str | None, bool]:
+def _replica(engine: EngineStore, group: bytes) -> tuple[str | None, bool]:
     """The store id of a group's log, and whether the log never held anything.
 
     The id is None where there is no log, and empty where it cannot be read, as the plan has it then.
@@ -110,17 +110,17 @@ def _replica(engine: EngineEnvironment, group: bytes) -> tuple[str | None, bool]
     return hard.store.hex(), not hard.cluster_id
 
 
-def _is_missed(engine: EngineEnvironment, group: bytes) -> bool:
+def _is_missed(engine: EngineStore, group: bytes) -> bool:
     """Whether a log was emptied and is still expected to hold something, since that was cut short."""
     if group not in {held for held, _ in engine.survey()}:
         return False
     look = engine.look(group)
-    return bool(look.mark.index or look.lost)
+    return bool(look.mark.index or look.loss)
 
 
-def _require_unchanged(engine: EngineEnvironment, group: bytes, survivor: SurvivingStore) -> None:
+def _require_unchanged(engine: EngineStore, group: bytes, survivor: SurvivingStore) -> None:
     log = engine.look(group).log
-    hard, tail = log.hard_state, log.tail
+    hard, tail = log.hard_state, log.last_id
     seen = (
         hard.store.hex(),
         hard.incarnation,
@@ -146,11 +146,11 @@ def _require_unchanged(engine: EngineEnvironment, group: bytes, survivor: Surviv
         )
 
 
-def _go_on(engine: EngineEnvironment, group: bytes, store: bytes) -> None:
+def _go_on(engine: EngineStore, group: bytes, store: bytes) -> None:
     look = engine.look(group)
     log = look.log
     # What stood in a damaged end is named no more.
-    head = truncate_header(intact_header(log.identity, log), log.tail)
+    head = truncate_header(intact_header(log.identity, log), log.last_id)
     last: Any = log.get(head.tail.index)
     alone = msgspec.structs.replace(
         head.hard_state,

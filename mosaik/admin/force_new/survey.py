@@ -13,10 +13,10 @@ from mosaik.admin.restore import is_bootstrapped
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.membership import Configuration, Replica, configuration_codec
 from mosaik.primitives.position import Cursor
-from mosaik.storage.offline import engine_of, opened_closed
-from mosaik.storage.store.log import Look
-from mosaik.storage.store.store import EngineEnvironment
-from mosaik.storage.store.verify import find_damage_in_look
+from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.log import InspectedLog
+from mosaik.storage.store.store import EngineStore
+from mosaik.storage.store.verify import scan_inspected_log
 from mosaik.storage.url import StorageURL
 
 __all__ = [
@@ -102,8 +102,8 @@ def survey_store(
     """A store and its log; see `mosaik.admin.force_new.plan.make_plan`."""
     shown = StorageURL.parse(url).text()
     try:
-        with opened_closed(url) as environment:
-            engine = engine_of(environment)
+        with open_offline(url) as store:
+            engine = as_engine_store(store)
             groups = choose([group for group, _ in engine.survey()])
             if len(groups) != 1:
                 raise ConfigError(f"{shown} holds {len(groups)} logs; say which --group is meant")
@@ -114,20 +114,18 @@ def survey_store(
         )
 
 
-def _read(
-    shown: str, engine: EngineEnvironment, group: bytes, report: ProgressCallback
-) -> SurveyedLog:
+def _read(shown: str, engine: EngineStore, group: bytes, report: ProgressCallback) -> SurveyedLog:
     configurations: Sequence[Configuration] = ()
     try:
         look = engine.look(group)
     except CorruptEntry as error:
         peer, trouble = engine.record.peer.hex(), f"damaged: {error.reason}"
         return SurveyedLog(SurvivingStore(url=shown, peer=peer, problem=trouble), group)
-    hard, tail = look.log.hard_state, look.log.tail
+    hard, tail = look.log.hard_state, look.log.last_id
     damage = find_corruption(look, report)
     trouble = find_problem(look)
     # A log that waits for a leader lies there still, and it may be the longest.
-    mendable = bool(damage) and not (trouble or (look.lost and not look.awaited))
+    mendable = bool(damage) and not (trouble or (look.loss and not look.repair_end))
     if not trouble:
         trouble = damage
         with suppress(CorruptEntry):  # then that is the damage
@@ -150,8 +148,8 @@ def _read(
     )
     hidden = len(good_configs(look)) < len(hard.configs)
     reach = max(tail.cursor, look.mark.cursor)
-    if look.awaited:
-        reach = max(reach, Cursor(look.log.suspect_term, look.awaited))
+    if look.repair_end:
+        reach = max(reach, Cursor(look.log.suspect_term, look.repair_end))
     return SurveyedLog(
         survivor,
         group,
@@ -164,21 +162,21 @@ def _read(
     )
 
 
-def good_configs(look: Look) -> tuple[int, ...]:
+def good_configs(look: InspectedLog) -> tuple[int, ...]:
     """The entries of the newest configurations, but for those in a damaged end."""
     suspect = look.log.suspect
     return tuple(i for i in look.log.hard_state.configs if suspect is None or i not in suspect)
 
 
-def find_corruption(look: Look, report: ProgressCallback) -> str:
+def find_corruption(look: InspectedLog, report: ProgressCallback) -> str:
     """What is damaged in a log, before its suspect end; empty when nothing is. Reads all of it."""
-    for damage in find_damage_in_look(look, index_reporter(look.log.last_pruned.index, report)):
+    for damage in scan_inspected_log(look, index_reporter(look.log.last_pruned.index, report)):
         if not damage.suspect:
             return f"damaged: {damage}"
     return ""
 
 
-def find_problem(look: Look) -> str:
+def find_problem(look: InspectedLog) -> str:
     """Why a log cannot go on, were it whole; empty when it can."""
     log, hard = look.log, look.log.hard_state
     if hard.quarantine:

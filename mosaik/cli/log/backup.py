@@ -26,9 +26,9 @@ from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import GroupLog, Store
-from mosaik.storage.offline import engine_of, opened_closed
-from mosaik.storage.store.store import EngineEnvironment
-from mosaik.storage.store.verify import find_damage_in_look
+from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.store import EngineStore
+from mosaik.storage.store.verify import scan_inspected_log
 
 __all__ = ["backup"]
 
@@ -52,29 +52,26 @@ def backup(url: str, file: Path, data_dir: Path | None, cut: bool, as_json: bool
     With --salvage a log that nobody else has, and that is damaged, is kept up to there: what was acknowledged
     behind that is lost. `mosaik log restore --new-cluster` goes on with it.
     """
-    with opened_closed(url, data_dir=data_dir) as environment:
+    with open_offline(url, data_dir=data_dir) as store:
         logs = (
-            _before_damage(engine_of(environment))
+            _before_damage(as_engine_store(store))
             if cut
-            else [
-                (read_header(each, log := environment.log(each)), log)
-                for each in environment.logs()
-            ]
+            else [(read_header(each, log := store.log(each)), log) for each in store.logs()]
         )
         if not logs:
-            raise ConfigError(f"{environment.describe().url} holds no logs")
-        require_finished([head for head, _ in logs], environment.describe().url)
+            raise ConfigError(f"{store.describe().url} holds no logs")
+        require_finished([head for head, _ in logs], store.describe().url)
         total = sum(head.count for head, _ in logs)
         path = backup_path(file.absolute(), logs[0][0].identity.peer)
         with counting("backing up", total) as count:
-            size = asyncio.run(_write(environment, logs, path, count))
+            size = asyncio.run(_write(store, logs, path, count))
     if as_json:
         click.echo(json.dumps({"file": str(path), "bytes": size, "entries": total}, indent=2))
     else:
         click.echo(f"{path}: {total:,} entries in {counted(len(logs), 'log')}, {human_size(size)}")
 
 
-def _before_damage(engine: EngineEnvironment) -> list[tuple[LogHeader, GroupLog[Any]]]:
+def _before_damage(engine: EngineStore) -> list[tuple[LogHeader, GroupLog[Any]]]:
     """The logs, each up to where it is damaged; says what that is.
 
     Raises:
@@ -84,8 +81,8 @@ def _before_damage(engine: EngineEnvironment) -> list[tuple[LogHeader, GroupLog[
     for group, _ in engine.survey():
         look = engine.look(group)
         head, url = intact_header(look.log.identity, look.log), engine.describe().url
-        findings = list(find_damage_in_look(look))
-        if look.trouble is not None or (look.lost and not look.awaited):
+        findings = list(scan_inspected_log(look))
+        if look.error is not None or (look.loss and not look.repair_end):
             # Its last entries may be ones that were truncated, and others acknowledged in their place.
             why = "; ".join(each.reason for each in findings if not each.first)
             raise CorruptEntry(0, f"nobody can tell how far this log counts: {why}", url=url)
@@ -110,7 +107,7 @@ def _before_damage(engine: EngineEnvironment) -> list[tuple[LogHeader, GroupLog[
 
 
 async def _write(
-    environment: Store,
+    store: Store,
     logs: list[tuple[LogHeader, GroupLog[Any]]],
     path: Path,
     count: Count,
@@ -118,7 +115,7 @@ async def _write(
     head = BackupHeader(
         made_ms=time.time_ns() // 1_000_000,
         version=mosaik.__version__,
-        url=environment.describe().url,
+        url=store.describe().url,
         peer=logs[0][0].identity.peer,
         hot=False,
     )

@@ -22,7 +22,7 @@ from mosaik.cli.options import counted, data_dir_option, json_option, require_du
 from mosaik.cli.output import counting
 from mosaik.errors import ConfigError
 from mosaik.storage.contract import Store
-from mosaik.storage.offline import engine_of, opened_closed, require_its_user
+from mosaik.storage.offline import as_engine_store, open_offline, require_file_owner
 from mosaik.storage.registry import open_storage
 
 __all__ = ["copy"]
@@ -39,7 +39,7 @@ def copy(source: str, target: str, data_dir: Path | None, as_json: bool) -> None
     The two may be on different backends. Afterwards both are read and compared, entry by entry. The copy
     is the same replica in another place: let only one of the two run, and remove the other.
     """
-    with opened_closed(source, data_dir=data_dir) as old:
+    with open_offline(source, data_dir=data_dir) as old:
         if data_dir is None and _is_noted_elsewhere(old):
             raise ConfigError(
                 f"name the node's data directory, too, by --data-dir: it knows what was acknowledged of "
@@ -68,22 +68,20 @@ def copy(source: str, target: str, data_dir: Path | None, as_json: bool) -> None
     click.echo("Both are the same replica now. Run only one of them, and remove the other.")
 
 
-def _is_noted_elsewhere(environment: Store) -> bool:
+def _is_noted_elsewhere(store: Store) -> bool:
     """Whether nothing beside the store says what of it was acknowledged, as with one on a server."""
     try:
-        return engine_of(environment).header is None
+        return as_engine_store(store).header is None
     except ConfigError:
         return False  # a backend of another kind keeps its own notes
 
 
-def _heads(environment: Store) -> list[LogHeader]:
+def _heads(store: Store) -> list[LogHeader]:
     """The heads of all logs: what cannot be copied is found before anything is made."""
-    heads = [read_header(each, environment.log(each)) for each in environment.logs()]
+    heads = [read_header(each, store.log(each)) for each in store.logs()]
     if not heads:
-        raise ConfigError(
-            f"{environment.describe().url} holds no logs, so there is nothing to copy"
-        )
-    require_finished(heads, environment.describe().url)
+        raise ConfigError(f"{store.describe().url} holds no logs, so there is nothing to copy")
+    require_finished(heads, store.describe().url)
     return heads
 
 
@@ -99,7 +97,7 @@ def _fill(
     total: int,
 ) -> str:
     """Copies the logs, which stay quarantined; the destination's URL."""
-    require_its_user(target, data_dir=data_dir)
+    require_file_owner(target, data_dir=data_dir)
     with closing(open_storage(target, peer=_owner(heads), data_dir=data_dir)) as new:
         url = new.describe().url
         if new.key == old.key:

@@ -15,9 +15,9 @@ from mosaik.cli.log.payload import decoded, shown
 from mosaik.cli.options import chosen, data_dir_option, group_option, json_option
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import short
-from mosaik.storage.offline import engine_of, opened_closed
-from mosaik.storage.store.log import Look
-from mosaik.storage.store.verify import Finding, read_past_damage
+from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.log import InspectedLog
+from mosaik.storage.store.verify import Finding, read_past_corruption
 
 __all__ = ["dump"]
 
@@ -51,8 +51,8 @@ def dump(
     Whoever reads the output reads every command. Ends with status 1 where an entry is damaged.
     """
     good = True
-    with opened_closed(url, data_dir=data_dir) as environment:
-        engine = engine_of(environment)
+    with open_offline(url, data_dir=data_dir) as store:
+        engine = as_engine_store(store)
         found = engine.survey()
         for each in chosen([name for name, _ in found], group):
             for piece in _pieces(engine.look(each), first, last):
@@ -67,24 +67,26 @@ def dump(
         click.get_current_context().exit(1)
 
 
-def _pieces(look: Look, first: int | None, last: int | None) -> Iterator[Entry[Any] | Finding]:
+def _pieces(
+    look: InspectedLog, first: int | None, last: int | None
+) -> Iterator[Entry[Any] | Finding]:
     """Entry by entry; what cannot be read says so in its place."""
     log = look.log
     start = max(first or 1, log.last_pruned.index + 1)
-    end = log.tail.index if last is None else min(last, log.tail.index)
-    for found in read_past_damage(log, start, end):
+    end = log.last_id.index if last is None else min(last, log.last_id.index)
+    for found in read_past_corruption(log, start, end):
         if isinstance(found, Finding):
             yield found
         else:
             yield from found
-    missing = max(start, log.tail.index + 1)
+    missing = max(start, log.last_id.index + 1)
     acknowledged = look.mark.index if last is None else min(last, look.mark.index)
-    if look.trouble is not None:
-        yield Finding(0, 0, f"the end of the log cannot be read: {look.trouble.reason}")
+    if look.error is not None:
+        yield Finding(0, 0, f"the end of the log cannot be read: {look.error.reason}")
     elif missing <= acknowledged:
         yield Finding(missing, acknowledged, "acknowledged, and missing or damaged")
-    if look.lost:
-        yield Finding(0, 0, look.lost)
+    if look.loss:
+        yield Finding(0, 0, look.loss)
 
 
 def _fields(piece: Entry[Any] | Finding) -> dict[str, Any]:

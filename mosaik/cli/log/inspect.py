@@ -15,10 +15,10 @@ from mosaik.cli.output import field_lines, printable
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.contract import LogIdentity
-from mosaik.storage.offline import engine_of, opened_closed
+from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.registry import storage_size
-from mosaik.storage.store.log import Look
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.log import InspectedLog
+from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
 __all__ = ["LogReport", "Position", "StoreReport", "inspect", "report_on"]
@@ -139,14 +139,14 @@ def report_on(url: str, data_dir: Path | None) -> StoreReport:
     """
     size = storage_size(url, data_dir=data_dir)
     try:
-        with opened_closed(url, data_dir=data_dir) as environment:
-            return _report(engine_of(environment), size)
+        with open_offline(url, data_dir=data_dir) as store:
+            return _report(as_engine_store(store), size)
     except CorruptEntry as error:
         return StoreReport(url=str(StorageURL.parse(url)), bytes=size, corruption=error.reason)
 
 
-def _report(environment: EngineEnvironment, size: int) -> StoreReport:
-    described, record, header = environment.describe(), environment.record, environment.header
+def _report(store: EngineStore, size: int) -> StoreReport:
+    described, record, header = store.describe(), store.record, store.header
     return StoreReport(
         url=described.url,
         bytes=size,
@@ -157,44 +157,44 @@ def _report(environment: EngineEnvironment, size: int) -> StoreReport:
         capabilities=tuple(sorted(described.capabilities)),
         settings=described.settings,
         boot=header.boot.hex() if header is not None and any(header.boot) else "",
-        logs=tuple(_log_report(environment, group, found) for group, found in environment.survey()),
+        logs=tuple(_log_report(store, group, found) for group, found in store.survey()),
     )
 
 
 def _log_report(
-    environment: EngineEnvironment, group: bytes, identity: LogIdentity | CorruptEntry
+    store: EngineStore, group: bytes, identity: LogIdentity | CorruptEntry
 ) -> LogReport:
     if isinstance(identity, CorruptEntry):
         return LogReport(group=group.hex(), corruption=identity.reason)
-    look = environment.look(group)
+    look = store.look(group)
     log, hard = look.log, look.log.hard_state
     return LogReport(
         group=group.hex(),
         peer=identity.peer.hex(),
         key=identity.key.hex(),
-        components=identity.parts,
+        components=identity.components,
         store=hard.store.hex(),
         incarnation=hard.incarnation,
         cluster_id=hard.cluster_id.hex(),
         term=hard.term,
         voted_for=str(hard.voted_for) if hard.voted_for is not None else None,
         last_pruned=Position.of(log.last_pruned),
-        last=Position.of(log.tail),
+        last=Position.of(log.last_id),
         watermark=Position.of(look.mark),
-        entries=log.tail.index - log.last_pruned.index,
+        entries=log.last_id.index - log.last_pruned.index,
         suspect=(log.suspect.start, log.suspect.end) if log.suspect else None,
         quarantined=hard.quarantine,
         corruption=_damage(look),
     )
 
 
-def _damage(look: Look) -> str:
-    if look.trouble is not None:
-        return f"its end cannot be read: {look.trouble.reason}"
-    good, acknowledged = look.log.tail.index, look.mark.index
+def _damage(look: InspectedLog) -> str:
+    if look.error is not None:
+        return f"its end cannot be read: {look.error.reason}"
+    good, acknowledged = look.log.last_id.index, look.mark.index
     if good < acknowledged:
         return f"it ends at {good}, and {acknowledged} entries were acknowledged"
-    return look.lost
+    return look.loss
 
 
 def _store_lines(report: StoreReport) -> list[str]:

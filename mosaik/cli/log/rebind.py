@@ -24,7 +24,7 @@ from mosaik.primitives.ids import short
 from mosaik.primitives.session_header import SessionOp, unwrap
 from mosaik.storage import LogIdentity, StorageURL, Store
 from mosaik.storage.data_dir.manifest import Manifest
-from mosaik.storage.offline import opened_closed
+from mosaik.storage.offline import open_offline
 from mosaik.transport.identity import KEY_NAME, Identity
 
 __all__ = ["rebind"]
@@ -79,18 +79,18 @@ def rebind(
     ) as identity:
         where = _of_node(url, identity.peer)
         wanted = LogIdentity(
-            group=group.group_id, peer=identity.peer, key=key.fingerprint, parts=group.parts
+            group=group.group_id, peer=identity.peer, key=key.fingerprint, components=group.parts
         )
         # Closed in between: a log that was opened to be read cannot be moved.
-        with opened_closed(where, data_dir=directory) as environment:
-            _require_successor(environment, wanted, machine)
-        with opened_closed(where, data_dir=directory) as environment:
-            before, shown = rebind_log(environment, wanted), environment.describe().url
+        with open_offline(where, data_dir=directory) as store:
+            _require_successor(store, wanted, machine)
+        with open_offline(where, data_dir=directory) as store:
+            before, shown = rebind_log(store, wanted), store.describe().url
         Manifest(directory).rebind(before, wanted)
     changes = {
-        part: (before.parts.get(part), value)
-        for part, value in wanted.parts.items()
-        if before.parts.get(part) != value
+        part: (before.components.get(part), value)
+        for part, value in wanted.components.items()
+        if before.components.get(part) != value
     }
     if as_json:
         told = {"url": shown, "old_group": before.group.hex(), "group": wanted.group.hex()}
@@ -115,18 +115,18 @@ def _of_node(url: str, peer: bytes) -> StorageURL:
 
 
 def _require_successor(
-    environment: Store, wanted: LogIdentity, machine: StateMachine[Any, Any, Any]
+    store: Store, wanted: LogIdentity, machine: StateMachine[Any, Any, Any]
 ) -> None:
     """Refuses to give a log to a machine that does not know its commands: none could be applied.
 
     Raises:
         ConfigError: one of the log's last commands is not the machine's.
     """
-    held = next((each for each in environment.logs() if each.key == wanted.key), None)
-    if held is None or held.parts.get("machine") == wanted.parts.get("machine"):
+    held = next((each for each in store.logs() if each.key == wanted.key), None)
+    if held is None or held.components.get("machine") == wanted.components.get("machine"):
         return
     decode = Codec[Any](machine.command_type).decode
-    log = environment.log(held)
+    log = store.log(held)
     start, end = log.available()
     for entry in log.get_range(max(start + 1, end - _LOOKED_AT + 1), end):
         if entry.kind is not EntryKind.COMMAND:

@@ -12,9 +12,9 @@ from mosaik.cli.options import chosen, confirm, data_dir_option, group_option, j
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.ids import DIGEST_SIZE, short
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
-from mosaik.storage.offline import engine_of, opened_closed
+from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.registry import load_plugin, probe_storage
-from mosaik.storage.url import StorageURL, in_memory
+from mosaik.storage.url import StorageURL, is_memory_url
 
 __all__ = ["reset"]
 
@@ -40,7 +40,7 @@ def reset(
         raise ConfigError("name the store by its URL or, if it is gone, give only --data-dir")
     manifest = Manifest(data_dir.absolute()) if data_dir is not None else None
     entries = manifest.entries() if manifest is not None else []
-    report = StoreReport(url=StorageURL.shown(url) if url else "", bytes=0)
+    report = StoreReport(url=StorageURL.redact(url) if url else "", bytes=0)
     if url is not None and not (manifest and entries and _is_missing(url, manifest.data_dir)):
         report, data_dir = _read(url, data_dir)
     held = {bytes.fromhex(log.group): log for log in report.logs}
@@ -56,9 +56,9 @@ def reset(
     stores: dict[str, str | None] = {}  # None: the node creates the log at its next start
     try:
         if url is not None and groups:
-            with opened_closed(url, data_dir=data_dir) as environment:
+            with open_offline(url, data_dir=data_dir) as store:
                 for each in groups:
-                    fresh = engine_of(environment).empty(each)
+                    fresh = as_engine_store(store).empty(each)
                     stores[each.hex()] = fresh.store.hex() if fresh is not None else None
         if manifest is not None:
             for entry in entries:
@@ -77,7 +77,7 @@ def _is_missing(url: str, data_dir: Path) -> bool:
     if getattr(plugin, "remote", False) and not parsed.query.get("store"):
         return False  # opening it asks which of the database's stores is meant
     probe = probe_storage(parsed, peer=bytes(DIGEST_SIZE), data_dir=data_dir)
-    return bool(probe.missing) if probe is not None else in_memory(url)
+    return bool(probe.missing) if probe is not None else is_memory_url(url)
 
 
 def _read(url: str, data_dir: Path | None) -> tuple[StoreReport, Path | None]:

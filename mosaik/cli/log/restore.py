@@ -27,7 +27,7 @@ from mosaik.primitives.ids import short
 from mosaik.storage.contract import Store
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.data_dir.store_check import StoreCheck
-from mosaik.storage.offline import require_its_user
+from mosaik.storage.offline import require_file_owner
 from mosaik.storage.registry import open_storage
 from mosaik.transport.identity import KEY_NAME, Identity
 
@@ -73,7 +73,7 @@ def restore(
     The store belongs to the node whose key lies in --data-dir, else to the one that the backup is of. To
     its groups it is a new replica: it has voted for nobody, and counts only after a leader has let it in.
     """
-    require_its_user(url, data_dir=data_dir)
+    require_file_owner(url, data_dir=data_dir)
     with counting("checking the backup", None) as count:
         contents = check_backup(file, count)
     before = contents.head.peer
@@ -87,19 +87,19 @@ def restore(
     if anew and not yes:
         confirm([*(f"group {short(group)} is founded anew." for group in anew), *_LOST], "new")
     peer = _peer(data_dir, allow_group_access) if data_dir is not None else before
-    with closing(open_storage(url, peer=peer, data_dir=data_dir)) as environment:
-        where = environment.describe().url
-        made = _fill(environment, file, contents, peer, anew, data_dir)
+    with closing(open_storage(url, peer=peer, data_dir=data_dir)) as store:
+        where = store.describe().url
+        made = _fill(store, file, contents, peer, anew, data_dir)
     with (
         unfinished(where),
-        closing(open_storage(url, peer=peer, data_dir=data_dir)) as environment,
+        closing(open_storage(url, peer=peer, data_dir=data_dir)) as store,
     ):
-        _verify(environment, made)
-        activate_logs(environment, made)
+        _verify(store, made)
+        activate_logs(store, made)
         if data_dir is not None:
             for head in made:
                 check = StoreCheck(data_dir.absolute(), head.identity)
-                check.adopt(url, environment.log(head.identity))
+                check.adopt(url, store.log(head.identity))
     if as_json:
         click.echo(json.dumps(_summary(where, peer, made), indent=2))
     else:
@@ -143,7 +143,7 @@ def _peer(data_dir: Path, allow_group_access: bool) -> bytes:
 
 
 def _fill(
-    environment: Store,
+    store: Store,
     file: Path,
     contents: BackupContents,
     peer: bytes,
@@ -151,15 +151,15 @@ def _fill(
     data_dir: Path | None,
 ) -> list[LogHeader]:
     """Makes the logs, which stay quarantined."""
-    require_durable(environment)
-    require_empty(environment)
+    require_durable(store)
+    require_empty(store)
     total = sum(head.count for head in contents.logs)
-    with unfinished(environment.describe().url), counting("restoring", total) as count:
+    with unfinished(store.describe().url), counting("restoring", total) as count:
         for head in contents.logs:  # all at first: a node that finds none of a group makes its own
-            begin_log(environment, as_new_replica(head, peer))
+            begin_log(store, as_new_replica(head, peer))
         return [
             restore_log(
-                environment,
+                store,
                 file,
                 head,
                 peer,
@@ -179,12 +179,12 @@ def _recorded_store(data_dir: Path | None, head: LogHeader) -> bytes:
     return b""
 
 
-def _verify(environment: Store, made: list[LogHeader]) -> None:
+def _verify(store: Store, made: list[LogHeader]) -> None:
     """Reads what was made, as the next opening finds it."""
     with counting("reading it back", sum(head.count for head in made)) as count:
         for head in made:
-            log = environment.log(head.identity)
-            environment.verify(log, index_reporter(log.last_pruned.index, count))
+            log = store.log(head.identity)
+            store.verify(log, index_reporter(log.last_pruned.index, count))
 
 
 def _lines(made: list[LogHeader]) -> Iterator[str]:

@@ -13,9 +13,9 @@ from mosaik.cli.options import QUARANTINED, data_dir_option, json_option
 from mosaik.cli.output import counting
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.ids import short
-from mosaik.storage.offline import engine_of, opened_closed
-from mosaik.storage.store.store import EngineEnvironment
-from mosaik.storage.store.verify import Finding, find_damage_in_look
+from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.store import EngineStore
+from mosaik.storage.store.verify import Finding, scan_inspected_log
 from mosaik.storage.url import StorageURL
 
 __all__ = ["LogFindings", "StoreFindings", "find_all", "verify"]
@@ -65,8 +65,8 @@ def find_all(url: str, data_dir: Path | None) -> StoreFindings:
     """
     shown = str(StorageURL.parse(url))  # without a password
     try:
-        with opened_closed(url, data_dir=data_dir) as environment:
-            engine = engine_of(environment)
+        with open_offline(url, data_dir=data_dir) as store:
+            engine = as_engine_store(store)
             logs = [
                 LogFindings(group.hex(), 0, (Finding(0, 0, found.reason),))
                 if isinstance(found, CorruptEntry)
@@ -78,12 +78,12 @@ def find_all(url: str, data_dir: Path | None) -> StoreFindings:
     return StoreFindings(shown, not any(log.findings for log in logs), tuple(logs))
 
 
-def _verified(environment: EngineEnvironment, group: bytes) -> LogFindings:
-    look = environment.look(group)
+def _verified(store: EngineStore, group: bytes) -> LogFindings:
+    look = store.look(group)
     start = look.log.last_pruned.index
-    total = max(look.log.tail.index, look.mark.index) - start
+    total = max(look.log.last_id.index, look.mark.index) - start
     with counting(f"verifying {short(group)}", total) as count:
-        findings = tuple(find_damage_in_look(look, index_reporter(start, count)))
+        findings = tuple(scan_inspected_log(look, index_reporter(start, count)))
     if look.log.hard_state.quarantine:
         findings = (Finding(0, 0, QUARANTINED), *findings)
     return LogFindings(group.hex(), total, findings)

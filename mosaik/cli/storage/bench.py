@@ -280,15 +280,15 @@ def _store(
     name: str, url: StorageURL, directory: Path, scratch: Path, undo: ExitStack
 ) -> _Contender:
     place = msgspec.structs.replace(url, path=str(scratch / "store")) if url.path else url
-    environment = open_storage(place, peer=_PEER, data_dir=scratch)
-    undo.callback(environment.close)
+    store = open_storage(place, peer=_PEER, data_dir=scratch)
+    undo.callback(store.close)
 
     def start(size: int) -> Iterator[Callable[[], None]]:
         group = bytes([size % 251 + 1]) * 32
-        log: GroupLog[Any] = environment.log(LogIdentity(group=group, peer=_PEER, key=group))
+        log: GroupLog[Any] = store.log(LogIdentity(group=group, peer=_PEER, key=group))
         return (_storing(log, batch) for batch in sealed_batches(size))
 
-    power_safe = Capability.POWER_SAFE in environment.describe().capabilities
+    power_safe = Capability.POWER_SAFE in store.describe().capabilities
     return _Contender(name, directory, power_safe, start)
 
 

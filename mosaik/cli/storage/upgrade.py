@@ -10,7 +10,7 @@ import click
 from mosaik.cli.node.run import load_config
 from mosaik.cli.options import data_dir_option, json_option
 from mosaik.errors import ConfigError
-from mosaik.storage.offline import opened_closed, require_its_user
+from mosaik.storage.offline import open_offline, require_file_owner
 from mosaik.storage.registry import storage_format
 
 __all__ = ["upgrade"]
@@ -33,18 +33,18 @@ def upgrade(url: str | None, data_dir: Path | None, path: str | None, as_json: b
         url, data_dir = _configured(path, data_dir)
     elif path is not None:
         raise ConfigError("say either URL or --config, not both")
-    require_its_user(url, data_dir=data_dir)
+    require_file_owner(url, data_dir=data_dir)
     before = storage_format(url, data_dir=data_dir)
-    with opened_closed(url, data_dir=data_dir) as environment:
-        where = environment.describe().url
+    with open_offline(url, data_dir=data_dir) as store:
+        where = store.describe().url
     after = storage_format(url, data_dir=data_dir)
     if as_json:
-        found = {"url": where, "from": before.found, "to": after.found}
-        click.echo(json.dumps({**found, "upgraded": before.found != after.found}, indent=2))
-    elif before.found == after.found:
-        click.echo(f"{where}: format {after.found} is the newest")
+        found = {"url": where, "from": before.current, "to": after.current}
+        click.echo(json.dumps({**found, "upgraded": before.current != after.current}, indent=2))
+    elif before.current == after.current:
+        click.echo(f"{where}: format {after.current} is the newest")
     else:
-        click.echo(f"{where}: format {before.found} is now {after.found}")
+        click.echo(f"{where}: format {before.current} is now {after.current}")
 
 
 def _configured(path: str | None, data_dir: Path | None) -> tuple[str, Path | None]:

@@ -59,7 +59,7 @@ from mosaik.primitives.membership import (
 from mosaik.primitives.position import Cursor
 
 __all__ = [
-    "NOWHERE",
+    "NO_FILES",
     "accept",
     "decide",
     "give_up",
@@ -74,7 +74,7 @@ __all__ = [
 ]
 
 #: The payload of a ``ABANDON`` entry that gives an attempt up, instead of naming another history.
-NOWHERE = b""
+NO_FILES = b""
 
 
 def tick(core: Core) -> None:
@@ -368,4 +368,4 @@ def decide(core: Core) -> None:
     if core.accepts.issuperset(attempt.initial_config.voters):
         core.append(EntryKind.BOOTSTRAPPED, [b""])
     elif core.now >= max(core.attempt_since, core.led_since) + core.parameters.bootstrap_timeout:
-        core.append(EntryKind.ABANDON, [NOWHERE])
+        core.append(EntryKind.ABANDON, [NO_FILES])

@@ -51,7 +51,7 @@ class MemoryEngine:
         self._metas: dict[bytes, bytes] = {}
         self._logs: dict[bytes, _Log] = {}
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         """What is read is all there is."""
 
     def logs(self) -> list[bytes]:
@@ -60,7 +60,7 @@ class MemoryEngine:
     def meta(self, log: bytes) -> bytes | None:
         return self._metas.get(log)
 
-    def rows(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
+    def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         held = self._logs.get(log)
         if held is None:
             return []
@@ -90,7 +90,7 @@ class MemoryEngine:
                 held.remove(bisect_left(held.firsts, change.delete_from), len(held.firsts))
             if change.delete_below is not None:
                 held.remove(0, bisect_left(held.firsts, change.delete_below))
-            for first, blob in change.rows:
+            for first, blob in change.segments:
                 held.put(first, blob)
             if change.meta:
                 self._metas[change.log] = change.meta
@@ -113,4 +113,4 @@ def _connect(place: Location, _options: MemoryOptions) -> MemoryEngine:
     return MemoryEngine(place.url.text())
 
 
-plugin: Final = EnginePlugin("memory", MemoryOptions, _connect, layout=Layout.NOWHERE)
+plugin: Final = EnginePlugin("memory", MemoryOptions, _connect, layout=Layout.NO_FILES)

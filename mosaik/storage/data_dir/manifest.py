@@ -76,7 +76,7 @@ class Manifest:
     def __init__(self, data_dir: Path) -> None:
         self.data_dir: Final = data_dir
         self._directory: Final = data_dir / _DIRECTORY
-        self._prefix: Final = StorageURL.of_path("", data_dir.absolute()).text() + "/"
+        self._prefix: Final = StorageURL.from_path("", data_dir.absolute()).text() + "/"
 
     def get(self, identity: LogIdentity) -> ManifestEntry | None:
         """Return the entry of the log with this identity's key and state machine, if there is one.
@@ -84,7 +84,7 @@ class Manifest:
         Raises:
             UnexpectedStore: the entry is corrupt.
         """
-        return self._read(self._path(identity.key.hex(), identity.parts.get("machine", "")))
+        return self._read(self._path(identity.key.hex(), identity.components.get("machine", "")))
 
     def with_key(self, key: bytes) -> list[ManifestEntry]:
         """Return the entries of all logs with this key fingerprint; raises like `get`."""
@@ -134,7 +134,7 @@ class Manifest:
         """Move a log's entry to the identity that `mosaik log rebind` gave the log."""
         if (entry := self.get(old)) is None:
             return
-        machine = new.parts.get("machine", "")
+        machine = new.components.get("machine", "")
         self.put(msgspec.structs.replace(entry, group=new.group.hex(), machine=machine))
         if machine != entry.machine:
             self.remove(entry)
@@ -187,7 +187,7 @@ def without_secrets(url: str) -> str:
     try:
         parsed = StorageURL.parse(url)
     except ConfigError:  # a user's store may describe itself in any way
-        return StorageURL.shown(url) if {"@", "="} & {*url} else url[:1024]
+        return StorageURL.redact(url) if {"@", "="} & {*url} else url[:1024]
     query = {name: value for name, value in parsed.query.items() if not _SECRET_OPTION.search(name)}
     return msgspec.structs.replace(parsed, password="", query=query).text()
 

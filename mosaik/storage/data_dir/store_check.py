@@ -46,29 +46,29 @@ from mosaik.primitives.membership import is_successor
 from mosaik.storage.backends.user.plugin import opens_by_url
 from mosaik.storage.contract import Capability, GroupLog, LogIdentity, Store
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
-from mosaik.storage.data_dir.unlisted_logs import refuse_left_behind
-from mosaik.storage.offline import engine_of
+from mosaik.storage.data_dir.unlisted_logs import check_unlisted_logs
+from mosaik.storage.offline import as_engine_store
 from mosaik.storage.plugin import Probe
 from mosaik.storage.protocol import Storage
 from mosaik.storage.registry import open_storage, probe_storage
-from mosaik.storage.store.fork_safety import Guard
-from mosaik.storage.url import StorageURL, in_memory
+from mosaik.storage.store.fork_safety import ForkSafeLock
+from mosaik.storage.url import StorageURL, is_memory_url
 
 __all__ = ["StoreCheck", "open_unrecorded"]
 
 _logger = logging.getLogger(__name__)
 
-_locks: Final[WeakValueDictionary[tuple[Path, str], Guard]] = WeakValueDictionary()
-_locks_lock: Final = Guard()
+_locks: Final[WeakValueDictionary[tuple[Path, str], ForkSafeLock]] = WeakValueDictionary()
+_locks_lock: Final = ForkSafeLock()
 
 
-def _lock_of(data_dir: Path, host: str = "") -> Guard:
+def _lock_of(data_dir: Path, host: str = "") -> ForkSafeLock:
     """The lock that keeps a group from probing a store while another group creates or reads it.
 
     Each server has its own, so that one that does not answer delays no other store.
     """
     with _locks_lock:
-        return _locks.setdefault((data_dir, host), Guard())
+        return _locks.setdefault((data_dir, host), ForkSafeLock())
 
 
 def open_unrecorded(where: str | Storage[Any], *, peer: bytes) -> Store:
@@ -120,30 +120,30 @@ class StoreCheck:
             with self._naming_the_expected_store():
                 return open_storage(where, peer=peer, data_dir=data_dir)
 
-    def require_log(self, environment: Store) -> None:
+    def require_log(self, store: Store) -> None:
         """Refuse a store that lacks the log, unless the log is new or was reset.
 
         Raises:
             UnexpectedStore: opening the log would create an empty one in place of the expected one.
         """
         if self._probe is None:
-            self._url = without_secrets(environment.describe().url)
-        if _may_hold(environment, self._identity):
+            self._url = without_secrets(store.describe().url)
+        if _may_hold(store, self._identity):
             return
-        entry, durable = self._entry(), _is_durable(environment)
+        entry, durable = self._entry(), _is_durable(store)
         if entry is None:
             with _lock_of(self._manifest.data_dir):
-                refuse_left_behind(
+                check_unlisted_logs(
                     self._manifest, self._identity, self._url, self._probe, durable=durable
                 )
         elif entry.reset:
             return
         elif not durable:
-            what = "in memory" if in_memory(self._url) else f"in the volatile store {self._url}"
+            what = "in memory" if is_memory_url(self._url) else f"in the volatile store {self._url}"
             raise self._refusal(entry, f"this node is configured to keep it {what}", copy=False)
         else:
             found = f"{self._url} holds no log of this group"
-            raise self._refusal(entry, found, copy=not environment.logs())
+            raise self._refusal(entry, found, copy=not store.logs())
 
     def require_expected(self, log: GroupLog[Any]) -> None:
         """Refuse a log that is not the expected one.
@@ -171,7 +171,7 @@ class StoreCheck:
             self._recorded = live
             self.refresh(log)
             return
-        if not _is_durable(log.environment):
+        if not _is_durable(log.store):
             return
         self._manifest.put(found)
         self._recorded = found
@@ -190,7 +190,7 @@ class StoreCheck:
 
     def refresh(self, log: GroupLog[Any]) -> None:
         """Record the log's progress. A failure is only logged, because the old entry stays true."""
-        if (old := self._recorded) is None or log.environment.poisoned is not None:
+        if (old := self._recorded) is None or log.store.poisoned is not None:
             return
         try:
             new = self._entry_for(log)
@@ -207,7 +207,7 @@ class StoreCheck:
         its store.
         """
         probe = probe_storage(where, peer=self._identity.peer, data_dir=self._manifest.data_dir)
-        self._url = without_secrets(probe.url if probe else log.environment.describe().url)
+        self._url = without_secrets(probe.url if probe else log.store.describe().url)
         expected, found = None, self._entry_for(log)
         with suppress(UnexpectedStore):  # a corrupt entry is replaced
             expected = self._manifest.get(self._identity)
@@ -233,14 +233,14 @@ class StoreCheck:
         return [each for each in self._manifest.entries() if same_location(each.url, self._url)]
 
     def _entry_for(self, log: GroupLog[Any]) -> ManifestEntry:
-        hard, tail = log.hard_state, log.tail
+        hard, tail = log.hard_state, log.last_id
         # A leader never overwrites its own entries, so only this index never decreases within a term.
         index = tail.index if tail.term == hard.term else 0
         return ManifestEntry(
             format=1,
             group=self._identity.group.hex(),
             key=self._identity.key.hex(),
-            machine=self._identity.parts.get("machine", ""),
+            machine=self._identity.components.get("machine", ""),
             url=self._url,
             store=hard.store.hex(),
             progress=(hard.incarnation, hard.term, index),
@@ -261,7 +261,7 @@ class StoreCheck:
             raise _dangling(probe)
         else:
             with _lock_of(self._manifest.data_dir):
-                refuse_left_behind(self._manifest, self._identity, self._url, probe, durable=True)
+                check_unlisted_logs(self._manifest, self._identity, self._url, probe, durable=True)
 
     @contextmanager
     def _naming_the_expected_store(self) -> Generator[None]:
@@ -342,19 +342,19 @@ def _is_openable(*urls: str) -> bool:
         return False
 
 
-def _is_durable(environment: Store) -> bool:
-    return Capability.KILL_SAFE in environment.describe().capabilities
+def _is_durable(store: Store) -> bool:
+    return Capability.KILL_SAFE in store.describe().capabilities
 
 
-def _may_hold(environment: Store, identity: LogIdentity) -> bool:
+def _may_hold(store: Store, identity: LogIdentity) -> bool:
     """Return False only if the store certainly has no log with this identity's key."""
     try:
         with suppress(
             ConfigError
         ):  # only stores over an engine can answer without reading every log
-            if engine_of(environment).holds(identity.group):
+            if as_engine_store(store).holds(identity.group):
                 return True
-        return any(held.key == identity.key for held in environment.logs())
+        return any(held.key == identity.key for held in store.logs())
     except CorruptEntry:
         return True  # opening the log reports it, and creates no log beside an unreadable one
 

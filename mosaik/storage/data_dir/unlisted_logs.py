@@ -15,15 +15,15 @@ from mosaik.errors import MosaikError, StorageError, UnexpectedStore
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, same_location
-from mosaik.storage.offline import opened_closed
+from mosaik.storage.offline import open_offline
 from mosaik.storage.plugin import Probe
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.url import StorageURL
 
-__all__ = ["refuse_left_behind"]
+__all__ = ["check_unlisted_logs"]
 
 
-def refuse_left_behind(
+def check_unlisted_logs(
     manifest: Manifest, identity: LogIdentity, url: str, probe: Probe | None, *, durable: bool
 ) -> None:
     """Refuse to start an empty log if another store of the node holds acknowledged entries of it. Blocks.
@@ -84,7 +84,7 @@ def _watermarks(data_dir: Path, peer: bytes) -> Iterator[tuple[Path, bool, set[b
             continue
         with closing(watermark):
             header = watermark.header
-            groups = {group for group in watermark.logs if watermark.mark(group).tail.index}
+            groups = {group for group in watermark.logs if watermark.mark(group).last_id.index}
         if groups and header.peer in {peer, bytes(32)}:
             yield path, bool(header.opened), groups  # only stores on a server count their openings
 
@@ -97,15 +97,15 @@ def _url_of(watermark: Path) -> str:
     for name, backend in (("data.mdb", "lmdb"), ("CURRENT", "rocksdb")):
         if in_directory and (path / name).exists():
             scheme = backend
-    return StorageURL.of_path(scheme, path.absolute()).text()
+    return StorageURL.from_path(scheme, path.absolute()).text()
 
 
 def _group_in(url: str, identity: LogIdentity, groups: set[bytes], durable: bool) -> bytes | None:
     """The id under which a store holds entries of the group. Ids and signatures may differ by version."""
-    with suppress(MosaikError), opened_closed(url) as environment:
-        for held in environment.logs():
+    with suppress(MosaikError), open_offline(url) as store:
+        for held in store.logs():
             # A volatile group with another state machine is an independent group, on every start.
-            same = durable or held.parts.get("machine") == identity.parts.get("machine")
+            same = durable or held.components.get("machine") == identity.components.get("machine")
             if held.key == identity.key and held.group in groups and same:
                 return held.group
         return None

@@ -39,9 +39,9 @@ from mosaik.primitives.position import MAX_COUNT, IndexRange
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
 from mosaik.storage.store.format.metadata import log_record
-from mosaik.storage.store.format.segments import Found, ReadRows, Row, find, pack
+from mosaik.storage.store.format.segments import Found, ReadSegments, Segment, find, pack
 from mosaik.storage.store.format.watermark import Mark
-from mosaik.storage.store.repair import lay_over
+from mosaik.storage.store.repair import overwrite_entries
 from mosaik.storage.store.state import LogState, starts_before, starts_from
 
 __all__ = ["STORE_ID_SIZE", "Plan", "plan"]
@@ -68,7 +68,7 @@ class Plan(NamedTuple):
 def plan(
     batch: WriteBatch[Any],
     state: LogState,
-    rows: ReadRows,
+    rows: ReadSegments,
     *,
     store: bytes,
     identity: LogIdentity,
@@ -95,7 +95,7 @@ def plan(
         if batch.snapshot is not None and batch.snapshot != state.snapshot:
             draft.snapshot = batch.snapshot
             draft.recorded = False
-    except _Misfit as misfit:
+    except _BatchError as misfit:
         raise InvalidBatch(
             f"a batch for group {identity.group[:5].hex()} does not fit its log, nothing was written: "
             f"{misfit}",
@@ -109,7 +109,7 @@ def plan(
     return Plan(draft.change(identity.group, meta), after, cut)
 
 
-class _Misfit(Exception):
+class _BatchError(Exception):
     """Why a batch does not fit."""
 
 
@@ -126,7 +126,7 @@ class _Draft:
         "last_pruned",
         "cut",
         "damaged",
-        "distrusted",
+        "faulty_index",
         "hard_state",
         "recorded",
         "revision",
@@ -134,21 +134,21 @@ class _Draft:
         "starts",
         "suspect",
         "suspect_term",
-        "tail",
+        "last_id",
         "time",
     )
 
-    def __init__(self, state: LogState, rows: ReadRows) -> None:
+    def __init__(self, state: LogState, rows: ReadSegments) -> None:
         self.hard_state = state.hard_state
         self.last_pruned = state.last_pruned
-        self.tail = state.tail
-        self.time = state.tail_time
+        self.last_id = state.last_id
+        self.time = state.last_time_ms
         self.starts = state.term_starts
         self.snapshot = state.snapshot
         self.suspect = state.suspect
         self.suspect_term = state.suspect_term
         self.damaged = state.damaged
-        self.distrusted = state.distrusted
+        self.faulty_index = state.faulty_index
         self.recorded = True
         self.revision = state.revision
         self.cut: LogId | None = None
@@ -156,7 +156,7 @@ class _Draft:
         self._drop = False
         self._from: int | None = None
         self._below: int | None = None
-        self._rows: list[Row] = []
+        self._rows: list[Segment] = []
         self._entries: Sequence[Entry[Any]] = ()
 
     # -- the parts, in the order of a batch ---------------------------------------------------------
@@ -167,17 +167,17 @@ class _Draft:
         if new == old:
             return
         if len(new.store) != STORE_ID_SIZE:
-            raise _Misfit(
+            raise _BatchError(
                 "its hard state has no store id; derive it from the log's, as with "
                 "msgspec.structs.replace(log.hard_state, term=...)"
             )
         if max(new.term, new.incarnation) > MAX_COUNT:
-            raise _Misfit(f"term and life end at {MAX_COUNT}")
+            raise _BatchError(f"term and life end at {MAX_COUNT}")
         if new.store == old.store:
             _check_incarnation(old, new)
         reborn = (new.store, new.incarnation) != (old.store, old.incarnation)
-        if reborn and not emptied and (self.tail.index or self.suspect):
-            raise _Misfit("a new life begins with an empty log: reset_to is missing")
+        if reborn and not emptied and (self.last_id.index or self.suspect):
+            raise _BatchError("a new life begins with an empty log: reset_to is missing")
         self.hard_state = new
         self.recorded = False
 
@@ -185,9 +185,9 @@ class _Draft:
         """Forgets every entry."""
         counts = 0 <= anchor.index <= MAX_COUNT and 0 <= anchor.term <= MAX_COUNT
         if not (counts and 0 <= anchor.checksum <= _MAX_CHECKSUM):
-            raise _Misfit(f"reset_to {anchor} is not a position")
+            raise _BatchError(f"reset_to {anchor} is not a position")
         self._drop = True
-        self.last_pruned = self.tail = anchor
+        self.last_pruned = self.last_id = anchor
         # Not `anchor`: until the transaction is done the log holds another entry at its index.
         self.cut = LogId()
         self.time = 0
@@ -199,8 +199,8 @@ class _Draft:
     def truncate(self, at: int) -> None:
         """Removes the entries from ``at`` on; at or below the anchor, all there are."""
         if at < 0:
-            raise _Misfit(f"truncate_from {at} is not an index")
-        beyond = at > self.tail.index
+            raise _BatchError(f"truncate_from {at} is not an index")
+        beyond = at > self.last_id.index
         if beyond and not (self.suspect and at == self.suspect.start):
             return
         self._cut_rows(at)
@@ -209,18 +209,18 @@ class _Draft:
     def append(self, entries: Sequence[Entry[Any]]) -> None:
         """Adds entries that continue the log."""
         if self.damaged and not self._is_continued(entries[-1]):
-            self._cut_rows(self.tail.index + 1)
+            self._cut_rows(self.last_id.index + 1)
         sealed, starts = self._follow(entries)
         last = entries[-1]
         if self.damaged:
-            self._rows.extend(lay_over(self._read, entries))
-            self.distrusted = last.index + 1
+            self._rows.extend(overwrite_entries(self._read, entries))
+            self.faulty_index = last.index + 1
         else:
             self._rows.extend(pack(entries, sealed))
         self._entries = entries
         if max(last.index, last.term) > MAX_COUNT:
-            raise _Misfit(f"terms and indices end at {MAX_COUNT}")
-        self.tail = LogId(last.term, last.index, last.checksum)
+            raise _BatchError(f"terms and indices end at {MAX_COUNT}")
+        self.last_id = LogId(last.term, last.index, last.checksum)
         self.time = last.time_ms
         if starts:
             self.starts = (*self.starts, *starts)
@@ -233,15 +233,15 @@ class _Draft:
     def prune(self, up_to: int) -> None:
         """Removes the entries up to ``up_to``; beyond the end, all there are."""
         if up_to < 0:
-            raise _Misfit(f"prune_to {up_to} is not an index")
-        up_to = min(up_to, self.tail.index)
+            raise _BatchError(f"prune_to {up_to} is not an index")
+        up_to = min(up_to, self.last_id.index)
         if up_to <= self.last_pruned.index:
             return
         self.recorded = False
-        whole = up_to == self.tail.index
+        whole = up_to == self.last_id.index
         if whole and not self.damaged:
-            self.last_pruned = self.tail
-            self._below = self.tail.index + 1
+            self.last_pruned = self.last_id
+            self._below = self.last_id.index + 1
         else:
             # What is damaged behind the end stays as it is, and may share a row with the last entry.
             term, checksum = self._boundary(up_to)
@@ -256,14 +256,14 @@ class _Draft:
         return LogState(
             hard_state=self.hard_state,
             last_pruned=self.last_pruned,
-            tail=self.tail,
-            tail_time=self.time,
+            last_id=self.last_id,
+            last_time_ms=self.time,
             term_starts=self.starts,
             snapshot=self.snapshot,
             suspect=self.suspect,
             suspect_term=self.suspect_term if self.suspect is not None else 0,
             damaged=self.damaged,
-            distrusted=self.distrusted if self.damaged else 0,
+            faulty_index=self.faulty_index if self.damaged else 0,
             revision=self.revision if self.recorded else self.revision + 1,
         )
 
@@ -273,7 +273,7 @@ class _Draft:
             drop=self._drop,
             delete_from=self._from,
             delete_below=self._below,
-            rows=[(row.first, row.blob) for row in self._rows],
+            segments=[(row.first, row.blob) for row in self._rows],
             meta=meta,
         )
 
@@ -281,7 +281,7 @@ class _Draft:
 
     def _is_continued(self, last: Entry[Any]) -> bool:
         """Whether entries that were distrusted may go on behind one that is appended."""
-        if not self.distrusted or self.suspect is None or last.index >= self.suspect.end:
+        if not self.faulty_index or self.suspect is None or last.index >= self.suspect.end:
             return False
         try:
             behind = find(self._read, last.index + 1).entry
@@ -293,7 +293,7 @@ class _Draft:
         """Removes rows and the end of a row, damaged bytes included."""
         if at <= self.last_pruned.index + 1:
             self._from = 0
-            self.tail = self.last_pruned
+            self.last_id = self.last_pruned
             self.time = 0
         else:
             found = find(self._read, at - 1)
@@ -301,12 +301,12 @@ class _Draft:
             self._from = found.first
             self._rows.append(found.row())
             entry = found.entry
-            self.tail = LogId(entry.term, entry.index, entry.checksum)
+            self.last_id = LogId(entry.term, entry.index, entry.checksum)
             self.time = entry.time_ms
         if not self._drop:
-            self.cut = self.tail
+            self.cut = self.last_id
         self.damaged = False
-        self.starts = starts_before(self.starts, self.tail.index + 1)
+        self.starts = starts_before(self.starts, self.last_id.index + 1)
         self.recorded = False
 
     def _follow(self, entries: Sequence[Entry[Any]]) -> tuple[list[bytes], list[tuple[int, int]]]:
@@ -315,7 +315,7 @@ class _Draft:
         Column by column: in a large batch that costs a third of what a loop over the entries would,
         and the loop is left for the batch that does not fit.
         """
-        last = self.tail
+        last = self.last_id
         after = last.index + 1
         indices = [entry.index for entry in entries]
         checksums = [entry.checksum for entry in entries]
@@ -328,7 +328,7 @@ class _Draft:
             or _falls(last.term, terms)
             or _falls(self.time, times)
         ):
-            raise _Misfit(_why(entries, last, self.time))
+            raise _BatchError(_why(entries, last, self.time))
         # An empty log has no entry whose term could run on, even if the anchor has the same.
         term = last.term if self.starts else None
         starts: list[tuple[int, int]] = []
@@ -356,19 +356,21 @@ class _Draft:
 def _check_incarnation(old: HardState, new: HardState) -> None:
     """One store: its life never goes back, and what a life has said it does not take back."""
     if new.incarnation < old.incarnation:
-        raise _Misfit(f"life goes back from {old.incarnation} to {new.incarnation}")
+        raise _BatchError(f"life goes back from {old.incarnation} to {new.incarnation}")
     if new.incarnation > old.incarnation:
         return
     if old.cluster_id and new.cluster_id != old.cluster_id:
-        raise _Misfit(
+        raise _BatchError(
             f"life {old.incarnation} is bound to history {old.cluster_id[:5].hex()} already"
         )
     if new.cluster_id != old.cluster_id:
         return  # binding a pristine life; terms are counted within a history
     if new.term < old.term:
-        raise _Misfit(f"the term goes back from {old.term} to {new.term}")
+        raise _BatchError(f"the term goes back from {old.term} to {new.term}")
     if new.term == old.term and old.voted_for not in (None, new.voted_for):
-        raise _Misfit(f"a second vote in term {old.term}: {new.voted_for} after {old.voted_for}")
+        raise _BatchError(
+            f"a second vote in term {old.term}: {new.voted_for} after {old.voted_for}"
+        )
 
 
 def _falls(before: int, column: list[int]) -> bool:

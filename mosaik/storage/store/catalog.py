@@ -17,26 +17,26 @@ from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change, Engine
 from mosaik.storage.store.crash_recovery import (
     continues,
-    forgotten,
+    describe_stale_record,
+    has_other_voters,
     is_damaged,
-    others_vote,
-    reach_of,
+    last_stored_index,
+    rebuild_term_starts,
     recover,
-    terms_behind,
     unrecovered,
 )
 from mosaik.storage.store.format.metadata import STORE_KEY, LogRecord, log_record
-from mosaik.storage.store.format.segments import ReadRows, find, read
+from mosaik.storage.store.format.segments import ReadSegments, find, read
 from mosaik.storage.store.format.watermark import MAX_LOGS, Mark, Watermark
 from mosaik.storage.store.log import LogSlot
-from mosaik.storage.store.ownership import check_parts, is_former_identity, is_unused
+from mosaik.storage.store.ownership import check_components, is_former_identity, is_unused
 from mosaik.storage.store.repair import splice
 from mosaik.storage.store.state import LogState
 
-__all__ = ["Records", "noted"]
+__all__ = ["Catalog", "noted"]
 
 
-class Records:
+class Catalog:
     """The logs of one store.
 
     Args:
@@ -104,9 +104,9 @@ class Records:
                 found.append((group, error))
         return found
 
-    def rows(self, group: bytes) -> ReadRows:
+    def rows(self, group: bytes) -> ReadSegments:
         """Reads a log's rows."""
-        return partial(self._engine.rows, group)
+        return partial(self._engine.segments, group)
 
     def first_corrupt(self, group: bytes, index: int) -> int:
         """Where the run of entries begins that cannot be read, up to a damaged one."""
@@ -122,11 +122,11 @@ class Records:
 
     def repair(self, group: bytes, entries: Sequence[Entry[Any]]) -> Change | None:
         """What puts damaged entries back; None when these are not the ones, or too few."""
-        anchor, mark = self.get(group).last_pruned, self.mark(group).tail
+        anchor, mark = self.get(group).last_pruned, self.mark(group).last_id
         rows = splice(self.rows(group), anchor, mark, entries)
         if rows is None:
             return None
-        return Change(log=group, rows=[(row.first, row.blob) for row in rows])
+        return Change(log=group, segments=[(row.first, row.blob) for row in rows])
 
     def read_for_repair(self, group: bytes, first: int, limit: int) -> list[Entry[Any]]:
         """Entries of a log that may be damaged, up to the first that is."""
@@ -139,9 +139,9 @@ class Records:
     def mark_faulty(self, group: bytes, first: int) -> tuple[LogRecord, LogState] | None:
         """A log without a damaged entry and what follows; None if there is none, or nobody else votes."""
         record, rows = self.get(group), self.rows(group)
-        if not is_damaged(rows, first) or not others_vote(record, rows):
+        if not is_damaged(rows, first) or not has_other_voters(record, rows):
             return None
-        record = replace(record, distrusted=min(first, record.distrusted or first))
+        record = replace(record, faulty_index=min(first, record.faulty_index or first))
         state = self.state(record)
         # It may have been truncated since it was read.
         return noted(record, state) if state.suspect is not None else None
@@ -150,14 +150,14 @@ class Records:
         """The record of a log that was opened without a damaged entry, once all that lies there can be read
         again; None if it was not, or something cannot."""
         record, rows = self.get(group), self.rows(group)
-        reach = reach_of(record, self._engine.last_segment(group))
-        if not record.distrusted or not continues(record, rows, reach):
+        reach = last_stored_index(record, self._engine.last_segment(group))
+        if not record.faulty_index or not continues(record, rows, reach):
             return None
         # What its replica remembers since belongs to the shorter log: of the rest its record names only the
         # entries that it named before.
         hard = replace(record.hard_state, configs=record.hard_state.configs[-2:])
-        starts = terms_behind(record, rows, reach)
-        record = replace(record, hard_state=hard, term_starts=starts, distrusted=0)
+        starts = rebuild_term_starts(record, rows, reach)
+        record = replace(record, hard_state=hard, term_starts=starts, faulty_index=0)
         try:
             state = self.state(record)
         except CorruptEntry:
@@ -166,12 +166,12 @@ class Records:
         return state.record(record.store, record.identity)
 
     def look(self, group: bytes) -> tuple[LogSlot, Mark, CorruptEntry | None, str, int]:
-        """A log as it lies there, its mark, and what is wrong with it; see `Look`."""
+        """A log as it lies there, its mark, and what is wrong with it; see `InspectedLog`."""
         record, trouble, reach = self.get(group), None, 0
         try:
-            if record.distrusted:
-                reach = reach_of(record, self._engine.last_segment(group))
-                starts = terms_behind(record, self.rows(group), reach)
+            if record.faulty_index:
+                reach = last_stored_index(record, self._engine.last_segment(group))
+                starts = rebuild_term_starts(record, self.rows(group), reach)
                 record = replace(record, term_starts=starts)
             # The mark is for whoever looks to compare: with it, a damaged log would not open.
             state = self.state(record, trusted=True)
@@ -179,11 +179,11 @@ class Records:
             trouble = error
             state = unrecovered(record)
         mark = self.mark(group)
-        lost = forgotten(record, mark)
-        awaited = max(record.distrusted, reach) if record.distrusted and not lost else 0
+        lost = describe_stale_record(record, mark)
+        awaited = max(record.faulty_index, reach) if record.faulty_index and not lost else 0
         if awaited:
             # Even if all can be read again: `trust` has to find that.
-            lost = f"entry {record.distrusted} was damaged, and the log waits for a leader to supply it"
+            lost = f"entry {record.faulty_index} was damaged, and the log waits for a leader to supply it"
         return LogSlot(record.identity, state, view=True), mark, trouble, lost, awaited
 
     def former(self, identity: LogIdentity) -> bytes | None:
@@ -197,9 +197,9 @@ class Records:
             return None
         for group in self.groups():
             held = self.identity(group)
-            if (held.key, held.parts.get("machine")) == (
+            if (held.key, held.components.get("machine")) == (
                 identity.key,
-                identity.parts.get("machine"),
+                identity.components.get("machine"),
             ):
                 empty = self.mark(group) == Mark() and self._engine.last_segment(group) is None
                 return group if empty and is_unused(self.get(group)) else None
@@ -214,7 +214,7 @@ class Records:
         """
         held = self.groups()
         for key in held:
-            check_parts(identity, self.identity(key), self._url)
+            check_components(identity, self.identity(key), self._url)
         if len(held) >= MAX_LOGS:
             raise StorageFull(f"the store holds {len(held)} logs, as many as it can", url=self._url)
 
@@ -227,7 +227,7 @@ class Records:
         group = record.identity.group
         mark = Mark() if trusted else self.mark(group)
         if trusted:
-            record = replace(record, distrusted=0)
+            record = replace(record, faulty_index=0)
         last = self._engine.last_segment(group)
         return recover(record, self.rows(group), last, mark, url=self._url)
 

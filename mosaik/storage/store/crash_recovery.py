@@ -21,19 +21,19 @@ from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.primitives.position import IndexRange
 from mosaik.storage.engine import Engine
 from mosaik.storage.store.format.metadata import LogRecord, log_record
-from mosaik.storage.store.format.segments import ReadRows, find, good_prefix, read, read_good
+from mosaik.storage.store.format.segments import ReadSegments, find, read, read_valid, valid_prefix
 from mosaik.storage.store.format.watermark import Mark, Watermark
 from mosaik.storage.store.state import LogState, TermStarts, starts_before
 
 __all__ = [
     "continues",
-    "forgotten",
+    "describe_stale_record",
     "is_damaged",
-    "is_whole",
-    "others_vote",
-    "reach_of",
+    "is_complete",
+    "has_other_voters",
+    "last_stored_index",
     "recover",
-    "terms_behind",
+    "rebuild_term_starts",
     "unrecovered",
 ]
 
@@ -50,16 +50,16 @@ class _End(NamedTuple):
     reach: int
 
 
-def is_whole(engine: Engine, watermark: Watermark | None, *, url: str) -> bool:
+def is_complete(engine: Engine, watermark: Watermark | None, *, url: str) -> bool:
     """Whether all is there that is known to have been acknowledged, as far as `recover` can tell."""
     if watermark is None:
         return True
     try:
         for log in watermark.logs:
             record = log_record.decode(engine.meta(log) or b"", url=url)
-            if record.distrusted:
+            if record.faulty_index:
                 return False
-            rows = partial(engine.rows, log)
+            rows = partial(engine.segments, log)
             recover(record, rows, engine.last_segment(log), watermark.mark(log), url=url)
     except CorruptEntry:
         return False
@@ -68,7 +68,7 @@ def is_whole(engine: Engine, watermark: Watermark | None, *, url: str) -> bool:
 
 def recover(
     record: LogRecord,
-    rows: ReadRows,
+    rows: ReadSegments,
     last_segment: tuple[int, bytes] | None,
     mark: Mark,
     *,
@@ -82,32 +82,32 @@ def recover(
     """
     anchor = record.last_pruned
     end = _end(rows, last_segment, anchor)
-    if record.distrusted:
-        end = _before(rows, record.distrusted, anchor, max(end.reach, mark.tail.index))
+    if record.faulty_index:
+        end = _before(rows, record.faulty_index, anchor, max(end.reach, mark.last_id.index))
     while end.last and end.last.index <= record.suspect and not _knows(record, end.last):
         # A damaged end can be read again, and a batch since then has made the record forget its terms.
         end = _before(rows, end.last.index, anchor, end.reach)
     tail = _anchor_of(end.last) if end.last else anchor
     # A term that the record knows has an entry with which it began.
     reach = max(end.reach, record.suspect, record.term_starts[-1][0] if record.term_starts else 0)
-    if not record.distrusted:
-        _check_end(mark.tail, tail, anchor, rows, url)
-    if reason := forgotten(record, mark):
+    if not record.faulty_index:
+        _check_end(mark.last_id, tail, anchor, rows, url)
+    if reason := describe_stale_record(record, mark):
         raise CorruptEntry(0, reason, url=url)
     if end.last and not _knows(record, end.last):
         raise CorruptEntry(tail.index, "the log's record knows no such term there", url=url)
     return LogState(
         hard_state=record.hard_state,
         last_pruned=anchor,
-        tail=tail,
-        tail_time=end.last.time_ms if end.last else 0,
+        last_id=tail,
+        last_time_ms=end.last.time_ms if end.last else 0,
         term_starts=starts_before(record.term_starts, tail.index + 1),
         snapshot=record.snapshot,
         suspect=IndexRange(tail.index + 1, reach) if reach > tail.index else None,
         suspect_term=max(tail.term, record.suspect_term, _last_term(record)),
         damaged=max(end.reach, _last_start(record)) > tail.index,
         revision=record.revision,
-        distrusted=record.distrusted,
+        faulty_index=record.faulty_index,
     )
 
 
@@ -116,13 +116,13 @@ def unrecovered(record: LogRecord) -> LogState:
     return LogState(
         hard_state=record.hard_state,
         last_pruned=record.last_pruned,
-        tail=record.last_pruned,
+        last_id=record.last_pruned,
         snapshot=record.snapshot,
         revision=record.revision,
     )
 
 
-def forgotten(record: LogRecord, mark: Mark) -> str:
+def describe_stale_record(record: LogRecord, mark: Mark) -> str:
     """What a log's record lacks although it was acknowledged; empty when it lacks nothing."""
     if record.revision >= mark.revision:
         return ""
@@ -152,12 +152,12 @@ def _anchor_of(entry: Entry[Any]) -> LogId:
     return LogId(entry.term, entry.index, entry.checksum)
 
 
-def _end(rows: ReadRows, last_segment: tuple[int, bytes] | None, anchor: LogId) -> _End:
+def _end(rows: ReadSegments, last_segment: tuple[int, bytes] | None, anchor: LogId) -> _End:
     """Goes back from the last row to the first that has a good entry; nearly always that is the last."""
     row, reach = last_segment, 0
     while row is not None:
         first, blob = row
-        good, held = good_prefix(first, blob, anchor.index)
+        good, held = valid_prefix(first, blob, anchor.index)
         reach = max(reach, held)
         if good is not None and good.index > anchor.index:
             return _End(good, reach)
@@ -168,9 +168,9 @@ def _end(rows: ReadRows, last_segment: tuple[int, bytes] | None, anchor: LogId) 
     return _End(None, reach)
 
 
-def _before(rows: ReadRows, distrusted: int, anchor: LogId, reach: int) -> _End:
+def _before(rows: ReadSegments, faulty_index: int, anchor: LogId, reach: int) -> _End:
     """The last good entry before one that is not trusted."""
-    index = distrusted - 1
+    index = faulty_index - 1
     while index > anchor.index:
         try:
             return _End(find(rows, index).entry, reach)
@@ -179,28 +179,28 @@ def _before(rows: ReadRows, distrusted: int, anchor: LogId, reach: int) -> _End:
     return _End(None, reach)
 
 
-def reach_of(record: LogRecord, last_segment: tuple[int, bytes] | None) -> int:
+def last_stored_index(record: LogRecord, last_segment: tuple[int, bytes] | None) -> int:
     """The last entry that lies in a log's rows, readable or not."""
     return (
-        good_prefix(*last_segment, record.last_pruned.index)[1] if last_segment is not None else 0
+        valid_prefix(*last_segment, record.last_pruned.index)[1] if last_segment is not None else 0
     )
 
 
-def terms_behind(record: LogRecord, rows: ReadRows, reach: int) -> TermStarts:
+def rebuild_term_starts(record: LogRecord, rows: ReadSegments, reach: int) -> TermStarts:
     """The term starts of a log, with those behind an entry that is not trusted, as far as entries can be read
     there: whatever was written since has made the record forget these."""
-    starts = starts_before(record.term_starts, record.distrusted)
+    starts = starts_before(record.term_starts, record.faulty_index)
     with suppress(CorruptEntry):  # the engine cannot go on
-        for entry in read_good(rows, record.distrusted, reach):
+        for entry in read_valid(rows, record.faulty_index, reach):
             if not starts or entry.term > starts[-1][1]:
                 starts = (*starts, (entry.index, entry.term))
     return starts
 
 
-def continues(record: LogRecord, rows: ReadRows, reach: int) -> bool:
+def continues(record: LogRecord, rows: ReadSegments, reach: int) -> bool:
     """Whether what lies behind an entry that is not trusted can all be read, and continues what is before."""
     anchor = record.last_pruned
-    first = max(record.distrusted - 1, anchor.index + 1)
+    first = max(record.faulty_index - 1, anchor.index + 1)
     try:
         return all(
             entry.index > anchor.index + 1 or entry.previous == anchor.checksum
@@ -210,7 +210,7 @@ def continues(record: LogRecord, rows: ReadRows, reach: int) -> bool:
         return False
 
 
-def is_damaged(rows: ReadRows, index: int) -> bool:
+def is_damaged(rows: ReadSegments, index: int) -> bool:
     """Whether an entry is missing or is not what was sealed. One that is merely another than was acknowledged
     is not: the engine has lost more than that then."""
     try:
@@ -220,7 +220,7 @@ def is_damaged(rows: ReadRows, index: int) -> bool:
     return False
 
 
-def others_vote(record: LogRecord, rows: ReadRows) -> bool:
+def has_other_voters(record: LogRecord, rows: ReadSegments) -> bool:
     """Whether anybody else certainly votes, by the newest configuration that can be read. Only a leader
     supplies what is damaged here, and an only voter would wait for one for ever, or cut it."""
     hard = record.hard_state
@@ -235,7 +235,7 @@ def others_vote(record: LogRecord, rows: ReadRows) -> bool:
     return False
 
 
-def _check_end(mark: LogId, tail: LogId, anchor: LogId, rows: ReadRows, url: str) -> None:
+def _check_end(mark: LogId, tail: LogId, anchor: LogId, rows: ReadSegments, url: str) -> None:
     if mark.index < anchor.index or not mark.index:
         return
     if tail.index < mark.index:

@@ -26,7 +26,7 @@ from typing import Final
 
 from mosaik.storage.engine import Engine
 
-__all__ = ["Guard", "close", "keep", "store_files"]
+__all__ = ["ForkSafeLock", "close", "keep", "store_file_matcher"]
 
 #: What engines append to the name of a store's file for the files that they keep open.
 _SIDECARS: Final = ("", "-wal", "-shm", "-journal", ".wal", ".db")
@@ -35,7 +35,7 @@ _SIDECARS: Final = ("", "-wal", "-shm", "-journal", ".wal", ".db")
 _open: Final[dict[int, Engine]] = {}
 
 
-class Guard:
+class ForkSafeLock:
     """A lock that a forked child finds free."""
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class Guard:
         self._lock.release()
 
 
-_guards: Final[weakref.WeakSet[Guard]] = weakref.WeakSet()
+_guards: Final[weakref.WeakSet[ForkSafeLock]] = weakref.WeakSet()
 
 
 def keep(engine: Engine) -> Engine:
@@ -70,7 +70,9 @@ def close(engine: Engine) -> None:
         _open.pop(id(engine), None)
 
 
-def store_files(store: Path | None, patterns: Sequence[str] = ("*",)) -> Callable[[Path], bool]:
+def store_file_matcher(
+    store: Path | None, patterns: Sequence[str] = ("*",)
+) -> Callable[[Path], bool]:
     """Returns a test for the resolved paths of a store's files; see `mosaik._util.descriptors`.
 
     Args:

@@ -15,9 +15,9 @@ from mosaik.storage.store.format import segments
 from mosaik.storage.store.state import LogState, term_at
 
 if TYPE_CHECKING:
-    from mosaik.storage.store.store import EngineEnvironment
+    from mosaik.storage.store.store import EngineStore
 
-__all__ = ["EngineLog", "LogSlot", "Look"]
+__all__ = ["EngineLog", "LogSlot", "InspectedLog"]
 
 C = TypeVar("C")
 
@@ -28,56 +28,56 @@ class LogSlot:
     Attributes:
         identity: whose log it is.
         state: as of the last commit.
-        retired: the log was forgotten; its handles are of no more use.
+        deleted: the log was forgotten; its handles are of no more use.
         view: for looking only; it takes no batch.
         released: the group that opened the log last has stopped.
     """
 
-    __slots__ = ("identity", "released", "retired", "state", "view")
+    __slots__ = ("identity", "released", "deleted", "state", "view")
 
     def __init__(self, identity: LogIdentity, state: LogState, *, view: bool = False) -> None:
         self.identity = identity
         self.state = state
-        self.retired = False
+        self.deleted = False
         self.released = False
         self.view = view
 
 
-class Look(NamedTuple):
+class InspectedLog(NamedTuple):
     """A log that was not opened, but looked at.
 
     Attributes:
         log: as far as its end is good.
         mark: what the watermark says was acknowledged; all zero when it says nothing.
-        trouble: why the log's end cannot be read at all; None when it can.
-        lost: what else was acknowledged and is missing, such as a vote; empty when nothing is.
-        awaited: that is entries alone, which a leader is to supply: the last one that lies there, readable or
+        error: why the log's end cannot be read at all; None when it can.
+        loss: what else was acknowledged and is missing, such as a vote; empty when nothing is.
+        repair_end: that is entries alone, which a leader is to supply: the last one that lies there, readable or
             not; else 0.
     """
 
     log: EngineLog[Any]
     mark: LogId
-    trouble: CorruptEntry | None
-    lost: str
-    awaited: int
+    error: CorruptEntry | None
+    loss: str
+    repair_end: int
 
 
 class EngineLog(Generic[C]):
-    """Implements `GroupLog` over an engine. Made by `EngineEnvironment.log`."""
+    """Implements `GroupLog` over an engine. Made by `EngineStore.log`."""
 
     def __init__(
         self,
-        environment: EngineEnvironment,
+        store: EngineStore,
         slot: LogSlot,
         decode: Callable[[bytes], C] | None,
     ) -> None:
-        self._environment = environment
+        self._store = store
         self.slot = slot
         self._decode = decode
 
     @property
-    def environment(self) -> EngineEnvironment:
-        return self._environment
+    def store(self) -> EngineStore:
+        return self._store
 
     @property
     def identity(self) -> LogIdentity:
@@ -92,8 +92,8 @@ class EngineLog(Generic[C]):
         return self.slot.state.last_pruned
 
     @property
-    def tail(self) -> LogId:
-        return self.slot.state.tail
+    def last_id(self) -> LogId:
+        return self.slot.state.last_id
 
     @property
     def term_starts(self) -> Sequence[tuple[int, int]]:
@@ -114,10 +114,10 @@ class EngineLog(Generic[C]):
 
     def available(self) -> IndexRange:
         state = self.slot.state
-        return IndexRange(state.last_pruned.index, state.tail.index)
+        return IndexRange(state.last_pruned.index, state.last_id.index)
 
     def last(self) -> Cursor:
-        return self.slot.state.tail.cursor
+        return self.slot.state.last_id.cursor
 
     def term_at(self, index: int) -> int | None:
         return term_at(self.slot.state, index)
@@ -126,22 +126,20 @@ class EngineLog(Generic[C]):
         return next(iter(self.get_range(index, index)), None)
 
     def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[C]]:
-        with self._environment.reading(self.slot) as read:
+        with self._store.reading(self.slot) as read:
             state = self.slot.state
             first = max(first, state.last_pruned.index + 1)
-            last = min(last, state.tail.index)
+            last = min(last, state.last_id.index)
             found: Iterator[Entry[Any]] = segments.read(
                 read, first, last, sys.maxsize if limit is None else limit, self._decode
             )
             try:
                 return list(found)
             except Corruption as damage:
-                raise CorruptEntry(
-                    damage.index, damage.reason, url=self._environment.url
-                ) from damage
+                raise CorruptEntry(damage.index, damage.reason, url=self._store.url) from damage
 
     def write(self, batch: WriteBatch[C]) -> None:
-        self._environment.commit([(self, batch)])
+        self._store.commit([(self, batch)])
 
     def append(self, entries: Sequence[Entry[C]]) -> None:
         self.write(WriteBatch(entries=entries))
@@ -152,15 +150,15 @@ class EngineLog(Generic[C]):
     def prune_prefix(self, up_to: int) -> None:
         self.write(WriteBatch(prune_to=up_to))
 
-    def reset_to(self, anchor: LogId) -> None:
-        self.write(WriteBatch(reset_to=anchor))
+    def reset_to(self, last_pruned: LogId) -> None:
+        self.write(WriteBatch(reset_to=last_pruned))
 
-    def retire(self) -> None:
-        self._environment.retire(self.slot)
+    def delete(self) -> None:
+        self._store.delete_log(self.slot)
 
     def __repr__(self) -> str:
         identity, state = self.slot.identity, self.slot.state
         return (
             f"EngineLog({identity.group[:5].hex()} {self.available()} "
-            f"term {state.hard_state.term}, {self._environment.url})"
+            f"term {state.hard_state.term}, {self._store.url})"
         )

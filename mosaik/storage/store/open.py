@@ -2,7 +2,7 @@
 
 Opening an engine's store: find its place, lock it, connect, settle, recognise it.
 
-The order matters. The lock comes before the engine looks at its files. `Engine.settle` comes before
+The order matters. The lock comes before the engine looks at its files. `Engine.sync` comes before
 anything is read, because pages of a commit whose sync failed may be clean in the kernel's cache and
 absent on disk: what an opening shows must be durable before it is shown (rule 6).
 """
@@ -36,28 +36,34 @@ from mosaik.errors import (
 from mosaik.storage.contract import Store, SyncMode
 from mosaik.storage.engine import Engine, Fenced, SavesCopy
 from mosaik.storage.plugin import EnginePlugin, Layout, Location, Probe, Schema
-from mosaik.storage.store.crash_recovery import is_whole
-from mosaik.storage.store.fork_safety import close, keep, store_files
+from mosaik.storage.store.crash_recovery import is_complete
+from mosaik.storage.store.fork_safety import close, keep, store_file_matcher
 from mosaik.storage.store.format.metadata import FORMAT
 from mosaik.storage.store.format.watermark import Watermark
-from mosaik.storage.store.ownership import RENEWED, claim, is_worthless, read_owner, require_trusted
+from mosaik.storage.store.ownership import (
+    RECREATED_WARNING,
+    claim,
+    is_invalidated_by_reboot,
+    read_owner,
+    require_not_invalidated,
+)
 from mosaik.storage.store.pool import share
 from mosaik.storage.store.rollback import claim_remote_store
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
 __all__ = [
-    "Beside",
+    "SidecarFiles",
     "StoreLock",
-    "absent",
-    "driver_needed",
-    "engine_environment",
-    "engine_store_format",
-    "engine_store_owner",
-    "engine_store_size",
-    "examine_engine_store",
+    "probe_missing_path",
+    "require_driver",
     "open_engine_store",
-    "probe_engine_store",
+    "read_store_format",
+    "read_store_owner",
+    "measure_store",
+    "examine_store",
+    "open_store",
+    "probe_store",
 ]
 
 
@@ -111,26 +117,26 @@ _logger = logging.getLogger(__name__)
 _numbers: Final = count(1)
 
 
-class Beside(NamedTuple):
+class SidecarFiles(NamedTuple):
     """The framework's own files of a store."""
 
     lock: Path
     watermark: Path
 
     @classmethod
-    def of(cls, path: Path, layout: Layout) -> Beside:
+    def of(cls, path: Path, layout: Layout) -> SidecarFiles:
         """Inside a store's directory, or beside its file."""
         if layout is Layout.DIRECTORY:
             return cls(path / "mosaik.lock", path / "mosaik.watermark")
         return cls(path.with_name(path.name + ".lock"), path.with_name(path.name + ".watermark"))
 
     @property
-    def found(self) -> bool:
+    def exists(self) -> bool:
         """Whether one of them is there, as with every store that was opened once."""
         return self.lock.exists() or self.watermark.exists()
 
 
-def open_engine_store(
+def open_store(
     plugin: EnginePlugin[O],
     url: StorageURL,
     options: O,
@@ -139,40 +145,40 @@ def open_engine_store(
     peer: bytes,
 ) -> Store:
     """See `EnginePlugin.open`."""
-    notes = plugin.notes(url, data_dir)
-    if plugin.layout is Layout.NOWHERE:
+    remote_watermark = plugin.watermark_path(url, data_dir)
+    if plugin.layout is Layout.NO_FILES:
         place = Location(url=url)
         # Memory without a name is a store of its own; a server's database is known by its address.
         key = plugin.address(url) if url.host or url.path else f"{plugin.scheme}#{next(_numbers)}"
-        beside = None
+        sidecars = None
     else:
         path = _locate(plugin, url, data_dir)
-        place = Location(url=StorageURL.of_path(plugin.scheme, path, url.query), path=path)
+        place = Location(url=StorageURL.from_path(plugin.scheme, path, url.query), path=path)
         key = f"{plugin.scheme}:{path}"
-        beside = _beside(plugin, url, data_dir)
+        sidecars = _beside(plugin, url, data_dir)
     shown = url.text() if place.path is None else f"{plugin.scheme}://{place.path}"
 
     def connect() -> Engine:
-        if place.path and beside and is_worthless(beside.watermark, peer, shown):
-            _logger.warning(RENEWED, shown)
-            _remove(place.path, beside, plugin.files)
+        if place.path and sidecars and is_invalidated_by_reboot(sidecars.watermark, peer, shown):
+            _logger.warning(RECREATED_WARNING, shown)
+            _remove(place.path, sidecars, plugin.files)
         return _connect(plugin, place, options, shown)
 
     def open_() -> Store:
-        if beside is not None:
-            _make_directory(beside.lock.parent)
-            _require_ours(place, beside, plugin.files, shown)
-        if notes is not None:
-            _make_directory(notes.parent)
+        if sidecars is not None:
+            _make_directory(sidecars.lock.parent)
+            _require_ours(place, sidecars, plugin.files, shown)
+        if remote_watermark is not None:
+            _make_directory(remote_watermark.parent)
         try:
-            return engine_environment(
+            return open_engine_store(
                 connect,
                 key=key,
                 url=shown,
                 peer=peer,
-                beside=beside,
-                notes=notes,
-                is_engine_file=store_files(place.path, plugin.files),
+                sidecars=sidecars,
+                remote_watermark=remote_watermark,
+                is_engine_file=store_file_matcher(place.path, plugin.files),
             )
         except MosaikError:
             raise
@@ -182,24 +188,24 @@ def open_engine_store(
     return share(key, options, open_, peer=peer)
 
 
-def probe_engine_store(
+def probe_store(
     plugin: EnginePlugin[O], url: StorageURL, *, data_dir: Path | None, peer: bytes
 ) -> Probe | None:
     """See `EnginePlugin.probe`."""
-    if plugin.layout is Layout.NOWHERE:
+    if plugin.layout is Layout.NO_FILES:
         return None
     named, path = _named_path(plugin, url, data_dir), _locate(plugin, url, data_dir)
-    shown = StorageURL.of_path(plugin.scheme, named, url.query).text()
+    shown = StorageURL.from_path(plugin.scheme, named, url.query).text()
     try:
-        beside = _beside(plugin, url, data_dir)
-        probe = Probe(shown, watermark=beside.watermark)
+        sidecars = _beside(plugin, url, data_dir)
+        probe = Probe(shown, watermark=sidecars.watermark)
         if not path.exists():
-            return absent(probe, named)
+            return probe_missing_path(probe, named)
         with suppress(StorageError):  # opening reports a corrupt or foreign watermark
-            if is_worthless(beside.watermark, peer, shown):
+            if is_invalidated_by_reboot(sidecars.watermark, peer, shown):
                 return probe._replace(unsynced=True)
         if path.is_dir():
-            empty = all(each in beside for pattern in plugin.files for each in path.glob(pattern))
+            empty = all(each in sidecars for pattern in plugin.files for each in path.glob(pattern))
         else:
             empty = not path.stat().st_size
     except OSError as error:
@@ -207,7 +213,7 @@ def probe_engine_store(
     return probe._replace(missing=f"{named} is empty") if empty else probe
 
 
-def absent(probe: Probe, path: Path) -> Probe:
+def probe_missing_path(probe: Probe, path: Path) -> Probe:
     """Complete the probe of a store whose path does not exist."""
     for link in (path, *path.parents):
         if link.is_symlink() and not link.exists():
@@ -216,17 +222,15 @@ def absent(probe: Probe, path: Path) -> Probe:
     return probe._replace(missing=f"{path} does not exist")
 
 
-def examine_engine_store(
-    plugin: EnginePlugin[O], url: StorageURL, *, data_dir: Path | None
-) -> None:
+def examine_store(plugin: EnginePlugin[O], url: StorageURL, *, data_dir: Path | None) -> None:
     """See `EnginePlugin.examine`."""
-    if plugin.inspect is None or plugin.layout is Layout.NOWHERE:
+    if plugin.inspect is None or plugin.layout is Layout.NO_FILES:
         return
     path = _locate(plugin, url, data_dir)
-    beside = _beside(plugin, url, data_dir)
-    if not (path.exists() and beside.found):
+    sidecars = _beside(plugin, url, data_dir)
+    if not (path.exists() and sidecars.exists):
         return
-    lock = StoreLock(beside.lock)
+    lock = StoreLock(sidecars.lock)
     try:
         plugin.inspect(Location(url=url, path=path))
     except OSError as error:
@@ -235,7 +239,7 @@ def examine_engine_store(
         lock.release()
 
 
-def engine_store_owner(
+def read_store_owner(
     plugin: EnginePlugin[O], url: StorageURL, options: O, *, data_dir: Path | None
 ) -> bytes:
     """See `EnginePlugin.owner`."""
@@ -247,7 +251,7 @@ def engine_store_owner(
             close(engine)
 
 
-def engine_store_format(
+def read_store_format(
     plugin: EnginePlugin[O], url: StorageURL, options: O, *, data_dir: Path | None
 ) -> Schema:
     """See `EnginePlugin.format`."""
@@ -269,23 +273,23 @@ def _held(
         StorageLocked: it is open.
     """
     with ExitStack() as held:
-        if plugin.layout is Layout.NOWHERE:
+        if plugin.layout is Layout.NO_FILES:
             place, shown = Location(url=url), url.text()
         else:
             path = _locate(plugin, url, data_dir)
             place, shown = Location(url=url, path=path), f"{plugin.scheme}://{path}"
-            beside = _beside(plugin, url, data_dir)
+            sidecars = _beside(plugin, url, data_dir)
             if not path.exists():
                 raise StorageUnavailable("there is no store", url=shown)
-            if not beside.found:
+            if not sidecars.exists:
                 raise StorageUnavailable(
-                    f"this is not a store of mosaik: neither {beside.lock.name} nor "
-                    f"{beside.watermark.name} lies there",
+                    f"this is not a store of mosaik: neither {sidecars.lock.name} nor "
+                    f"{sidecars.watermark.name} lies there",
                     url=shown,
                 )
-            held.callback(StoreLock(beside.lock).release)
-            held.callback(track_files(store_files(path, plugin.files)))
-            require_trusted(beside.watermark, shown)
+            held.callback(StoreLock(sidecars.lock).release)
+            held.callback(track_files(store_file_matcher(path, plugin.files)))
+            require_not_invalidated(sidecars.watermark, shown)
         try:
             yield place, shown
         except MosaikError:
@@ -294,14 +298,16 @@ def _held(
             raise _refusal(error, shown) from error
 
 
-def _require_ours(place: Location, beside: Beside, files: Sequence[str], shown: str) -> None:
+def _require_ours(
+    place: Location, sidecars: SidecarFiles, files: Sequence[str], shown: str
+) -> None:
     """Leaves somebody else's database alone: to open it would change it, and to make it anew would remove it.
 
     Raises:
         StorageUnavailable: it is somebody else's.
     """
     path = place.path
-    if path is None or beside.found:
+    if path is None or sidecars.exists:
         return
     candidates = (
         [each for pattern in files for each in path.glob(pattern)] if path.is_dir() else [path]
@@ -309,16 +315,16 @@ def _require_ours(place: Location, beside: Beside, files: Sequence[str], shown: 
     theirs = next((each for each in candidates if each.is_file() and each.stat().st_size), None)
     if theirs is not None:
         raise StorageUnavailable(
-            f"{theirs.name} is not of a store of mosaik, since neither {beside.lock.name} nor "
-            f"{beside.watermark.name} lies beside it; name another place, or put back what belongs to this "
+            f"{theirs.name} is not of a store of mosaik, since neither {sidecars.lock.name} nor "
+            f"{sidecars.watermark.name} lies beside it; name another place, or put back what belongs to this "
             "one",
             url=shown,
         )
 
 
-def engine_store_size(plugin: EnginePlugin[O], url: StorageURL, *, data_dir: Path | None) -> int:
+def measure_store(plugin: EnginePlugin[O], url: StorageURL, *, data_dir: Path | None) -> int:
     """See `EnginePlugin.size`."""
-    if plugin.layout is Layout.NOWHERE:
+    if plugin.layout is Layout.NO_FILES:
         return 0
     path = _locate(plugin, url, data_dir)
     if plugin.layout is Layout.DIRECTORY:
@@ -329,30 +335,30 @@ def engine_store_size(plugin: EnginePlugin[O], url: StorageURL, *, data_dir: Pat
     return sum(each.stat().st_blocks * 512 for each in files if each.is_file())
 
 
-def _remove(path: Path, beside: Beside, files: Sequence[str]) -> None:
+def _remove(path: Path, sidecars: SidecarFiles, files: Sequence[str]) -> None:
     """Removes a store, so that it is made anew: of what the engine had not synced any mixture may be there,
     with which it might not open, or end the process. Other things may lie in its directory, such as a key."""
     if path.is_dir():
         for each in [found for pattern in files for found in path.glob(pattern)]:
             if each.is_dir() and not each.is_symlink():
                 shutil.rmtree(each)
-            elif each not in beside:
+            elif each not in sidecars:
                 each.unlink()
     else:
         # What lies beside it is of no use to the engine without it, and may be somebody else's.
         path.unlink(missing_ok=True)
-    sync_directory(beside.watermark.parent)
+    sync_directory(sidecars.watermark.parent)
     # Last, for it says that all this is to be done.
-    beside.watermark.unlink()
+    sidecars.watermark.unlink()
 
 
 def _connect(plugin: EnginePlugin[O], place: Location, options: O, shown: str) -> Engine:
-    with driver_needed(plugin, shown):
+    with require_driver(plugin, shown):
         return plugin.connect(place, options)
 
 
 @contextmanager
-def driver_needed(plugin: EnginePlugin[O], shown: str) -> Generator[None]:
+def require_driver(plugin: EnginePlugin[O], shown: str) -> Generator[None]:
     """Whatever is done here needs the backend's driver.
 
     Raises:
@@ -369,16 +375,16 @@ def driver_needed(plugin: EnginePlugin[O], shown: str) -> Generator[None]:
         ) from error
 
 
-def engine_environment(
+def open_engine_store(
     connect: Callable[[], Engine],
     *,
     key: str,
     url: str,
     peer: bytes,
-    beside: Beside | None = None,
-    notes: Path | None = None,
+    sidecars: SidecarFiles | None = None,
+    remote_watermark: Path | None = None,
     is_engine_file: Callable[[Path], bool] = lambda _: False,
-) -> EngineEnvironment:
+) -> EngineStore:
     """An environment of an engine, without sharing it in the process.
 
     Args:
@@ -390,26 +396,26 @@ def engine_environment(
         is_engine_file: recognises the engine's files by their resolved path, so that forked children do not
             keep them open.
     """
-    mark = beside.watermark if beside is not None else notes
+    mark = sidecars.watermark if sidecars is not None else remote_watermark
     marks = () if mark is None else (mark.resolve(), Path(f"{mark.resolve()}.new"))
     with ExitStack() as undo:
         untrack = track_files(lambda path: path in marks or is_engine_file(path))
         undo.callback(untrack)
-        lock = StoreLock(beside.lock) if beside is not None else None
+        lock = StoreLock(sidecars.lock) if sidecars is not None else None
         if lock is not None:
             undo.callback(lock.release)
         engine = keep(connect())
         undo.callback(close, engine)
-        engine.settle()
+        engine.sync()
         watermark: Watermark | None
-        if notes is not None and isinstance(engine, Fenced):
-            record, watermark = claim_remote_store(engine, engine, peer, url, notes)
+        if remote_watermark is not None and isinstance(engine, Fenced):
+            record, watermark = claim_remote_store(engine, engine, peer, url, remote_watermark)
         else:
-            path = beside.watermark if beside is not None else None
+            path = sidecars.watermark if sidecars is not None else None
             record, watermark = claim(engine, peer, url, engine.describe().sync, path)
         if watermark is not None:
             undo.callback(watermark.close)
-        environment = EngineEnvironment(
+        store = EngineStore(
             engine,
             key=key,
             url=url,
@@ -419,12 +425,12 @@ def engine_environment(
         )
         if (
             isinstance(engine, SavesCopy)
-            and engine.set_aside
-            and is_whole(engine, watermark, url=url)
+            and engine.has_saved_copy
+            and is_complete(engine, watermark, url=url)
         ):
-            engine.discard()
+            engine.discard_saved_copy()
         undo.pop_all()
-    return environment
+    return store
 
 
 def _release(
@@ -441,14 +447,14 @@ def _release(
             lock.release()
 
 
-def _beside(plugin: EnginePlugin[O], url: StorageURL, data_dir: Path | None) -> Beside:
+def _beside(plugin: EnginePlugin[O], url: StorageURL, data_dir: Path | None) -> SidecarFiles:
     """Where a store's lock and watermark are. They stay with the link if only the store's file was moved.
 
     Raises:
         StorageUnavailable: files of the engine, such as a write-ahead log, stayed with the link too.
     """
     named, path = _named_path(plugin, url, data_dir), _locate(plugin, url, data_dir)
-    at_target, at_link = Beside.of(path, plugin.layout), Beside.of(named, plugin.layout)
+    at_target, at_link = SidecarFiles.of(path, plugin.layout), SidecarFiles.of(named, plugin.layout)
     if plugin.layout is not Layout.FILE or not os.path.islink(named):
         return at_target
     if at_target.watermark.exists() or not at_link.watermark.exists():

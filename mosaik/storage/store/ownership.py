@@ -38,20 +38,20 @@ from mosaik.storage.store.format.metadata import (
 from mosaik.storage.store.format.watermark import Header, Watermark
 
 __all__ = [
-    "RENEWED",
+    "RECREATED_WARNING",
     "boot_id",
-    "check_given",
+    "check_supplied_log",
     "check_identity",
-    "check_parts",
+    "check_components",
     "claim",
-    "emptied_record",
-    "fresh_record",
+    "reset_log_record",
+    "new_log_record",
     "is_former_identity",
     "is_unused",
-    "is_worthless",
-    "plain",
+    "is_invalidated_by_reboot",
+    "plain_identity",
     "read_owner",
-    "require_trusted",
+    "require_not_invalidated",
 ]
 
 
@@ -73,7 +73,7 @@ def boot_id() -> bytes:
 _logger = logging.getLogger(__name__)
 
 #: What is said of a store that the machine's stop made worthless.
-RENEWED: Final = (
+RECREATED_WARNING: Final = (
     '%s was open with sync="os" when the machine stopped; what it holds cannot be trusted, and it takes a '
     "new store id: this node joins its groups as a new replica"
 )
@@ -100,9 +100,9 @@ def claim(
     watermark = Watermark.open(path) if path is not None else None
     try:
         if watermark is not None:
-            watermark.settle()
+            watermark.sync()
         blob = engine.meta(STORE_KEY)
-        if watermark is not None and _outlived(watermark.header):
+        if watermark is not None and _was_unsynced_at_reboot(watermark.header):
             with suppress(CorruptEntry):  # the record may be any mixture, too
                 _check_peer(store_record.decode(blob or b"", url=url), peer, url)
             return _renew(engine, peer, url, sync, watermark, path)
@@ -136,7 +136,7 @@ def read_owner(engine: Engine, url: str) -> bytes:
     raise StorageUnavailable("there is no store", url=url)
 
 
-def require_trusted(path: Path, url: str) -> None:
+def require_not_invalidated(path: Path, url: str) -> None:
     """Refuses a store that the next opening would empty, since whoever only wants to look must not.
 
     Raises:
@@ -147,7 +147,7 @@ def require_trusted(path: Path, url: str) -> None:
     if watermark is None:
         return
     watermark.close()
-    if _outlived(watermark.header):
+    if _was_unsynced_at_reboot(watermark.header):
         raise StorageUnavailable(
             'it was open with sync="os" when the machine stopped, so what it holds may be any mixture of '
             "old and new; the next start of its node empties it and joins as a new replica",
@@ -155,7 +155,7 @@ def require_trusted(path: Path, url: str) -> None:
         )
 
 
-def is_worthless(path: Path, peer: bytes, url: str) -> bool:
+def is_invalidated_by_reboot(path: Path, peer: bytes, url: str) -> bool:
     """Whether this node's store was open without syncs when the machine stopped, as its watermark says.
 
     Raises:
@@ -167,7 +167,7 @@ def is_worthless(path: Path, peer: bytes, url: str) -> bool:
         return False
     watermark.close()
     header = watermark.header
-    if not _outlived(header) or not any(header.peer):
+    if not _was_unsynced_at_reboot(header) or not any(header.peer):
         return False  # the store itself says whose it is, if an older mosaik wrote the watermark
     _check_peer(StoreRecord(header.store, header.peer, url), peer, url)
     return True
@@ -180,7 +180,7 @@ def _header(record: StoreRecord, sync: SyncMode) -> Header:
     return Header(record.store, sync, boot, clean=not unsynced, peer=record.peer)
 
 
-def _outlived(header: Header) -> bool:
+def _was_unsynced_at_reboot(header: Header) -> bool:
     """The machine restarted under a process that had not synced."""
     return header.sync is SyncMode.OS and not header.clean and header.boot != boot_id()
 
@@ -228,7 +228,7 @@ def _renew(
     """Makes the store a new one: what it held may be any mixture of old and new."""
     if path is None:
         raise InternalError("a watermark was read from nowhere")
-    _logger.warning(RENEWED, url)
+    _logger.warning(RECREATED_WARNING, url)
     record = StoreRecord(os.urandom(STORE_ID_SIZE), peer, url)
     emptied = [
         Change(log=key, drop=True, meta=_emptied(engine, key, record, url))
@@ -236,7 +236,7 @@ def _renew(
         if key != STORE_KEY
     ]
     engine.commit([Change(log=STORE_KEY, meta=store_record.encode(record)), *emptied])
-    engine.settle()
+    engine.sync()
     # Until this is done the old header says that the store is to be made anew, and it will be.
     watermark.close()
     return record, Watermark.create(path, _header(record, sync))
@@ -249,23 +249,25 @@ def _emptied(engine: Engine, key: bytes, record: StoreRecord, url: str) -> bytes
     except StorageError as error:
         _logger.warning("%s: the record of log %s is removed: %s", url, short(key), error)
         return b""
-    return log_record.encode(emptied_record(old, record.store))
+    return log_record.encode(reset_log_record(old, record.store))
 
 
-def fresh_record(identity: LogIdentity, store: bytes, replaces: bytes = b"") -> LogRecord:
+def new_log_record(identity: LogIdentity, store: bytes, replaces: bytes = b"") -> LogRecord:
     """An empty log with a new store id, which is a successor of ``replaces`` if that is given."""
     random = os.urandom(STORE_ID_SIZE)
     hard_state = HardState(store=next_store_id(replaces, random) if replaces else random)
     return LogRecord(store=store, identity=identity, hard_state=hard_state)
 
 
-def emptied_record(old: LogRecord, store: bytes, replaces: bytes = b"") -> LogRecord:
-    """Like `fresh_record`, in place of ``old``. Its revision keeps a used log from passing for unused."""
-    return replace(fresh_record(old.identity, store, replaces), revision=0 if is_unused(old) else 1)
+def reset_log_record(old: LogRecord, store: bytes, replaces: bytes = b"") -> LogRecord:
+    """Like `new_log_record`, in place of ``old``. Its revision keeps a used log from passing for unused."""
+    return replace(
+        new_log_record(old.identity, store, replaces), revision=0 if is_unused(old) else 1
+    )
 
 
 def is_unused(record: LogRecord) -> bool:
-    """Whether a record is as `fresh_record` made it: no entry, term, vote or proposal was ever written."""
+    """Whether a record is as `new_log_record` made it: no entry, term, vote or proposal was ever written."""
     return record == LogRecord(
         record.store, record.identity, HardState(store=record.hard_state.store)
     )
@@ -304,13 +306,13 @@ def _check_peer(record: StoreRecord, peer: bytes, url: str) -> None:
         )
 
 
-def plain(identity: LogIdentity) -> LogIdentity:
+def plain_identity(identity: LogIdentity) -> LogIdentity:
     """The identity in the types that drivers and codecs take; ids are subclasses of bytes."""
     return LogIdentity(
         group=bytes(identity.group),
         peer=bytes(identity.peer),
         key=bytes(identity.key),
-        parts=dict(identity.parts),
+        components=dict(identity.components),
     )
 
 
@@ -337,17 +339,19 @@ def check_identity(identity: LogIdentity, record: StoreRecord, url: str) -> None
 
 def is_former_identity(stored: LogIdentity, asked: LogIdentity) -> bool:
     """Whether ``stored`` is the identity that an earlier version gave to the group of ``asked``."""
-    former = stored.parts.keys() >= _FORMER_PARTS
-    return former and stored.key == asked.key and _comparable(stored, asked) == dict(asked.parts)
+    former = stored.components.keys() >= _FORMER_PARTS
+    return (
+        former and stored.key == asked.key and _comparable(stored, asked) == dict(asked.components)
+    )
 
 
 def _comparable(stored: LogIdentity, asked: LogIdentity) -> dict[str, str]:
     """The stored parts, without those that are no longer part of the group id."""
-    dropped = _FORMER_PARTS - asked.parts.keys()
-    return {name: value for name, value in stored.parts.items() if name not in dropped}
+    dropped = _FORMER_PARTS - asked.components.keys()
+    return {name: value for name, value in stored.components.items() if name not in dropped}
 
 
-def check_parts(asked: LogIdentity, stored: LogIdentity, url: str) -> None:
+def check_components(asked: LogIdentity, stored: LogIdentity, url: str) -> None:
     """Refuses to take one group for another: the same key with other parts is the old group, changed.
 
     Raises:
@@ -363,7 +367,7 @@ def check_parts(asked: LogIdentity, stored: LogIdentity, url: str) -> None:
         return
     if asked.key != stored.key:
         return
-    part, old, new = _difference(_comparable(stored, asked), asked.parts)
+    part, old, new = _difference(_comparable(stored, asked), asked.components)
     if part == "machine":
         raise StorageMismatch(
             f"this store holds the log of group {short(stored.group)} under the same key and for another "
@@ -382,13 +386,13 @@ def check_parts(asked: LogIdentity, stored: LogIdentity, url: str) -> None:
     )
 
 
-def check_given(asked: LogIdentity, given: LogIdentity, url: str) -> None:
+def check_supplied_log(asked: LogIdentity, given: LogIdentity, url: str) -> None:
     """Refuses a log that somebody opened for another node or group.
 
     Raises:
         StorageMismatch: names the part that differs.
     """
-    check_parts(asked, given, url)
+    check_components(asked, given, url)
     for part in ("peer", "group"):
         wanted, found = getattr(asked, part), getattr(given, part)
         if wanted != found:

@@ -21,9 +21,9 @@ from mosaik.storage.contract import (
     Repairable,
     Store,
 )
-from mosaik.storage.store.fork_safety import Guard
+from mosaik.storage.store.fork_safety import ForkSafeLock
 
-__all__ = ["SharedEnvironment", "is_open", "share"]
+__all__ = ["SharedStore", "is_open", "share"]
 
 C = TypeVar("C")
 
@@ -31,10 +31,10 @@ C = TypeVar("C")
 class _Opened:
     """An environment and how many use it."""
 
-    __slots__ = ("environment", "options", "peer", "users")
+    __slots__ = ("store", "options", "peer", "users")
 
-    def __init__(self, environment: Store, options: msgspec.Struct, peer: bytes) -> None:
-        self.environment: Final = environment
+    def __init__(self, store: Store, options: msgspec.Struct, peer: bytes) -> None:
+        self.store: Final = store
         self.options: Final = options
         self.peer: Final = peer
         self.users = 0
@@ -43,13 +43,13 @@ class _Opened:
 _table: Final[dict[str, _Opened]] = {}
 #: By key; held while that store opens or closes, so that two who ask for it do not open it twice. Each store
 #: has its own, since a server may not answer for half a minute.
-_doors: Final[WeakValueDictionary[str, Guard]] = WeakValueDictionary()
+_doors: Final[WeakValueDictionary[str, ForkSafeLock]] = WeakValueDictionary()
 _lock: Final = Lock()
 
 
-def _door(key: str) -> Guard:
+def _door(key: str) -> ForkSafeLock:
     with _lock:
-        return _doors.setdefault(key, Guard())
+        return _doors.setdefault(key, ForkSafeLock())
 
 
 def _disown() -> None:
@@ -63,7 +63,7 @@ os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_i
 
 def share(
     key: str, options: msgspec.Struct, open_: Callable[[], Store], *, peer: bytes
-) -> SharedEnvironment:
+) -> SharedStore:
     """A handle of the store with this key, which is opened if this process has not got it open.
 
     A poisoned opening is not shared any further, and neither is one that was closed by way of one of its
@@ -75,7 +75,7 @@ def share(
     """
     with _door(key):
         opened = _table.get(key)
-        if opened is not None and _is_over(opened.environment):
+        if opened is not None and _is_over(opened.store):
             opened = None
         if opened is None:
             opened = _Opened(open_(), options, peer)
@@ -84,27 +84,27 @@ def share(
             raise StorageLocked(
                 f"node {short(opened.peer)} in this process has this store open; give each node a store "
                 f"of its own",
-                url=opened.environment.describe().url,
+                url=opened.store.describe().url,
             )
         elif opened.options != options:
             raise ConfigError(
-                f"{opened.environment.describe().url} is open in this process with other options: "
+                f"{opened.store.describe().url} is open in this process with other options: "
                 f"{_differences(opened.options, options)}. Groups that share a store give the same ones"
             )
-        return SharedEnvironment(key, opened)
+        return SharedStore(key, opened)
 
 
 def is_open(key: str) -> bool:
     """Return True if this process has a usable opening of the store with this key. Blocks."""
     with _door(key):
         opened = _table.get(key)
-        return opened is not None and not _is_over(opened.environment)
+        return opened is not None and not _is_over(opened.store)
 
 
-def _is_over(environment: Store) -> bool:
-    if environment.poisoned is not None or bool(getattr(environment, "closed", False)):
+def _is_over(store: Store) -> bool:
+    if store.poisoned is not None or bool(getattr(store, "closed", False)):
         return True
-    check: Callable[[], None] | None = getattr(environment, "check", None)
+    check: Callable[[], None] | None = getattr(store, "check", None)
     try:
         if check is not None:  # its session may have ended while nobody asked for anything
             check()
@@ -122,7 +122,7 @@ def _differences(old: msgspec.Struct, new: msgspec.Struct) -> str:
     )
 
 
-class SharedEnvironment:
+class SharedStore:
     """One user's handle of an environment; the last one that closes closes the store.
 
     Attributes:
@@ -132,7 +132,7 @@ class SharedEnvironment:
     def __init__(self, key: str, opened: _Opened) -> None:
         self._key = key
         self._opened: _Opened | None = opened
-        self.shared: Final = opened.environment
+        self.shared: Final = opened.store
         opened.users += 1
 
     @property
@@ -195,18 +195,18 @@ class SharedEnvironment:
                 return
             if _table.get(self._key) is opened:
                 del _table[self._key]
-            opened.environment.close()
+            opened.store.close()
 
     def _usable(self) -> Store:
         if self._opened is None:
             raise StorageClosed("the store was closed by this user", url=self.describe().url)
         return self.shared
 
-    def __enter__(self) -> SharedEnvironment:
+    def __enter__(self) -> SharedStore:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
     def __repr__(self) -> str:
-        return f"SharedEnvironment({self.shared!r})"
+        return f"SharedStore({self.shared!r})"

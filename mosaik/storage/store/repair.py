@@ -15,22 +15,22 @@ from mosaik.primitives.entry import Corruption, Entry
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.store.format.segments import (
     HEAD_SIZE,
-    ReadRows,
-    Row,
+    ReadSegments,
+    Segment,
     find,
     pack,
-    read_good,
-    rest_of,
+    read_valid,
+    segment_suffix,
 )
 
-__all__ = ["lay_over", "splice"]
+__all__ = ["overwrite_entries", "splice"]
 
 _LAST: Final = (1 << 63) - 1
 
 
 def splice(
-    rows: ReadRows, anchor: LogId, mark: LogId, entries: Sequence[Entry[Any]]
-) -> list[Row] | None:
+    rows: ReadSegments, anchor: LogId, mark: LogId, entries: Sequence[Entry[Any]]
+) -> list[Segment] | None:
     """The rows that put entries back into a log; None when they are not what stood there, or too few.
 
     Args:
@@ -55,26 +55,26 @@ def splice(
     # The watermark may be late: then nobody knows how the log ended.
     if 0 <= end < len(entries) and entries[end].checksum == mark.checksum:
         known = max(known, end + 1)
-    return lay_over(rows, entries[:known]) if known else None
+    return overwrite_entries(rows, entries[:known]) if known else None
 
 
-def _known(rows: ReadRows, entries: Sequence[Entry[Any]]) -> int:
+def _known(rows: ReadSegments, entries: Sequence[Entry[Any]]) -> int:
     """How many of these certainly stood there, since one behind them can be read and continues them."""
     first, known = entries[0].index, 0
-    for entry in read_good(rows, first + 1, entries[-1].index + 1):
+    for entry in read_valid(rows, first + 1, entries[-1].index + 1):
         if entry.previous != entries[entry.index - first - 1].checksum:
             break
         known = entry.index - first
     return known
 
 
-def lay_over(rows: ReadRows, entries: Sequence[Entry[Any]]) -> list[Row]:
+def overwrite_entries(rows: ReadSegments, entries: Sequence[Entry[Any]]) -> list[Segment]:
     """The rows that put entries in the place of those with the same indices, and leave all that follow.
 
     Each old row is replaced by one that begins with the same entry, so that none has to be deleted.
     """
     first, last = entries[0].index, entries[-1].index
-    made: list[Row] = []
+    made: list[Segment] = []
     starts = [first]
     row, blob, offset = first, b"", 0
     with suppress(Corruption):  # nobody needs what was pruned
@@ -97,11 +97,11 @@ def lay_over(rows: ReadRows, entries: Sequence[Entry[Any]]) -> list[Row]:
     with suppress(Corruption):
         behind = find(rows, last + 1)
         row, blob, offset = behind.first, behind.blob, behind.end - len(behind.entry.sealed)
-    rest = rest_of(row, blob, offset, last + 1) if row <= last else None
+    rest = segment_suffix(row, blob, offset, last + 1) if row <= last else None
     return [*made, rest] if rest is not None else made
 
 
-def _rows_behind(rows: ReadRows, index: int) -> Iterator[tuple[int, bytes]]:
+def _rows_behind(rows: ReadSegments, index: int) -> Iterator[tuple[int, bytes]]:
     """The rows that begin after an index, in order."""
     limit = 1
     while True:

@@ -49,7 +49,7 @@ from mosaik.primitives.ids import short
 from mosaik.storage.contract import SyncMode
 from mosaik.storage.engine import Engine, Fenced
 from mosaik.storage.store.batch import STORE_ID_SIZE
-from mosaik.storage.store.crash_recovery import is_whole
+from mosaik.storage.store.crash_recovery import is_complete
 from mosaik.storage.store.format.metadata import STORE_KEY, StoreRecord, log_record, store_record
 from mosaik.storage.store.format.watermark import Header, Watermark
 from mosaik.storage.store.ownership import claim
@@ -77,7 +77,9 @@ def claim_remote_store(
         raise InternalError("a watermark was read from nowhere")
     # Who wrote last; and that this opening may be the next to, before it can.
     try:
-        watermark.write_header(watermark.header._replace(epoch=counts.written, opened=counts.epoch))
+        watermark.write_header(
+            watermark.header._replace(epoch=counts.last_write_epoch, opened=counts.epoch)
+        )
     except BaseException:  # whatever it was, the file is closed
         watermark.close()
         raise
@@ -108,7 +110,7 @@ def _find_by_store(engine: Engine, counts: Fenced, url: str, path: Path) -> None
     newest, best = max(ours, key=lambda one: (one[0].epoch, one[1] == path, one[0].opened))
     if best == path:
         return
-    if newest.epoch > counts.written:
+    if newest.epoch > counts.last_write_epoch:
         # Or a tool wrote to a copy: the marks here may be right, and stay.
         watermark = Watermark.open(best)
         assert watermark is not None, best
@@ -195,10 +197,10 @@ def _compare(engine: Engine, counts: Fenced, url: str, path: Path) -> None:
             # Of another store's openings these marks say nothing; see `mosaik.storage.store.rollback`.
             if store in {None, header.store}:
                 # Somebody may have written to a store that was refused, and its count have caught up.
-                lacks = not header.clean and not is_whole(engine, watermark, url=url)
-                if counts.written in {header.epoch, header.opened} and not lacks:
+                lacks = not header.clean and not is_complete(engine, watermark, url=url)
+                if counts.last_write_epoch in {header.epoch, header.opened} and not lacks:
                     return
-                if counts.written < header.epoch or lacks:
+                if counts.last_write_epoch < header.epoch or lacks:
                     raise _refusal(engine, watermark, path, url)
                 path.unlink()
             else:

@@ -24,30 +24,30 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         hard_state, anchor, tail, term_starts, snapshot: see `GroupLog`.
-        tail_time: when the last entry was sealed, in its leader's milliseconds; 0 when unknown.
+        last_time_ms: when the last entry was sealed, in its leader's milliseconds; 0 when unknown.
         suspect: the range that is damaged beyond the watermark.
         suspect_term: no entry of it was of a higher term; 0 without one.
         damaged: the rows still hold damaged bytes beyond ``tail``; the next batch removes them.
         revision: how often the log's record was written.
-        distrusted: an entry that was acknowledged and is damaged, as long as its row is there; 0 without one.
+        faulty_index: an entry that was acknowledged and is damaged, as long as its row is there; 0 without one.
     """
 
     hard_state: HardState
     last_pruned: LogId = LogId()
-    tail: LogId = LogId()
-    tail_time: int = 0
+    last_id: LogId = LogId()
+    last_time_ms: int = 0
     term_starts: TermStarts = ()
     snapshot: SnapshotRef | None = None
     suspect: IndexRange | None = None
     suspect_term: int = 0
     damaged: bool = False
     revision: int = 0
-    distrusted: int = 0
+    faulty_index: int = 0
 
     @property
     def mark(self) -> Mark:
         """What the watermark is to say once this is acknowledged."""
-        return Mark(self.tail, self.revision)
+        return Mark(self.last_id, self.revision)
 
     def record(self, store: bytes, identity: LogIdentity) -> LogRecord:
         """What of this is stored; the tail is found in the last row."""
@@ -61,7 +61,7 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
             suspect=self.suspect.end if self.suspect else 0,
             suspect_term=self.suspect_term if self.suspect else 0,
             revision=self.revision,
-            distrusted=self.distrusted,
+            faulty_index=self.faulty_index,
         )
 
 
@@ -71,7 +71,7 @@ def term_at(state: LogState, index: int) -> int | None:
         return 0
     if index == state.last_pruned.index:
         return state.last_pruned.term
-    if not state.last_pruned.index < index <= state.tail.index:
+    if not state.last_pruned.index < index <= state.last_id.index:
         return None
     position = bisect_right(state.term_starts, (index, _MAX)) - 1
     return state.term_starts[position][1]

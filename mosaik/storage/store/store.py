@@ -47,8 +47,8 @@ from mosaik.primitives.ids import short
 from mosaik.storage.contract import Description, GroupLog, LogIdentity, SyncMode
 from mosaik.storage.engine import Change, Engine, Fenced
 from mosaik.storage.store.batch import Plan, plan
-from mosaik.storage.store.catalog import Records, noted
-from mosaik.storage.store.fork_safety import Guard, close
+from mosaik.storage.store.catalog import Catalog, noted
+from mosaik.storage.store.fork_safety import ForkSafeLock, close
 from mosaik.storage.store.format.metadata import (
     STORE_KEY,
     LogRecord,
@@ -56,27 +56,27 @@ from mosaik.storage.store.format.metadata import (
     log_record,
     store_record,
 )
-from mosaik.storage.store.format.segments import ReadRows, all_rows
+from mosaik.storage.store.format.segments import ReadSegments, all_segments
 from mosaik.storage.store.format.watermark import Header, Mark, Watermark
-from mosaik.storage.store.log import EngineLog, LogSlot, Look
+from mosaik.storage.store.log import EngineLog, InspectedLog, LogSlot
 from mosaik.storage.store.ownership import (
+    check_components,
     check_identity,
-    check_parts,
-    emptied_record,
-    fresh_record,
-    plain,
+    new_log_record,
+    plain_identity,
+    reset_log_record,
 )
 from mosaik.storage.store.rollback import succeeded
 from mosaik.storage.store.verify import verify
 
-__all__ = ["EngineEnvironment", "HeldEngine"]
+__all__ = ["EngineStore", "HeldEngine"]
 
 
 _logger = logging.getLogger(__name__)
 
 
 class HeldEngine:
-    """Holds an engine until it is closed or poisoned. The base of `EngineEnvironment`, which says what is
+    """Holds an engine until it is closed or poisoned. The base of `EngineStore`, which says what is
     done with it."""
 
     def __init__(
@@ -93,7 +93,7 @@ class HeldEngine:
         self._released = released
         self._description = engine.describe()
         self._poison: BaseException | None = None
-        self._lock = Guard()
+        self._lock = ForkSafeLock()
         self._pid = os.getpid()
 
     @property
@@ -128,7 +128,7 @@ class HeldEngine:
 
     # -- writing ----------------------------------------------------------------------------------
 
-    def _transact(self, engine: Engine, changes: list[Change]) -> None:
+    def transact(self, engine: Engine, changes: list[Change]) -> None:
         try:
             engine.commit(changes)
         except StorageFull:
@@ -162,7 +162,7 @@ class HeldEngine:
             raise StorageClosed("the store is closed", url=self.url)
         if self._pid != os.getpid():
             raise StorageClosed("a store does not pass to a forked process", url=self.url)
-        if slot is not None and slot.retired:
+        if slot is not None and slot.deleted:
             raise StorageClosed(
                 f"the log of group {slot.identity.group[:5].hex()} was retired", url=self.url
             )
@@ -205,7 +205,7 @@ class HeldEngine:
         try:
             try:
                 if clean and self._description.sync is SyncMode.OS:
-                    engine.settle()
+                    engine.sync()
             finally:
                 close(engine)
             durable = clean
@@ -230,7 +230,7 @@ class HeldEngine:
 C = TypeVar("C")
 
 
-class EngineEnvironment(HeldEngine):
+class EngineStore(HeldEngine):
     """Implements `Store` over an engine that is open and settled.
 
     Args:
@@ -255,7 +255,7 @@ class EngineEnvironment(HeldEngine):
         super().__init__(engine, url=url, watermark=watermark, released=released)
         self._key = key
         self._record = record
-        self._records: Final = Records(engine, watermark, url)
+        self.catalog: Final = Catalog(engine, watermark, url)
         self._slots: dict[bytes, LogSlot] = {}
 
     # -- the contract -------------------------------------------------------------------------------
@@ -274,14 +274,14 @@ class EngineEnvironment(HeldEngine):
         with self._lock:
             engine = self._usable()
             check_identity(identity, self._record, self.url)
-            identity = plain(identity)
+            identity = plain_identity(identity)
             slot = self._slots.get(identity.group)
             if slot is None:
                 with self._mapped():
                     self._upgrade(identity, identity)
                     slot = self._open(engine, identity)
                 self._slots[identity.group] = slot
-            check_parts(identity, slot.identity, self.url)
+            check_components(identity, slot.identity, self.url)
             slot.released = False
             return EngineLog(self, slot, decode)
 
@@ -289,35 +289,35 @@ class EngineEnvironment(HeldEngine):
         with self._lock, self._mapped():
             self._usable()
             check_identity(identity, self._record, self.url)
-            return self._records.first_corrupt(bytes(identity.group), index)
+            return self.catalog.first_corrupt(bytes(identity.group), index)
 
     def repair(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
         with self._lock:
             engine = self._usable()
             check_identity(identity, self._record, self.url)
             with self._mapped():
-                change = self._records.repair(bytes(identity.group), entries)
+                change = self.catalog.repair(bytes(identity.group), entries)
             if change is not None:
-                self._transact(engine, [change])
+                self.transact(engine, [change])
             return change is not None
 
     def read_for_repair(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
         with self._lock, self._mapped():
             self._usable()
             check_identity(identity, self._record, self.url)
-            return self._records.read_for_repair(bytes(identity.group), first, limit)
+            return self.catalog.read_for_repair(bytes(identity.group), first, limit)
 
     def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
         with self._lock:
             engine, group = self._usable(), bytes(identity.group)
             check_identity(identity, self._record, self.url)
             with self._mapped():
-                if first <= self._records.get(group).last_pruned.index:
+                if first <= self.catalog.get(group).last_pruned.index:
                     return True  # pruned since it was read: nobody misses it
-                if (found := self._records.mark_faulty(group, first)) is None:
+                if (found := self.catalog.mark_faulty(group, first)) is None:
                     return False
             record, state = found
-            self._transact(engine, [Change(log=group, meta=log_record.encode(record))])
+            self.transact(engine, [Change(log=group, meta=log_record.encode(record))])
             slot = self._slots.setdefault(group, LogSlot(record.identity, state))
             slot.state = state  # for every handle that there is
             return True
@@ -334,9 +334,9 @@ class EngineEnvironment(HeldEngine):
         with self._lock:
             engine = self._unopened(group)
             with self._mapped():
-                record = self._records.trust(group)
+                record = self.catalog.trust(group)
             if record is not None:
-                self._transact(engine, [Change(log=group, meta=log_record.encode(record))])
+                self.transact(engine, [Change(log=group, meta=log_record.encode(record))])
             return record is not None
 
     def holds(self, group: bytes) -> bool:
@@ -347,12 +347,12 @@ class EngineEnvironment(HeldEngine):
         """
         with self._lock, self._mapped():
             self._usable()
-            return self._records.find(bytes(group)) is not None
+            return self.catalog.find(bytes(group)) is not None
 
     def logs(self) -> list[LogIdentity]:
         with self._lock, self._mapped():
             self._usable()
-            return [self._records.identity(key) for key in self._records.groups()]
+            return [self.catalog.identity(key) for key in self.catalog.groups()]
 
     def commit(self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
         with self._lock:
@@ -390,22 +390,22 @@ class EngineEnvironment(HeldEngine):
     # -- for logs -----------------------------------------------------------------------------------
 
     @contextmanager
-    def reading(self, slot: LogSlot) -> Generator[ReadRows]:
+    def reading(self, slot: LogSlot) -> Generator[ReadSegments]:
         """Holds the engine for reads of one log; a driver's own error becomes `StorageUnavailable`."""
         with self._lock, self._mapped():
             self._usable(slot)
-            yield self._records.rows(slot.identity.group)
+            yield self.catalog.rows(slot.identity.group)
 
-    def retire(self, slot: LogSlot) -> None:
-        """See `GroupLog.retire`."""
+    def delete_log(self, slot: LogSlot) -> None:
+        """See `GroupLog.delete`."""
         with self._lock:
             engine = self._usable(slot)
             log = slot.identity.group
             with self._remarked((log, slot.state.mark)):
                 if self._watermark is not None:
                     self._guard_mark(partial(self._watermark.forget, log))
-                self._transact(engine, [Change(log=log, drop=True, meta=b"")])
-            slot.retired = True
+                self.transact(engine, [Change(log=log, drop=True, meta=b"")])
+            slot.deleted = True
             del self._slots[log]
 
     def move(self, old: bytes, identity: LogIdentity) -> None:
@@ -419,19 +419,19 @@ class EngineEnvironment(HeldEngine):
             check_identity(identity, self._record, self.url)
             new = bytes(identity.group)
             engine = self._unopened(old, new)
-            record = self._records.get(old)
+            record = self.catalog.get(old)
             # Cut short, a move of a damaged log would lose the mark that tells of the damage.
-            _ = self._records.state(record)
-            meta = log_record.encode(replace(record, identity=plain(identity)))
+            _ = self.catalog.state(record)
+            meta = log_record.encode(replace(record, identity=plain_identity(identity)))
             # Rows without a record are no log yet. What an interrupted move left is dropped first.
-            self._transact(engine, [Change(log=new, drop=True)])
-            for rows in all_rows(self._records.rows(old)):
-                self._transact(engine, [Change(log=new, rows=rows)])
-            watermark, mark = self._watermark, self._records.mark(old)
+            self.transact(engine, [Change(log=new, drop=True)])
+            for rows in all_segments(self.catalog.rows(old)):
+                self.transact(engine, [Change(log=new, segments=rows)])
+            watermark, mark = self._watermark, self.catalog.mark(old)
             with self._remarked((old, mark)):
                 if watermark is not None:
                     self._guard_mark(partial(watermark.forget, old))
-                self._transact(
+                self.transact(
                     engine, [Change(log=new, meta=meta), Change(log=old, drop=True, meta=b"")]
                 )
             if watermark is not None:
@@ -447,9 +447,9 @@ class EngineEnvironment(HeldEngine):
         """
         with self._lock:
             engine = self._unopened(group)
-            record = self._records.get(group)
-            state, rows = self._records.state(record), self._records.rows(group)
-            if state.tail != LogId(entry.term, entry.index - 1, entry.previous):
+            record = self.catalog.get(group)
+            state, rows = self.catalog.state(record), self.catalog.rows(group)
+            if state.last_id != LogId(entry.term, entry.index - 1, entry.previous):
                 raise StorageMismatch("the log ends elsewhere by now", url=self.url)
             batch: WriteBatch[Any] = WriteBatch(truncate_from=entry.index, entries=[entry])
             state, whose = replace(state, hard_state=hard_state), record.identity
@@ -478,9 +478,9 @@ class EngineEnvironment(HeldEngine):
         """The groups whose logs the store holds or should hold, each with its identity or what is wrong."""
         with self._lock, self._mapped():
             self._usable()
-            return self._records.survey()
+            return self.catalog.survey()
 
-    def look(self, group: bytes) -> Look:
+    def look(self, group: bytes) -> InspectedLog:
         """A log as it lies there, damaged or not; nothing is written to it.
 
         Raises:
@@ -489,8 +489,8 @@ class EngineEnvironment(HeldEngine):
         """
         with self._lock, self._mapped():
             self._unopened(group)
-            slot, mark, trouble, lost, awaited = self._records.look(group)
-            return Look(EngineLog(self, slot, None), mark.tail, trouble, lost, awaited)
+            slot, mark, trouble, lost, awaited = self.catalog.look(group)
+            return InspectedLog(EngineLog(self, slot, None), mark.last_id, trouble, lost, awaited)
 
     def empty(self, group: bytes) -> HardState | None:
         """Gives a log up, damaged or not, for one that never held anything, with a new store id.
@@ -505,8 +505,8 @@ class EngineEnvironment(HeldEngine):
             engine, fresh = self._unopened(group), None
             store, ours = self._succeeded(engine, group)
             with suppress(CorruptEntry):
-                old = self._records.get(group)
-                fresh = emptied_record(old, store, old.hard_state.store)
+                old = self.catalog.get(group)
+                fresh = reset_log_record(old, store, old.hard_state.store)
             meta = log_record.encode(fresh) if fresh is not None else b""
             self._begin_anew(engine, Change(log=group, drop=True, meta=meta), ours)
             # Not before: should this be cut short, a damaged log without its mark would pass for whole.
@@ -523,7 +523,7 @@ class EngineEnvironment(HeldEngine):
     def _begin_anew(self, engine: Engine, change: Change, ours: StoreRecord) -> None:
         renamed = ours != self._record
         own = [Change(log=STORE_KEY, meta=store_record.encode(ours))] if renamed else []
-        self._transact(engine, [change, *own])
+        self.transact(engine, [change, *own])
         self._record = ours
 
     # -- writing ------------------------------------------------------------------------------------
@@ -546,7 +546,7 @@ class EngineEnvironment(HeldEngine):
                 )
             seen.add(group)
             if not batch.is_empty:
-                read = self._records.rows(group)
+                read = self.catalog.rows(group)
                 store, identity = self._record.store, slot.identity
                 made = plan(batch, slot.state, read, store=store, identity=identity, url=self.url)
                 plans.append((slot, made))
@@ -557,7 +557,7 @@ class EngineEnvironment(HeldEngine):
             for slot, made in plans:
                 if made.cut is not None and self._watermark is not None:
                     self._guard_mark(partial(self._watermark.lower, slot.identity.group, made.cut))
-            self._transact(engine, [made.change for _, made in plans])
+            self.transact(engine, [made.change for _, made in plans])
         for slot, made in plans:
             slot.state = made.after
             self._acknowledge(slot)
@@ -593,9 +593,10 @@ class EngineEnvironment(HeldEngine):
         with self._lock, self._mapped():
             self._usable()
             check_identity(identity, self._record, self.url)
-            identity = plain(identity)
+            identity = plain_identity(identity)
             self._upgrade(
-                identity, replace(identity, parts={**identity.parts, "machine": former.hex()})
+                identity,
+                replace(identity, components={**identity.components, "machine": former.hex()}),
             )
 
     def rebind_unused(
@@ -613,13 +614,13 @@ class EngineEnvironment(HeldEngine):
             self._usable()
             check_identity(identity, self._record, self.url)
             with self._mapped():
-                old = self._records.unused(plain(identity))
+                old = self.catalog.unused(plain_identity(identity))
             if old is None:
                 return
             if (slot := self._slots.get(old)) is not None:
                 if not slot.released:
                     return
-                slot.retired = True
+                slot.deleted = True
                 del self._slots[old]
             if require is not None:
                 require(self.look(old).log)
@@ -629,9 +630,9 @@ class EngineEnvironment(HeldEngine):
 
     def _upgrade(self, identity: LogIdentity, stored_as: LogIdentity) -> None:
         """Moves a log that an earlier version stored under another group id to the present id."""
-        if self._records.find(identity.group) is not None:
+        if self.catalog.find(identity.group) is not None:
             return
-        former = self._records.former(stored_as)
+        former = self.catalog.former(stored_as)
         if former is None:
             return
         try:
@@ -649,12 +650,12 @@ class EngineEnvironment(HeldEngine):
         _logger.info(what, self.url, short(former), short(identity.group))
 
     def _open(self, engine: Engine, identity: LogIdentity) -> LogSlot:
-        record = self._records.find(identity.group) or self._make(engine, identity)
-        state = self._records.state(record)
+        record = self.catalog.find(identity.group) or self._make(engine, identity)
+        state = self.catalog.state(record)
         if state.suspect is not None and state.suspect.end > record.suspect:
             after, since = noted(record, state)
             try:
-                self._transact(engine, [Change(log=identity.group, meta=log_record.encode(after))])
+                self.transact(engine, [Change(log=identity.group, meta=log_record.encode(after))])
             except StorageFull:
                 # The first batch notes it. Until then mark and rows stay as they are, and tell it again.
                 return LogSlot(record.identity, state)
@@ -666,18 +667,18 @@ class EngineEnvironment(HeldEngine):
 
     def _make(self, engine: Engine, identity: LogIdentity) -> LogRecord:
         """Makes a log; returns its record."""
-        self._records.require_empty(identity)
-        record = fresh_record(identity, self._record.store)
+        self.catalog.require_empty(identity)
+        record = new_log_record(identity, self._record.store)
         meta = log_record.encode(record)
         # Rows without a record are what a move that was cut short has left.
-        self._transact(engine, [Change(log=identity.group, drop=True, meta=meta)])
+        self.transact(engine, [Change(log=identity.group, drop=True, meta=meta)])
         return record
 
     def _slot_of(self, log: GroupLog[Any]) -> LogSlot:
-        if not isinstance(log, EngineLog) or log.environment is not self:
+        if not isinstance(log, EngineLog) or log.store is not self:
             raise InvalidBatch(f"{log!r} is not a log of this store", url=self.url)
         return log.slot
 
     def __repr__(self) -> str:
         state = "poisoned" if self._poison else "open" if self._engine else "closed"
-        return f"EngineEnvironment({self.url}, {state}, {len(self._slots)} logs)"
+        return f"EngineStore({self.url}, {state}, {len(self._slots)} logs)"

@@ -18,9 +18,9 @@ from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.contract import GroupLog
-from mosaik.storage.store.log import Look
+from mosaik.storage.store.log import InspectedLog
 
-__all__ = ["Finding", "find_damage", "find_damage_in_look", "read_past_damage", "verify"]
+__all__ = ["Finding", "find_corruption", "scan_inspected_log", "read_past_corruption", "verify"]
 
 
 _CHUNK: Final = 1 << 20
@@ -51,26 +51,26 @@ class Finding(msgspec.Struct, frozen=True):
         return f"{which}: {self.reason}"
 
 
-def find_damage(log: GroupLog[Any], report: Report | None = None) -> Iterator[Finding]:
+def find_corruption(log: GroupLog[Any], report: Report | None = None) -> Iterator[Finding]:
     """Reads every entry of an opened log; gives each run of bad ones, ascending."""
-    last = log.tail.index
+    last = log.last_id.index
     yield from _joined(_walk(log, last, last, report))
     if (suspect := log.suspect) is not None:
         yield _suspect(suspect.start, suspect.end)
 
 
-def find_damage_in_look(look: Look, report: Report | None = None) -> Iterator[Finding]:
+def scan_inspected_log(look: InspectedLog, report: Report | None = None) -> Iterator[Finding]:
     """Reads every entry of a log that was only looked at, as far as it was acknowledged."""
     log, mark = look.log, look.mark
-    good, suspect = log.tail.index, log.suspect
-    last = max(good, mark.index, look.awaited)
-    if look.trouble is not None:
-        yield Finding(0, 0, f"the end of the log cannot be read: {look.trouble.reason}")
-    if look.lost:
-        yield Finding(0, 0, look.lost)
+    good, suspect = log.last_id.index, log.suspect
+    last = max(good, mark.index, look.repair_end)
+    if look.error is not None:
+        yield Finding(0, 0, f"the end of the log cannot be read: {look.error.reason}")
+    if look.loss:
+        yield Finding(0, 0, look.loss)
     if last > good:
         # Each of these was acknowledged, so each is asked for by its name.
-        log.slot.state = msgspec.structs.replace(log.slot.state, tail=mark._replace(index=last))
+        log.slot.state = msgspec.structs.replace(log.slot.state, last_id=mark._replace(index=last))
     yield from _joined(_walk(log, last, good, report))
     if log.last_pruned.index < mark.index and _is_other(log, mark):
         yield Finding(mark.index, mark.index, "it is not the entry that was acknowledged")
@@ -95,7 +95,7 @@ def _walk(log: GroupLog[Any], last: int, recorded: int, report: Report | None) -
     """Every bad entry up to ``last``, one by one; up to ``recorded`` the log's record knows their terms."""
     # What the next entry must continue; None behind a bad one, where nobody can tell.
     before: LogId | None = log.last_pruned
-    for found in read_past_damage(log, log.last_pruned.index + 1, last):
+    for found in read_past_corruption(log, log.last_pruned.index + 1, last):
         if isinstance(found, Finding):
             yield found
             reached, before = found.last, None
@@ -114,7 +114,7 @@ def _walk(log: GroupLog[Any], last: int, recorded: int, report: Report | None) -
             report(reached)
 
 
-def read_past_damage(
+def read_past_corruption(
     log: GroupLog[Any], first: int, last: int
 ) -> Iterator[list[Entry[Any]] | Finding]:
     """The entries from ``first`` to ``last``, in runs of about a megabyte; in the place of each that
@@ -177,7 +177,7 @@ def _joined(findings: Iterator[Finding]) -> Iterator[Finding]:
 def verify(log: GroupLog[Any], url: str, report: Callable[[int], None] | None = None) -> None:
     """See `Store.verify`. Works for any `GroupLog`."""
     before = log.last_pruned
-    index, end = before.index + 1, log.tail
+    index, end = before.index + 1, log.last_id
     while index <= end.index:
         entries = log.get_range(index, end.index, limit=_CHUNK)
         if not entries or entries[0].index != index:

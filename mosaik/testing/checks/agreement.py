@@ -8,7 +8,7 @@ from contextlib import suppress
 from os.path import commonprefix
 from typing import TYPE_CHECKING, Final
 
-from mosaik.storage.url import in_memory
+from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.apply_trace import Step, read_changed, read_trails
 from mosaik.testing.processes.node import ClusterNode
 
@@ -103,7 +103,7 @@ async def _catch_up(running: Sequence[ClusterNode], least: int) -> tuple[int, li
 
 def _last_applied(nodes: Iterable[ClusterNode]) -> int:
     """The last entry that any of them ever applied: after a restart of all, nobody speaks of it at first."""
-    lasting = [node for node in nodes if not in_memory(node.storage)]
+    lasting = [node for node in nodes if not is_memory_url(node.storage)]
     return max((max(trail, default=0) for trail in _trails(lasting).values()), default=0)
 
 
@@ -112,7 +112,7 @@ def _trails(nodes: Iterable[ClusterNode]) -> dict[str, dict[int, Step]]:
     trails: dict[str, dict[int, Step]] = {}
     for node in nodes:
         runs = read_trails(node.data_dir)
-        if in_memory(node.storage):
+        if is_memory_url(node.storage):
             runs = runs[-1:]  # a log that is gone says nothing of the one that came after it
         for number, run in enumerate(runs, 1):
             last = number == len(runs)

@@ -83,12 +83,12 @@ class TeeStorage(WrappedStorage[C], Generic[C]):
     """
 
     def __init__(
-        self, environment: TeeEnvironment, group: bytes, inner: GroupLog[C], second: GroupLog[C]
+        self, store: TeeEnvironment, group: bytes, inner: GroupLog[C], second: GroupLog[C]
     ) -> None:
-        super().__init__(environment, inner)
+        super().__init__(store, inner)
         self.group: Final = group
         self.second: Final = second
-        self._tee = environment
+        self._tee = store
 
     def available(self) -> IndexRange:
         return self._both("available()", lambda log: log.available())
@@ -106,8 +106,8 @@ class TeeStorage(WrappedStorage[C], Generic[C]):
         question = f"get_range({first}, {last}, limit={limit})"
         return self._both(question, lambda log: log.get_range(first, last, limit=limit))
 
-    def retire(self) -> None:
-        self._both("retire()", lambda log: log.retire())
+    def delete(self) -> None:
+        self._both("delete()", lambda log: log.delete())
 
     def _both(self, question: str, ask: Callable[[GroupLog[C]], T], index: int = 0) -> T:
         return self._tee.compare(
@@ -118,7 +118,7 @@ class TeeStorage(WrappedStorage[C], Generic[C]):
         """Compares what is known of the log without reading it."""
         self._both("hard_state", lambda log: self._normal(log.hard_state))
         self._both("last_pruned", lambda log: log.last_pruned)
-        self._both("tail", lambda log: log.tail)
+        self._both("last_id", lambda log: log.last_id)
         self._both("term_starts", lambda log: list(log.term_starts))
         self._both("snapshot", lambda log: log.snapshot)
         self._both("suspect", lambda log: log.suspect)
@@ -169,10 +169,8 @@ class TeeEnvironment(WrappedEnvironment):
     ) -> GroupLog[Any]:
         opened: list[GroupLog[Any]] = []
 
-        def open_in(environment: Store) -> None:
-            opened.append(
-                environment.log(identity) if decode is None else environment.log(identity, decode)
-            )
+        def open_in(store: Store) -> None:
+            opened.append(store.log(identity) if decode is None else store.log(identity, decode))
 
         with self._lock:
             self.compare(
@@ -183,33 +181,33 @@ class TeeEnvironment(WrappedEnvironment):
         return log
 
     def first_corrupt(self, identity: LogIdentity, index: int) -> int:
-        def first(environment: Store) -> int:
-            if not isinstance(environment, Repairable):
+        def first(store: Store) -> int:
+            if not isinstance(store, Repairable):
                 return index
-            return environment.first_corrupt(identity, index)
+            return store.first_corrupt(identity, index)
 
         with self._lock:
             return min(first(self.inner), first(self.second))
 
     def repair(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
-        def repair(environment: Store) -> bool:
-            return isinstance(environment, Repairable) and environment.repair(identity, entries)
+        def repair(store: Store) -> bool:
+            return isinstance(store, Repairable) and store.repair(identity, entries)
 
         with self._lock:  # one of them may be whole
             return any([repair(self.inner), repair(self.second)])
 
     def read_for_repair(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
-        def read_for_repair(environment: Store) -> list[Entry[Any]]:
-            if not isinstance(environment, Repairable):
+        def read_for_repair(store: Store) -> list[Entry[Any]]:
+            if not isinstance(store, Repairable):
                 return []
-            return environment.read_for_repair(identity, first, limit)
+            return store.read_for_repair(identity, first, limit)
 
         with self._lock:  # one of them may be whole
             return max(read_for_repair(self.inner), read_for_repair(self.second), key=len)
 
     def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
-        def mark_faulty(environment: Store) -> bool:
-            return isinstance(environment, Repairable) and environment.mark_faulty(identity, first)
+        def mark_faulty(store: Store) -> bool:
+            return isinstance(store, Repairable) and store.mark_faulty(identity, first)
 
         with self._lock:
             return self.compare(
@@ -220,8 +218,8 @@ class TeeEnvironment(WrappedEnvironment):
             )
 
     def logs(self) -> list[LogIdentity]:
-        def listed(environment: Store) -> list[LogIdentity]:
-            return sorted(environment.logs(), key=lambda each: each.group)
+        def listed(store: Store) -> list[LogIdentity]:
+            return sorted(store.logs(), key=lambda each: each.group)
 
         return self.compare(b"", "logs()", lambda: listed(self.inner), lambda: listed(self.second))
 
@@ -384,7 +382,7 @@ class _Tee(Wrapper[TeeOptions]):
         second = open_storage(options.second, peer=peer, data_dir=data_dir)
         opened.callback(second.close)
         if second.key == inner.key:
-            shown = StorageURL.shown(options.second)
+            shown = StorageURL.redact(options.second)
             raise ConfigError(f"both stores of the tee are {shown}; name two")
         return TeeEnvironment(inner, second)
 

@@ -47,12 +47,12 @@ class WrappedStorage(Generic[C]):
         inner: the log behind.
     """
 
-    def __init__(self, environment: WrappedEnvironment, inner: GroupLog[C]) -> None:
-        self._environment = environment
+    def __init__(self, store: WrappedEnvironment, inner: GroupLog[C]) -> None:
+        self._environment = store
         self.inner: Final = inner
 
     @property
-    def environment(self) -> WrappedEnvironment:
+    def store(self) -> WrappedEnvironment:
         return self._environment
 
     @property
@@ -68,8 +68,8 @@ class WrappedStorage(Generic[C]):
         return self.inner.last_pruned
 
     @property
-    def tail(self) -> LogId:
-        return self.inner.tail
+    def last_id(self) -> LogId:
+        return self.inner.last_id
 
     @property
     def term_starts(self) -> Sequence[tuple[int, int]]:
@@ -116,12 +116,12 @@ class WrappedStorage(Generic[C]):
     def prune_prefix(self, up_to: int) -> None:
         self.write(WriteBatch(prune_to=up_to))
 
-    def reset_to(self, anchor: LogId) -> None:
-        self.write(WriteBatch(reset_to=anchor))
+    def reset_to(self, last_pruned: LogId) -> None:
+        self.write(WriteBatch(reset_to=last_pruned))
 
-    def retire(self) -> None:
+    def delete(self) -> None:
         self._environment.usable()
-        self.inner.retire()
+        self.inner.delete()
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.inner!r})"
@@ -222,7 +222,7 @@ class WrappedEnvironment:
         Raises:
             InvalidBatch: it is another store's.
         """
-        if not isinstance(log, WrappedStorage) or log.environment is not self:
+        if not isinstance(log, WrappedStorage) or log.store is not self:
             raise InvalidBatch(f"{log!r} is not a log of this store", url=self.describe().url)
         return log.inner
 

@@ -30,7 +30,7 @@ from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.key import GroupKey
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import PeerId
-from mosaik.storage.url import in_memory
+from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.agreement import ReplicasDiffer, note_difference
 from mosaik.testing.offline import read_log
 from mosaik.testing.processes.container import Container
@@ -149,7 +149,7 @@ class Cluster:
         }
         options: list[str] = []
         if self.instrumented:
-            if not in_memory(url):  # which has no disk
+            if not is_memory_url(url):  # which has no disk
                 url = f"switched+{url}"
             options = ["--apply-trace"]
             network |= {

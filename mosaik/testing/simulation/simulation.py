@@ -319,9 +319,9 @@ class Simulation:
         """What a file holds is durable from now on."""
         self.durable[descriptor] = os.pread(descriptor, os.fstat(descriptor).st_size, 0)
 
-    def forget_worker(self, environment: Store) -> None:
+    def forget_worker(self, store: Store) -> None:
         """The process of a worker is gone."""
-        writer.workers.pop(id(environment), None)
+        writer.workers.pop(id(store), None)
 
     def stepped(self, node: SimNode, effects: Effects, before: View) -> View:
         """A core was stepped; answers what it shows now."""

@@ -70,11 +70,11 @@ class Subject:
         """What an opened store says of itself; that is what the kit holds it to."""
         with tempfile.TemporaryDirectory(prefix="mosaik-kit-") as scratch:
             place = Path(scratch).resolve()
-            environment = self.open(place)
+            store = self.open(place)
             try:
-                return environment.describe()
+                return store.describe()
             finally:
-                environment.close()
+                store.close()
                 self.remove(place)
 
     def files(self, place: Path) -> Sequence[Path]:

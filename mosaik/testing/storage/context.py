@@ -33,7 +33,9 @@ _opens_in_memory: Final[WeakKeyDictionary[Subject, bool]] = WeakKeyDictionary()
 def identity(name: str = "group", *, peer: bytes = PEER, **parts: str) -> LogIdentity:
     """The identity of a log; the name stands for group and key."""
     tag = name.encode()
-    return LogIdentity(group=tag.ljust(32, b"g"), peer=peer, key=tag.ljust(32, b"k"), parts=parts)
+    return LogIdentity(
+        group=tag.ljust(32, b"g"), peer=peer, key=tag.ljust(32, b"k"), components=parts
+    )
 
 
 def entries(
@@ -102,9 +104,9 @@ class Ground:
 
     def open(self, place: Path | None = None, *, peer: bytes = PEER) -> Store:
         """Opens the store of this trial, or of another place; closed at the end if it is open then."""
-        environment = self.subject.open(place or self.place, peer=peer)
-        self._opened.append(environment)
-        return environment
+        store = self.subject.open(place or self.place, peer=peer)
+        self._opened.append(store)
+        return store
 
     def log(self, name: str = "group") -> GroupLog[Any]:
         """Opens the store and a log in it."""
@@ -162,8 +164,8 @@ class Ground:
     def filled(self, count: int, *, size: int = 16) -> GroupLog[Any]:
         """A log with so many entries, committed ten at a time."""
         log = self.log()
-        while log.tail.index < count:
-            log.append(entries(min(10, count - log.tail.index), log.tail, size=size))
+        while log.last_id.index < count:
+            log.append(entries(min(10, count - log.last_id.index), log.last_id, size=size))
         return log
 
     def __enter__(self) -> Self:

@@ -181,10 +181,10 @@ class History:
             self._states.append(tuple(after))
         return self._states[number]
 
-    def commit(self, environment: Store, logs: list[GroupLog[Any]], number: int) -> None:
+    def commit(self, store: Store, logs: list[GroupLog[Any]], number: int) -> None:
         """Writes step ``number``; the logs must be as the step before left them."""
         step = self.step(number)
-        environment.commit([(logs[at], part.batch(logs[at])) for at, part in step.items()])
+        store.commit([(logs[at], part.batch(logs[at])) for at, part in step.items()])
 
     # -- what the kinds are made of ------------------------------------------------------------------
 
@@ -296,8 +296,8 @@ class Contradiction(Exception):
 def read(open_: Callable[[], Store], history: History, limit: int) -> Reading:
     """Opens the store and tells which step's state it holds, up to ``limit``."""
     try:
-        environment = open_()
-        logs = [environment.log(identity(name)) for name in LOGS]
+        store = open_()
+        logs = [store.log(identity(name)) for name in LOGS]
         views = tuple(look(log) for log in logs)
     except StorageError as error:
         return Reading("refused", detail=f"{type(error).__name__}: {error}")
@@ -349,7 +349,7 @@ def look(log: GroupLog[Any]) -> LogView:
         Contradiction: one way tells something else than another.
         CorruptEntry: an entry is damaged.
     """
-    anchor, tail, hard = log.last_pruned, log.tail, log.hard_state
+    anchor, tail, hard = log.last_pruned, log.last_id, log.hard_state
     held = tuple(log.get_range(0, _ALL))
     view = LogView(hard.term, hard.voted_for.peer if hard.voted_for else b"", anchor, held)
     if [entry.index for entry in held] != list(range(anchor.index + 1, tail.index + 1)):

@@ -18,7 +18,7 @@ from mosaik.errors import StorageFull
 from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.storage import open_existing, open_storage
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.store import EngineStore
 from mosaik.transport.identity import Identity
 from tests.admin.test_copy_and_backup import HISTORY, IDENTITY, ME
 from tests.cli.stores import damage, lose_last_row, lose_log, made, said
@@ -78,15 +78,15 @@ def test_it_becomes_the_node_s_whose_directory_is_named(tmp_path: Path, capsys: 
     found = said(capsys, "log", "restore", str(file), "lmdb", "--data-dir", str(node))
     with closing(Identity.in_directory(node)) as me:
         assert found["peer"] == me.peer.hex()
-        environment = open_storage("lmdb", peer=me.peer, data_dir=node)
-        (held,) = environment.logs()
+        store = open_storage("lmdb", peer=me.peer, data_dir=node)
+        (held,) = store.logs()
         assert (held.group, held.peer) == (IDENTITY.group, me.peer)
-        environment.close()
+        store.close()
 
 
 def test_what_was_never_founded_says_why_it_is_empty(tmp_path: Path, capsys: Capsys) -> None:
-    with closing(open_storage("sqlite", peer=PEER, data_dir=tmp_path)) as environment:
-        environment.log(identity()).append(entries(5))
+    with closing(open_storage("sqlite", peer=PEER, data_dir=tmp_path)) as store:
+        store.log(identity()).append(entries(5))
     file, place = tmp_path / "the.backup", ["--data-dir", str(tmp_path)]
     assert main(["log", "backup", "sqlite", str(file), *place]) == 0
     assert main(["log", "restore", str(file), url_of("lmdb", tmp_path)]) == 0
@@ -111,8 +111,8 @@ def test_a_new_history_is_asked_about(
     assert not (tmp_path / "lmdb").exists()
     types(monkeypatch, "new")
     assert main(arguments) == 0
-    with closing(open_existing(target)) as environment:
-        log = environment.log(IDENTITY)
+    with closing(open_existing(target)) as store:
+        log = store.log(IDENTITY)
         entry = log.get(1001)
         assert entry is not None
         alone = configuration_codec.decode(entry.payload).voters
@@ -125,10 +125,10 @@ def test_a_new_history_is_that_of_the_group_that_is_named(
 ) -> None:
     url, file, target = made("sqlite", tmp_path), tmp_path / "the.backup", url_of("lmdb", tmp_path)
     other = identity("other")
-    with closing(open_storage(url, peer=PEER)) as environment:
-        whole = read_header(IDENTITY, environment.log(IDENTITY))
-        second = environment.log(other)
-        run = environment.log(IDENTITY).get_range(1, 9999)
+    with closing(open_storage(url, peer=PEER)) as store:
+        whole = read_header(IDENTITY, store.log(IDENTITY))
+        second = store.log(other)
+        run = store.log(IDENTITY).get_range(1, 9999)
         second.write(
             WriteBatch(hard_state=whole.hard_state, reset_to=whole.last_pruned, entries=run)
         )
@@ -305,8 +305,8 @@ def test_a_log_is_given_up_when_the_word_is_typed(
 
 def test_the_other_groups_of_a_store_stay(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
-    with closing(open_storage(url, peer=PEER)) as environment:
-        environment.log(identity("other")).append(entries(5))
+    with closing(open_storage(url, peer=PEER)) as store:
+        store.log(identity("other")).append(entries(5))
     group = identity("other").group.hex()
     found = said(capsys, "log", "reset", url, "--group", group[:6], "--yes")
     assert list(found["stores"]) == [group]
@@ -320,17 +320,17 @@ def test_what_was_given_up_is_told_when_another_fails(
     as_json: bool, tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = made("sqlite", tmp_path)
-    with closing(open_storage(url, peer=PEER)) as environment:
-        environment.log(identity("other")).append(entries(5))
+    with closing(open_storage(url, peer=PEER)) as store:
+        store.log(identity("other")).append(entries(5))
     first, last = (each["group"] for each in said(capsys, "log", "inspect", url)["logs"])
-    empty = EngineEnvironment.empty
+    empty = EngineStore.empty
 
-    def fails(environment: EngineEnvironment, group: bytes) -> HardState | None:
+    def fails(store: EngineStore, group: bytes) -> HardState | None:
         if group.hex() == last:
             raise StorageFull("no room")
-        return empty(environment, group)
+        return empty(store, group)
 
-    monkeypatch.setattr(EngineEnvironment, "empty", fails)
+    monkeypatch.setattr(EngineStore, "empty", fails)
     assert main(["log", "reset", url, "--yes", *["--json"] * as_json]) == 1
     out = capsys.readouterr().out
     if as_json:
@@ -361,17 +361,17 @@ def test_a_log_that_the_engine_lost_is_in_no_backup_and_can_be_given_up(
     tmp_path: Path, capsys: Capsys
 ) -> None:
     url, lost = made("sqlite", tmp_path), identity("other")
-    with closing(open_storage(url, peer=PEER)) as environment:
-        environment.log(lost).append(entries(5))
+    with closing(open_storage(url, peer=PEER)) as store:
+        store.log(lost).append(entries(5))
     lose_log(tmp_path, lost.group)
     assert main(["log", "backup", url, str(tmp_path / "the.backup")]) == 1
     assert f"`mosaik log reset --group {lost.group.hex()[:10]}`" in capsys.readouterr().err
     assert not (tmp_path / "the.backup").exists()
     found = said(capsys, "log", "reset", url, "--group", lost.group.hex()[:10], "--yes")
     assert found["stores"] == {lost.group.hex(): None}
-    with closing(open_storage(url, peer=PEER)) as environment:
-        assert environment.log(lost).last().index == 0
-        assert environment.log(IDENTITY).last().index == 1000
+    with closing(open_storage(url, peer=PEER)) as store:
+        assert store.log(lost).last().index == 0
+        assert store.log(IDENTITY).last().index == 1000
 
 
 def test_a_store_that_cannot_be_opened_is_to_be_removed(tmp_path: Path, capsys: Capsys) -> None:

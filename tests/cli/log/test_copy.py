@@ -67,8 +67,8 @@ def where() -> Iterator[Where]:
 
 
 def content(url: str) -> tuple[LogHeader, list[bytes]]:
-    with closing(open_existing(url)) as environment:
-        log: GroupLog[Any] = environment.log(IDENTITY)
+    with closing(open_existing(url)) as store:
+        log: GroupLog[Any] = store.log(IDENTITY)
         return read_header(IDENTITY, log), [each.sealed for each in log.get_range(0, 9999)]
 
 
@@ -82,8 +82,8 @@ def test_there_and_back_nothing_has_changed(
         where(backend, tmp_path / name)
         for backend, name in ((one, "first"), (other, "second"), (one, "third"))
     )
-    with closing(open_storage(first, peer=PEER)) as environment:
-        bootstrapped(environment).prune_prefix(2)
+    with closing(open_storage(first, peer=PEER)) as store:
+        bootstrapped(store).prune_prefix(2)
     before = content(first)
     # What was acknowledged of a server's store is noted there.
     copy = ("log", "copy", "--data-dir", str(tmp_path / "node"))
@@ -96,8 +96,8 @@ def test_there_and_back_nothing_has_changed(
 
 def test_every_log_is_copied(tmp_path: Path, capsys: Capsys) -> None:
     made("sqlite", tmp_path)
-    with closing(open_storage("sqlite", peer=PEER, data_dir=tmp_path)) as environment:
-        environment.log(identity("other")).append(entries(5))
+    with closing(open_storage("sqlite", peer=PEER, data_dir=tmp_path)) as store:
+        store.log(identity("other")).append(entries(5))
     assert main(["log", "copy", "sqlite", "lmdb", "--data-dir", str(tmp_path)]) == 0
     assert "1,005 entries in 2 logs, read back and equal" in capsys.readouterr().out
 
@@ -149,8 +149,8 @@ def test_a_store_that_lost_a_whole_log_is_not_copied_without_it(
     tmp_path: Path, capsys: Capsys
 ) -> None:
     source = made("sqlite", tmp_path)
-    with closing(open_storage(source, peer=PEER)) as environment:
-        environment.log(identity("other")).append(entries(5))
+    with closing(open_storage(source, peer=PEER)) as store:
+        store.log(identity("other")).append(entries(5))
     lose_log(tmp_path, identity("other").group)
     assert "the log is gone" in refused(capsys, source, url_of("lmdb", tmp_path))
     assert not (tmp_path / "lmdb").exists()
@@ -213,8 +213,8 @@ def test_ctrl_c_at_any_moment_leaves_every_log_quarantined(
     phase: str, tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, target = made("sqlite", tmp_path), url_of("lmdb", tmp_path)
-    with closing(open_storage(source, peer=PEER)) as environment:
-        environment.log(identity("other")).append(entries(5))
+    with closing(open_storage(source, peer=PEER)) as store:
+        store.log(identity("other")).append(entries(5))
 
     @contextmanager
     def interrupting(what: str, _: int) -> Generator[Callable[[int], None]]:

@@ -23,10 +23,10 @@ Capsys = pytest.CaptureFixture[str]
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
 def test_a_store_shows_all_that_its_logs_are(backend: str, tmp_path: Path, capsys: Capsys) -> None:
     url = made(backend, tmp_path)
-    with closing(open_storage(url, peer=PEER)) as environment:
-        log = environment.log(IDENTITY)
+    with closing(open_storage(url, peer=PEER)) as store:
+        log = store.log(IDENTITY)
         log.prune_prefix(3)
-        tail = log.tail
+        tail = log.last_id
     found = said(capsys, "log", "inspect", url)
     assert found["url"] == f"{backend}://{place_of(backend, tmp_path)}"
     assert found["peer"] == PEER.hex()
@@ -126,8 +126,8 @@ def test_one_damaged_record_hides_no_other_log(tmp_path: Path, capsys: Capsys) -
     import sqlite3
 
     url = made("sqlite", tmp_path)
-    with closing(open_storage(url, peer=PEER)) as environment:
-        environment.log(identity("other"))
+    with closing(open_storage(url, peer=PEER)) as store:
+        store.log(identity("other"))
     with closing(sqlite3.connect(place_of("sqlite", tmp_path))) as connection, connection:
         connection.execute(
             "UPDATE mosaik_meta SET record = x'00' WHERE log = ?", [identity("other").group]

@@ -52,15 +52,15 @@ def test_a_log_is_carried_over_to_changed_parameters(
         consensus = ConsensusConfig(heartbeat_interval=heartbeat)
         group = GroupConfig(key, consensus, Counter().signature())
         return LogIdentity(
-            group=group.group_id, peer=identity.peer, key=key.fingerprint, parts=group.parts
+            group=group.group_id, peer=identity.peer, key=key.fingerprint, components=group.parts
         )
 
     entry = seal(EntryKind.COMMAND, 1, 1, 0, b"x", 0)
-    environment = open_storage(usable[0], peer=identity.peer, data_dir=tmp_path / "node")
-    environment.log(of(0.5)).append([entry])
+    store = open_storage(usable[0], peer=identity.peer, data_dir=tmp_path / "node")
+    store.log(of(0.5)).append([entry])
     with pytest.raises(StorageMismatch, match=r"heartbeat_interval was .*mosaik log rebind"):
-        environment.log(of(0.25))
-    environment.close()
+        store.log(of(0.25))
+    store.close()
     identity.close()
 
     settings.write_text(SETTINGS.format(storage=usable[0], key=key_file, heartbeat=0.25))
@@ -70,9 +70,9 @@ def test_a_log_is_carried_over_to_changed_parameters(
     assert "already" in capsys.readouterr().out
 
     identity = Identity.in_directory(tmp_path / "node")
-    environment = open_storage(usable[0], peer=identity.peer, data_dir=tmp_path / "node")
-    assert environment.log(of(0.25)).get(1) == entry
-    environment.close()
+    store = open_storage(usable[0], peer=identity.peer, data_dir=tmp_path / "node")
+    assert store.log(of(0.25)).get(1) == entry
+    store.close()
     identity.close()
 
 
@@ -85,12 +85,12 @@ def test_tickets_that_are_asked_for_from_now_on_make_another_group(
     group = GroupConfig(key, ConsensusConfig(), Counter().signature())
     with closing(Identity.in_directory(tmp_path / "node")) as identity:
         before = LogIdentity(
-            group=group.group_id, peer=identity.peer, key=key.fingerprint, parts=group.parts
+            group=group.group_id, peer=identity.peer, key=key.fingerprint, components=group.parts
         )
         with closing(
             open_storage("sqlite", peer=identity.peer, data_dir=tmp_path / "node")
-        ) as environment:
-            environment.log(before).append([seal(EntryKind.BOOTSTRAPPED, 1, 1, 0, b"", 0)])
+        ) as store:
+            store.log(before).append([seal(EntryKind.BOOTSTRAPPED, 1, 1, 0, b"", 0)])
     settings = tmp_path / "mosaik.toml"
     text = SETTINGS.format(storage="sqlite", key="group.key", heartbeat=0.5)
     settings.write_text(text.replace("[consensus]", 'issuer_keys = ["issuer.pub"]\n[consensus]'))
@@ -132,12 +132,12 @@ def test_a_log_is_not_given_to_a_machine_that_does_not_know_its_commands(
     identity = Identity.in_directory(tmp_path / "node")
     group = GroupConfig(key, ConsensusConfig(), Counter().signature())
     log_identity = LogIdentity(
-        group=group.group_id, peer=identity.peer, key=key.fingerprint, parts=group.parts
+        group=group.group_id, peer=identity.peer, key=key.fingerprint, components=group.parts
     )
     command = Codec[Any](Counter().command_type).encode(Counter.Increment(1))
-    environment = open_storage(usable[0], peer=identity.peer, data_dir=tmp_path / "node")
-    environment.log(log_identity).append([seal(EntryKind.COMMAND, 1, 1, 0, command, 0)])
-    environment.close()
+    store = open_storage(usable[0], peer=identity.peer, data_dir=tmp_path / "node")
+    store.log(log_identity).append([seal(EntryKind.COMMAND, 1, 1, 0, command, 0)])
+    store.close()
     identity.close()
 
     text = SETTINGS.format(storage=usable[0], key=key_file, heartbeat=0.5)
@@ -159,11 +159,11 @@ class Node:
         identity = Identity.in_directory(directory / "node")
         group = GroupConfig(key, ConsensusConfig(), Counter().signature())
         self.log = LogIdentity(
-            group=group.group_id, peer=identity.peer, key=key.fingerprint, parts=group.parts
+            group=group.group_id, peer=identity.peer, key=key.fingerprint, components=group.parts
         )
-        environment = open_storage(at or storage, peer=identity.peer)
-        environment.log(self.log).append([seal(EntryKind.COMMAND, 1, 1, 0, b"x", 0)])
-        environment.close()
+        store = open_storage(at or storage, peer=identity.peer)
+        store.log(self.log).append([seal(EntryKind.COMMAND, 1, 1, 0, b"x", 0)])
+        store.close()
         identity.close()
         text = SETTINGS.format(storage=storage, key=key_file, heartbeat=0.25)
         self.settings.write_text(text)

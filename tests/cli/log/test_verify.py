@@ -67,8 +67,8 @@ def test_a_log_that_the_engine_lost_is_named_beside_the_good_ones(
 ) -> None:
     url = made("sqlite", tmp_path)
     other = identity("other").group
-    with closing(open_storage(url, peer=PEER)) as environment:
-        environment.log(identity("other")).append(entries(5))
+    with closing(open_storage(url, peer=PEER)) as store:
+        store.log(identity("other")).append(entries(5))
     lose_log(tmp_path, other)
     found = said(capsys, "log", "verify", url, status=1)
     logs = {log["group"]: log["findings"] for log in found["logs"]}
@@ -119,8 +119,8 @@ def commands(*payloads: bytes) -> list[Entry[Any]]:
 def test_entries_are_printed_one_a_line(tmp_path: Path, capsys: Capsys) -> None:
     raw = b"\xc1 not MessagePack"
     value = {"colour": "rot\x1b[31m\x9b", "n": [1, 2.5, None, True], "raw": b"\0\1"}
-    with closing(open_storage("sqlite", peer=PEER, data_dir=tmp_path)) as environment:
-        environment.log(identity()).append(commands(msgspec.msgpack.encode(value), raw, b""))
+    with closing(open_storage("sqlite", peer=PEER, data_dir=tmp_path)) as store:
+        store.log(identity()).append(commands(msgspec.msgpack.encode(value), raw, b""))
     arguments = ["log", "dump", "sqlite", "--data-dir", str(tmp_path)]
     assert main(arguments) == 0
     first, second, third = capsys.readouterr().out.splitlines()
@@ -141,8 +141,8 @@ def test_entries_are_printed_one_a_line(tmp_path: Path, capsys: Capsys) -> None:
 
 def test_a_part_of_one_group_is_dumped(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
-    with closing(open_storage(url, peer=PEER)) as environment:
-        environment.log(identity("other")).append(entries(5))
+    with closing(open_storage(url, peer=PEER)) as store:
+        store.log(identity("other")).append(entries(5))
     group = IDENTITY.group.hex()
     assert main(["log", "dump", url, "--group", group[:10], "--from", "998"]) == 0
     lines = capsys.readouterr().out.splitlines()

@@ -64,18 +64,18 @@ def survivor(
         first_command=3,
     )
     hard = msgspec.structs.replace(hard, **changes)
-    with closing(open_storage(url, peer=me.peer)) as environment:
-        log = environment.log(identity(peer=me.peer))
+    with closing(open_storage(url, peer=me.peer)) as store:
+        log = store.log(identity(peer=me.peer))
         log.write(WriteBatch(hard_state=hard, reset_to=LogId(), entries=run))
     return url
 
 
 def contents(url: str, number: int) -> tuple[HardState, list[Entry[Any]]]:
     peer = replica(number).peer
-    with closing(open_storage(url, peer=peer)) as environment:
-        log = environment.log(identity(peer=peer))
+    with closing(open_storage(url, peer=peer)) as store:
+        log = store.log(identity(peer=peer))
         assert log.suspect is None
-        return log.hard_state, log.get_range(1, log.tail.index)
+        return log.hard_state, log.get_range(1, log.last_id.index)
 
 
 def damaged_since(
@@ -85,9 +85,9 @@ def damaged_since(
     url, peer = url_of(directory, number), replica(number).peer
     [watermark] = directory.glob(f"{number}*.watermark")
     early = watermark.read_bytes()
-    with closing(open_storage(url, peer=peer)) as environment:
-        log = environment.log(identity(peer=peer))
-        first, end = log.tail.index + 1, log.tail
+    with closing(open_storage(url, peer=peer)) as store:
+        log = store.log(identity(peer=peer))
+        first, end = log.last_id.index + 1, log.last_id
         run: list[Entry[Any]] = []
         for members in later:
             payload = configuration_codec.encode(members)

@@ -35,12 +35,12 @@ def test_a_damaged_end_is_cut_where_nobody_can_supply_it(
     hard, before = contents(url, 1)
     [watermark] = tmp_path.glob("*.watermark")
     early = watermark.read_bytes()
-    with closing(open_storage(url, peer=replica(1).peer)) as environment:
-        log = environment.log(identity(peer=replica(1).peer))
-        log.append(entries(10, after=log.tail, term=3, time_ms=9))
+    with closing(open_storage(url, peer=replica(1).peer)) as store:
+        log = store.log(identity(peer=replica(1).peer))
+        log.append(entries(10, after=log.last_id, term=3, time_ms=9))
         learner = Member(replica(9), Role.LEARNER)
         members = Configuration((Member(replica(1), Role.VOTER), learner))
-        payload, end = configuration_codec.encode(members), log.tail
+        payload, end = configuration_codec.encode(members), log.last_id
         admission = seal(EntryKind.CONFIG, end.index + 1, 3, 9, payload, end.checksum)
         hard = msgspec.structs.replace(hard, term=3, configs=(1, admission.index))
         log.write(WriteBatch(hard_state=hard, entries=[admission]))
@@ -115,17 +115,17 @@ def test_a_log_that_waits_for_a_leader_is_not_given_up_for_a_shorter_one(
     """Its node did without an entry for a while, and voted; with whoever led then its end is lost, too."""
     short, long = (survivor(tmp_path, each, voters=voters, count=20) for each in (1, 2))
     me = identity(peer=replica(2).peer)
-    with closing(open_storage(long, peer=me.peer)) as environment:
-        log = environment.log(me)
-        run = entries(9, after=log.tail, term=3, time_ms=9)
+    with closing(open_storage(long, peer=me.peer)) as store:
+        log = store.log(me)
+        run = entries(9, after=log.last_id, term=3, time_ms=9)
         for at in range(0, 9, 9 if shared_row else 1):
             log.append(run[at : at + (9 if shared_row else 1)])
     before = contents(long, 2)[1]
     damage(tmp_path / "2.db", 8)
-    with closing(open_storage(long, peer=me.peer)) as environment:
-        assert isinstance(environment, Repairable)
-        assert environment.mark_faulty(me, 8)
-        log = environment.log(me)
+    with closing(open_storage(long, peer=me.peer)) as store:
+        assert isinstance(store, Repairable)
+        assert store.mark_faulty(me, 8)
+        log = store.log(me)
         log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=5)))
     for _ in range(2):  # looking changes nothing
         with pytest.raises(ConfigError, match="`mosaik recover repair`"):
@@ -146,10 +146,10 @@ def test_a_log_that_waits_and_ends_in_one_row_is_mended(tmp_path: Path) -> None:
     before = contents(urls[1], 2)[1]
     damage(tmp_path / "2.db", 8, 15)
     me = identity(peer=replica(2).peer)
-    with closing(open_storage(urls[1], peer=me.peer)) as environment:
-        assert isinstance(environment, Repairable)
-        assert environment.mark_faulty(me, 8)
-        log = environment.log(me)
+    with closing(open_storage(urls[1], peer=me.peer)) as store:
+        assert isinstance(store, Repairable)
+        assert store.mark_faulty(me, 8)
+        log = store.log(me)
         log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=5)))
     assert main(["recover", "repair", *urls]) == 0
     assert contents(urls[1], 2)[1] == before
@@ -179,8 +179,8 @@ def test_a_log_whose_acknowledged_end_is_damaged_forgets_the_configuration_there
     file, target = str(tmp_path / "kept.backup"), f"sqlite://{tmp_path}/new.db"
     assert main(["log", "backup", "--salvage", only, file]) == 0
     assert main(["log", "restore", *anew, file, target]) == 0
-    with closing(open_storage(target, peer=peer)) as environment:
-        found = recover(environment.log(identity(peer=peer)), peer)
+    with closing(open_storage(target, peer=peer)) as store:
+        found = recover(store.log(identity(peer=peer)), peer)
     assert [index for index, _ in found.configurations] == ([1, 101] if anew else [1])
 
 
@@ -190,8 +190,8 @@ def test_a_log_that_has_lost_more_than_entries_is_not_cut(
     """It ends with entries that were truncated, and in whose place others were acknowledged."""
     url = survivor(tmp_path, 1, count=12)
     before = (tmp_path / "1.db").read_bytes()
-    with closing(open_storage(url, peer=replica(1).peer)) as environment:
-        log = environment.log(identity(peer=replica(1).peer))
+    with closing(open_storage(url, peer=replica(1).peer)) as store:
+        log = store.log(identity(peer=replica(1).peer))
         entry = log.get(8)
         assert entry is not None
         hard = msgspec.structs.replace(log.hard_state, term=3)
@@ -217,9 +217,9 @@ def test_a_log_that_waits_for_a_leader_is_cut_where_it_waits(
     """Its node was started, met the damage, and nobody could give the entry back."""
     url = survivor(tmp_path, 1, count=500)
     damage(tmp_path / "1.db", 480)
-    with closing(open_storage(url, peer=replica(1).peer)) as environment:
-        assert isinstance(environment, Repairable)
-        assert environment.mark_faulty(identity(peer=replica(1).peer), 480)
+    with closing(open_storage(url, peer=replica(1).peer)) as store:
+        assert isinstance(store, Repairable)
+        assert store.mark_faulty(identity(peer=replica(1).peer), 480)
     assert main(["log", "backup", "--salvage", url, str(tmp_path / "kept.backup")]) == 0
     said = capsys.readouterr().err
     assert "waits for a leader to supply it" in said

@@ -31,9 +31,9 @@ from mosaik.primitives.membership import (
 from mosaik.primitives.position import Cursor
 from mosaik.storage import Store, open_storage
 from mosaik.storage.backends.sql.sqlite import SqliteEngine
-from mosaik.storage.offline import opened_closed
+from mosaik.storage.offline import open_offline
 from mosaik.storage.store.format.watermark import Watermark
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.store import EngineStore
 from tests.cli.recover.survivors import HISTORY, contents, replica, survivor, url_of
 from tests.cli.stores import damage, said
 from tests.consensus.transcript import Transcript
@@ -102,8 +102,8 @@ def unheard(tmp_path: Path) -> tuple[str, str, list[bytes]]:
         batch: WriteBatch[Any] = WriteBatch(
             hard_state=node.store.hard_state, reset_to=LogId(), entries=node.store.entries
         )
-        with closing(open_storage(url, peer=node.peer)) as environment:
-            environment.log(identity(peer=node.peer)).write(batch)
+        with closing(open_storage(url, peer=node.peer)) as store:
+            store.log(identity(peer=node.peer)).write(batch)
     return urls[0], urls[1], [e.payload for e in committed if e.kind is EntryKind.COMMAND]
 
 
@@ -314,9 +314,9 @@ def test_nothing_is_done_without_the_word(
 def test_a_store_that_went_on_since_is_left_alone(tmp_path: Path) -> None:
     chosen = survivor(tmp_path, 1, count=50)
     plan = make_plan([chosen])
-    with closing(open_storage(chosen, peer=replica(1).peer)) as environment:
-        log = environment.log(identity(peer=replica(1).peer))
-        log.append(entries(1, after=log.tail, term=2, time_ms=9))
+    with closing(open_storage(chosen, peer=replica(1).peer)) as store:
+        log = store.log(identity(peer=replica(1).peer))
+        log.append(entries(1, after=log.last_id, term=2, time_ms=9))
     before = contents(chosen, 1)
     with pytest.raises(StorageMismatch, match="a node ran on it since"):
         apply_plan(plan, chosen)
@@ -357,9 +357,9 @@ def test_the_planted_bug_that_does_not_compare_would_lose_a_command(tmp_path: Pa
     urls.append(survivor(tmp_path, 2, voters=(1, 2, 3, 4, 5), count=40))
     plan = make_plan(urls)
     peer = replica(2).peer
-    with closing(open_storage(urls[1], peer=peer)) as environment:
-        log = environment.log(identity(peer=peer))
-        log.append(entries(20, after=log.tail, term=2, time_ms=9))
+    with closing(open_storage(urls[1], peer=peer)) as store:
+        log = store.log(identity(peer=peer))
+        log.append(entries(20, after=log.last_id, term=2, time_ms=9))
 
     def unchecked(*_: object) -> None:
         """Whatever the store is now."""
@@ -405,10 +405,10 @@ def lie_elsewhere(monkeypatch: pytest.MonkeyPatch, held: Mapping[str, str]) -> N
     """Makes URLs lead to stores that have others."""
 
     def elsewhere(url: str) -> AbstractContextManager[Store]:
-        return opened_closed(held[url])
+        return open_offline(held[url])
 
     for module in (apply, survey):
-        monkeypatch.setattr(module, "opened_closed", elsewhere)
+        monkeypatch.setattr(module, "open_offline", elsewhere)
 
 
 def test_a_plan_holds_no_password_and_is_its_owner_s(
@@ -496,7 +496,7 @@ def test_a_store_that_may_be_an_old_one_does_not_make_a_plan_complete(
     """As one on a server, which may have been restored from a backup: only its node's directory tells."""
     url = survivor(tmp_path, 1, voters=(1, 2))
     assert make_plan([url]).complete
-    monkeypatch.setattr(EngineEnvironment, "header", None)
+    monkeypatch.setattr(EngineStore, "header", None)
     assert not make_plan([url]).complete
     assert main(["recover", "plan", url, "-o", str(tmp_path / "plan.json")]) == 0
     told = capsys.readouterr().out

@@ -64,8 +64,8 @@ def test_a_gap_of_many_rows_is_filled(tmp_path: Path) -> None:
 def test_an_entry_that_another_leader_put_there_is_not_taken(tmp_path: Path) -> None:
     """The other store was not told yet that its end is to be truncated."""
     one, other = (survivor(tmp_path, each, voters=FOUR, count=100) for each in (1, 2))
-    with closing(open_storage(other, peer=replica(2).peer)) as environment:
-        log = environment.log(identity(peer=replica(2).peer))
+    with closing(open_storage(other, peer=replica(2).peer)) as store:
+        log = store.log(identity(peer=replica(2).peer))
         before = log.get(79)
         assert before is not None
         run = entries(30, after=end_of([before]), term=2, size=7, time_ms=9)
@@ -84,9 +84,9 @@ def test_neighbours_that_are_larger_than_a_row_are_put_back(tmp_path: Path) -> N
     """However many bytes are asked for, at least one entry comes: that may not be all there is."""
     one, other = (survivor(tmp_path, each, voters=FOUR, count=10) for each in (1, 2))
     for number, url in enumerate([one, other], 1):
-        with closing(open_storage(url, peer=replica(number).peer)) as environment:
-            log = environment.log(identity(peer=replica(number).peer))
-            log.append(entries(4, after=log.tail, term=2, size=200_000, time_ms=9))
+        with closing(open_storage(url, peer=replica(number).peer)) as store:
+            log = store.log(identity(peer=replica(number).peer))
+            log.append(entries(4, after=log.last_id, term=2, size=200_000, time_ms=9))
     before = contents(one, 1)
     damage(tmp_path / "1.db", 12, 13)
     assert main(["recover", "repair", one, other]) == 0
@@ -99,13 +99,13 @@ def test_a_store_that_lost_a_truncation_is_named_and_not_mended_for_ever(
     """Both hold the entry that was truncated, and one of them had acknowledged another in its place."""
     one, other = (survivor(tmp_path, each, voters=FOUR, count=12) for each in (1, 2))
     for number, url in enumerate([one, other], 1):
-        with closing(open_storage(url, peer=replica(number).peer)) as environment:
-            log = environment.log(identity(peer=replica(number).peer))
+        with closing(open_storage(url, peer=replica(number).peer)) as store:
+            log = store.log(identity(peer=replica(number).peer))
             for _ in range(4):  # each in a row of its own
-                log.append(entries(1, after=log.tail, term=2, time_ms=9))
+                log.append(entries(1, after=log.last_id, term=2, time_ms=9))
     old = (tmp_path / "1.db").read_bytes()
-    with closing(open_storage(one, peer=replica(1).peer)) as environment:
-        log = environment.log(identity(peer=replica(1).peer))
+    with closing(open_storage(one, peer=replica(1).peer)) as store:
+        log = store.log(identity(peer=replica(1).peer))
         before = log.get(13)
         assert before is not None
         run = entries(1, after=end_of([before]), term=3, time_ms=9)

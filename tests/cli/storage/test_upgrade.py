@@ -87,7 +87,7 @@ def test_a_newer_store_is_refused(tmp_path: Path, capsys: Capsys) -> None:
     connection.close()
     assert main(["storage", "upgrade", url]) == 1
     assert "the database has schema 9999; this mosaik knows" in capsys.readouterr().err
-    assert storage_format(url).found == "9999"
+    assert storage_format(url).current == "9999"
 
 
 def test_there_must_be_a_store(tmp_path: Path, capsys: Capsys) -> None:

@@ -29,21 +29,21 @@ def lengthen(storage: str, data_dir: Path, length: int, payloads: Sequence[bytes
     """
     identity = Identity.in_directory(data_dir)
     try:
-        environment = open_storage(storage, peer=identity.peer, data_dir=identity.data_dir)
+        store = open_storage(storage, peer=identity.peer, data_dir=identity.data_dir)
         try:
-            (owner,) = environment.logs()
-            log = environment.log(owner)
-            while log.tail.index < length:
-                until = min(length, log.tail.index + _BATCH)
+            (owner,) = store.logs()
+            log = store.log(owner)
+            while log.last_id.index < length:
+                until = min(length, log.last_id.index + _BATCH)
                 log.write(WriteBatch(entries=_continue(log, until, payloads)))
         finally:
-            environment.close()
+            store.close()
     finally:
         identity.close()
 
 
 def _continue(log: GroupLog[bytes], until: int, payloads: Sequence[bytes]) -> list[Entry[bytes]]:
-    tail = log.tail
+    tail = log.last_id
     last = log.get(tail.index)
     assert last is not None, "a log that has a history has an entry"
     entries: list[Entry[bytes]] = []

@@ -44,7 +44,7 @@ def opened(name: str, path: Path, sync: SyncMode = SyncMode.FULL) -> Generator[E
     """An engine, settled as the framework does it."""
     engine = ENGINES[name](path, sync)
     try:
-        engine.settle()
+        engine.sync()
         yield engine
     finally:
         engine.close()

@@ -39,14 +39,14 @@ class Model:
                 for first, blob in table.items()
                 if first >= start and (stop is None or first < stop)
             }
-            table.update(change.rows)
+            table.update(change.segments)
             self.tables[change.log] = table
             if change.meta:
                 self.metas[change.log] = change.meta
             elif change.meta is not None:
                 self.metas.pop(change.log, None)
 
-    def rows(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
+    def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         table = self.tables.get(log, {})
         start = max((at for at in table if at <= first), default=first)
         found: list[tuple[int, bytes]] = []
@@ -60,7 +60,7 @@ class Model:
 class Table(Model):
     """A model with the looks of an engine; it outlives its closing."""
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         """There is nothing to settle."""
 
     def logs(self) -> list[bytes]:
@@ -89,7 +89,7 @@ changes = st.builds(
     drop=st.integers(0, 9).map(lambda number: number == 0),
     delete_from=st.none() | indices,
     delete_below=st.none() | indices,
-    rows=st.lists(st.tuples(indices, blobs), max_size=4),
+    segments=st.lists(st.tuples(indices, blobs), max_size=4),
     meta=st.none() | st.just(b"") | st.binary(min_size=1, max_size=300),
 )
 commits = st.lists(changes, min_size=1, max_size=2, unique_by=lambda change: change.log)
@@ -109,7 +109,7 @@ def equals_the_model(
             if step == "reopen":
                 engine.close()
                 engine = open_()
-                engine.settle()
+                engine.sync()
                 continue
             engine.commit([plant(change) for change in step] if plant else step)
             model.commit(step)
@@ -126,7 +126,9 @@ def compare(engine: Engine, model: Model, asked: list[Any]) -> None:
         table = model.tables.get(log, {})
         assert engine.last_segment(log) == (max(table.items()) if table else None)
         for first, last, limit in [*asked, (1, (1 << 63) - 1, 1 << 30)]:
-            assert engine.rows(log, first, last, limit) == model.rows(log, first, last, limit)
+            assert engine.segments(log, first, last, limit) == model.segments(
+                log, first, last, limit
+            )
 
 
 run_of = settings(

@@ -46,10 +46,10 @@ def test_what_is_no_store_is_damage_too(tmp_path: Path) -> None:
 
 def test_an_open_store_is_locked(tmp_path: Path) -> None:
     url = made(tmp_path)
-    environment = open_storage(url, peer=PEER)
+    store = open_storage(url, peer=PEER)
     with pytest.raises(StorageLocked):
         examine_storage(url)
-    environment.close()
+    store.close()
 
 
 def test_there_may_be_nothing_to_look_at(tmp_path: Path) -> None:
@@ -64,9 +64,9 @@ def test_a_file_that_was_never_finished_is_made_anew(tmp_path: Path) -> None:
     data.parent.mkdir()
     data.write_bytes(bytes(512))
     (data.parent / "mosaik.lock").touch()  # whose it is, is there before that
-    environment = open_storage(made(tmp_path), peer=PEER)
-    assert environment.log(identity()).tail.index == 20
-    environment.close()
+    store = open_storage(made(tmp_path), peer=PEER)
+    assert store.log(identity()).last_id.index == 20
+    store.close()
 
 
 def test_a_store_that_was_cut_that_short_is_not(tmp_path: Path) -> None:

@@ -43,8 +43,8 @@ def killed(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 
 def open_and_close(url: str) -> None:
-    with closing(open_storage(url, peer=PEER)) as environment:
-        environment.log(identity())
+    with closing(open_storage(url, peer=PEER)) as store:
+        store.log(identity())
 
 
 def log_of(killed: Path, directory: Path) -> Path:
@@ -92,9 +92,9 @@ def a_damaged_log_is_refused(killed: Path, directory: Path, damage: Corruption) 
     log.write_bytes(damage(log.read_bytes()))
     with (
         pytest.raises(CorruptEntry),
-        closing(open_storage(url_of(killed.name, directory), peer=PEER)) as environment,
+        closing(open_storage(url_of(killed.name, directory), peer=PEER)) as store,
     ):
-        environment.log(identity())
+        store.log(identity())
 
 
 @pytest.mark.slow_variants
@@ -119,8 +119,8 @@ def test_what_was_torn_and_not_acknowledged_is_no_damage(killed: Path, tmp_path:
     log = log_of(killed, tmp_path)
     whole = log.read_bytes()
     log.write_bytes(whole + whole[:20])
-    with closing(open_storage(url_of(killed.name, tmp_path), peer=PEER)) as environment:
-        assert environment.log(identity()).get_range(0, COUNT + 1) == entries(COUNT)
+    with closing(open_storage(url_of(killed.name, tmp_path), peer=PEER)) as store:
+        assert store.log(identity()).get_range(0, COUNT + 1) == entries(COUNT)
 
 
 @pytest.mark.parametrize("write_on", [False, True])
@@ -133,18 +133,18 @@ def test_what_lies_behind_damage_is_kept(killed: Path, tmp_path: Path, *, write_
     damaged = (changed_at_the_end if killed.name == "sqlite" else changed_in_the_middle)(whole)
     log.write_bytes(damaged)
     url = url_of(killed.name, tmp_path)
-    with suppress(CorruptEntry), closing(open_storage(url, peer=PEER)) as environment:
+    with suppress(CorruptEntry), closing(open_storage(url, peer=PEER)) as store:
         if write_on:
-            environment.log(identity("other")).append(entries(1))
+            store.log(identity("other")).append(entries(1))
         with pytest.raises(CorruptEntry):
-            environment.log(identity())
+            store.log(identity())
     if write_on and killed.name == "sqlite":
         assert log.with_name(f"{log.name}.damaged-1").read_bytes() == damaged
         return
     assert log.read_bytes() == damaged
     log.write_bytes(whole)
-    with closing(open_storage(url, peer=PEER)) as environment:
-        assert environment.log(identity()).get_range(0, COUNT + 1) == entries(COUNT)
+    with closing(open_storage(url, peer=PEER)) as store:
+        assert store.log(identity()).get_range(0, COUNT + 1) == entries(COUNT)
 
 
 def test_what_was_set_aside_outlives_a_kill(killed: Path, tmp_path: Path) -> None:
@@ -160,8 +160,8 @@ def test_what_was_set_aside_outlives_a_kill(killed: Path, tmp_path: Path) -> Non
     assert log.with_name(f"{log.name}.damaged").exists()
     open_storage(url, peer=PEER).close()
     log.write_bytes(whole)
-    with closing(open_storage(url, peer=PEER)) as environment:
-        assert environment.log(identity()).tail.index == COUNT
+    with closing(open_storage(url, peer=PEER)) as store:
+        assert store.log(identity()).last_id.index == COUNT
 
 
 def test_asking_for_the_format_drops_nothing(killed: Path, tmp_path: Path) -> None:
@@ -217,8 +217,8 @@ def test_a_log_whose_database_is_gone_is_there(
         look(url)
     assert log.read_bytes() == whole
     database.write_bytes(content)
-    with closing(open_storage(url, peer=PEER)) as environment:
-        assert environment.log(identity()).tail.index == COUNT
+    with closing(open_storage(url, peer=PEER)) as store:
+        assert store.log(identity()).last_id.index == COUNT
 
 
 @pytest.mark.parametrize("at", [8, 30])
@@ -240,8 +240,8 @@ def test_what_never_counted_is_not_kept(killed: Path, tmp_path: Path) -> None:
     log = log_of(killed, tmp_path)
     whole = log.read_bytes()
     log.write_bytes(whole + whole[-(24 + 8192) * 3 : -(24 + 8192)])
-    with closing(open_storage(url_of(killed.name, tmp_path), peer=PEER)) as environment:
-        assert environment.log(identity()).tail.index == COUNT
+    with closing(open_storage(url_of(killed.name, tmp_path), peer=PEER)) as store:
+        assert store.log(identity()).last_id.index == COUNT
         assert not list(tmp_path.glob("*.damaged*"))
 
 
@@ -255,16 +255,16 @@ def test_a_copy_that_came_back_does_not_replace_what_was_written_since(
     whole = log.read_bytes()
     torn = whole + whole[-(24 + 8192) * 3 : -(24 + 8192)]
     log.write_bytes(torn)
-    with closing(open_storage(url, peer=PEER)) as environment:
-        held = environment.log(identity())
+    with closing(open_storage(url, peer=PEER)) as store:
+        held = store.log(identity())
         held.write(WriteBatch(hard_state=replace(held.hard_state, term=7)))
         left = {each: each.read_bytes() for each in tmp_path.iterdir() if each.suffix != ".lock"}
     for each, content in left.items():
         each.write_bytes(content)
     log.with_name(f"{log.name}.damaged").write_bytes(torn)
     for _ in range(3):
-        with closing(open_storage(url, peer=PEER)) as environment:
-            assert environment.log(identity()).hard_state.term == 7
+        with closing(open_storage(url, peer=PEER)) as store:
+            assert store.log(identity()).hard_state.term == 7
 
 
 def a_vote_that_the_watermark_does_not_know_is_missed(
@@ -277,16 +277,16 @@ def a_vote_that_the_watermark_does_not_know_is_missed(
     """
     require("sqlite")
     url = url_of("sqlite", directory)
-    environment = open_storage(url, peer=PEER)
-    log = environment.log(identity())
+    store = open_storage(url, peer=PEER)
+    log = store.log(identity())
     log.append(entries(3))
-    environment.idle()
+    store.idle()
     log.write(WriteBatch(hard_state=replace(log.hard_state, term=7)))
-    log.append(entries(1, log.tail))
+    log.append(entries(1, log.last_id))
     place = place_of("sqlite", directory)
     # As a kill leaves them.
     left = {each: each.read_bytes() for each in directory.iterdir() if each.suffix != ".lock"}
-    environment.close()
+    store.close()
     wal = place.with_name(f"{place.name}-wal")
     frames = range(32, len(left[wal]), 24 + 8192)
     commits = [at for at in frames if any(left[wal][at + 4 : at + 8])]
@@ -299,9 +299,9 @@ def a_vote_that_the_watermark_does_not_know_is_missed(
             open_and_close(url)
         assert wal.read_bytes() == damaged
     wal.write_bytes(left[wal])
-    with closing(open_storage(url, peer=PEER)) as environment:
-        log = environment.log(identity())
-        assert (log.tail.index, log.hard_state.term) == (4, 7)
+    with closing(open_storage(url, peer=PEER)) as store:
+        log = store.log(identity())
+        assert (log.last_id.index, log.hard_state.term) == (4, 7)
 
 
 @pytest.mark.parametrize("header", [None, 3, 9, 16, 20, 24])

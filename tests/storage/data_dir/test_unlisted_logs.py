@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from mosaik.errors import UnexpectedStore
 from mosaik.storage import LogIdentity, open_storage
 from mosaik.storage.data_dir.manifest import Manifest
-from mosaik.storage.data_dir.unlisted_logs import refuse_left_behind
+from mosaik.storage.data_dir.unlisted_logs import check_unlisted_logs
 from tests.storage.stores import require
 from tests.storage.support import PEER, entries, identity
 
@@ -19,19 +19,19 @@ def test_only_a_log_of_the_same_node_and_key_is_found(tmp_path: Path) -> None:
     """A directory may hold the store of a key that was replaced, or of a second node."""
     require("sqlite")
     old = f"sqlite://{tmp_path}/old.db"
-    with closing(open_storage(old, peer=PEER)) as environment:
-        environment.log(identity()).append(entries(3))
+    with closing(open_storage(old, peer=PEER)) as store:
+        store.log(identity()).append(entries(3))
 
     def found(wanted: LogIdentity, url: str = "lmdb", *, durable: bool = True) -> str | None:
         try:
-            refuse_left_behind(Manifest(tmp_path), wanted, url, None, durable=durable)
+            check_unlisted_logs(Manifest(tmp_path), wanted, url, None, durable=durable)
         except UnexpectedStore as error:
             return error.expected
         return None
 
     assert found(identity()) == old
     assert found(replace(identity(), group=b"n" * 32), durable=False) == old, "its id has changed"
-    other_machine = replace(identity(), group=b"n" * 32, parts={"machine": "another"})
+    other_machine = replace(identity(), group=b"n" * 32, components={"machine": "another"})
     assert found(other_machine) == old
     assert found(other_machine, durable=False) is None
     assert found(identity(peer=b"q" * 32)) is None

@@ -37,7 +37,7 @@ def open_(name: str, directory: str, query: str = "") -> Store:
 
 def _append_one(log: GroupLog[Any], size: int) -> bool:
     """One commit, between ``begin`` and ``ack`` or ``failed``."""
-    batch = entries(size, log.tail)
+    batch = entries(size, log.last_id)
     say(f"begin {batch[-1].index}")
     try:
         log.append(batch)
@@ -48,12 +48,12 @@ def _append_one(log: GroupLog[Any], size: int) -> bool:
     return True
 
 
-def _is_usable(environment: Store) -> bool:
+def _is_usable(store: Store) -> bool:
     """Whether the store goes on, after it has done what may be done late."""
-    if environment.poisoned is None:
+    if store.poisoned is None:
         with suppress(StorageFull):
-            environment.idle()
-    return environment.poisoned is None
+            store.idle()
+    return store.poisoned is None
 
 
 def append(name: str, directory: str, batches: str, size: str, query: str = "") -> None:
@@ -61,23 +61,25 @@ def append(name: str, directory: str, batches: str, size: str, query: str = "") 
 
     ``again`` appends once more, ``reopen`` opens the store anew; the end of the input closes it.
     """
-    environment = open_(name, directory, query)
-    log = environment.log(identity())
-    say(f"ready {log.tail.index}")
+    store = open_(name, directory, query)
+    log = store.log(identity())
+    say(f"ready {log.last_id.index}")
     left = int(batches) or sys.maxsize
     while left and _append_one(log, int(size)):
         left -= 1
-    say("idle" if _is_usable(environment) else "poisoned")
+    say("idle" if _is_usable(store) else "poisoned")
     while command := sys.stdin.readline().strip():
         if command == "reopen":
             # The old handles are still there, as they are in a node.
-            environment = open_(name, directory, query)
-            log = environment.log(identity())
-            assert log.get_range(0, log.tail.index) == entries(log.tail.index), "something else"
-            say(f"reopened {log.tail.index}")
+            store = open_(name, directory, query)
+            log = store.log(identity())
+            assert log.get_range(0, log.last_id.index) == entries(log.last_id.index), (
+                "something else"
+            )
+            say(f"reopened {log.last_id.index}")
         else:
             _append_one(log, int(size))
-    environment.close()
+    store.close()
     say("closed")
 
 
@@ -85,16 +87,18 @@ def show(name: str, directory: str) -> None:
     """Opens the store and compares all that it serves with what was written."""
     say("opening")
     try:
-        environment = open_(name, directory)
-        log = environment.log(identity())
+        store = open_(name, directory)
+        log = store.log(identity())
     except MosaikError as error:
         say(f"refused {type(error).__name__}")
         return
-    say(f"opened {log.tail.index}")
-    assert log.get_range(0, log.tail.index) == entries(log.tail.index), "it serves something else"
+    say(f"opened {log.last_id.index}")
+    assert log.get_range(0, log.last_id.index) == entries(log.last_id.index), (
+        "it serves something else"
+    )
     say("same")
     try:
-        environment.close()
+        store.close()
     except MosaikError as error:
         say(f"not closed {type(error).__name__}")
 
@@ -117,9 +121,9 @@ def unprivileged(name: str, directory: str) -> None:
 
 async def _commits(name: str, directory: str, inline: bool, count: int) -> None:
     writer = await Writer.open(lambda: open_(name, directory))
-    log: GroupLog[Any] = await writer.call(lambda: writer.environment.log(identity()))
+    log: GroupLog[Any] = await writer.call(lambda: writer.store.log(identity()))
     finished = asyncio.Event()
-    left, after = count, log.tail
+    left, after = count, log.last_id
 
     def submit() -> None:
         nonlocal after

@@ -41,12 +41,12 @@ Rule = Callable[[type[DiskEngine], Path], None]
 
 def acknowledged_survives_power_loss(engine: type[DiskEngine], path: Path) -> None:
     disk = Disk()
-    environment = open_disk(disk, path, engine=engine)
-    log = environment.log(identity())
+    store = open_disk(disk, path, engine=engine)
+    log = store.log(identity())
     run = entries(5)
     log.append(run)
     log.write(WriteBatch(hard_state=hard(log, term=7)))
-    abandon(environment)
+    abandon(store)
     disk.lose_power()
     log = open_disk(disk, path, engine=engine).log(identity())
     assert log.get_range(0, 9) == run
@@ -55,12 +55,12 @@ def acknowledged_survives_power_loss(engine: type[DiskEngine], path: Path) -> No
 
 def truncation_survives_power_loss(engine: type[DiskEngine], path: Path) -> None:
     disk = Disk()
-    environment = open_disk(disk, path, engine=engine)
-    log = environment.log(identity())
+    store = open_disk(disk, path, engine=engine)
+    log = store.log(identity())
     run = entries(5)
     log.append(run)
     log.truncate(3)
-    abandon(environment)
+    abandon(store)
     disk.lose_power()
     log = open_disk(disk, path, engine=engine).log(identity())
     assert log.get_range(0, 9) == run[:2]
@@ -68,8 +68,8 @@ def truncation_survives_power_loss(engine: type[DiskEngine], path: Path) -> None
 
 def a_batch_is_there_wholly_or_not_at_all(engine: type[DiskEngine], path: Path) -> None:
     disk = Disk()
-    environment = open_disk(disk, path, engine=engine)
-    log = environment.log(identity())
+    store = open_disk(disk, path, engine=engine)
+    log = store.log(identity())
     run = entries(4)
     log.append(run)
     disk.fail_syncs = 1
@@ -90,16 +90,16 @@ def a_batch_is_there_wholly_or_not_at_all(engine: type[DiskEngine], path: Path) 
 def what_opening_shows_is_durable(engine: type[DiskEngine], path: Path) -> None:
     """A sync fails, the store is opened again, shows the batch, and then the power fails."""
     disk = Disk()
-    environment = open_disk(disk, path, engine=engine)
-    log = environment.log(identity())
+    store = open_disk(disk, path, engine=engine)
+    log = store.log(identity())
     run = entries(5)
     log.append(run[:3])
     disk.fail_syncs = 1
     with pytest.raises(StoragePoisoned):
         log.append(run[3:])
-    environment = open_disk(disk, path, engine=engine)
-    shown = environment.log(identity()).get_range(0, 9)
-    environment.close()
+    store = open_disk(disk, path, engine=engine)
+    shown = store.log(identity()).get_range(0, 9)
+    store.close()
     disk.lose_power()
     log = open_disk(disk, path, engine=engine).log(identity())
     assert log.get_range(0, 9) == shown
@@ -108,7 +108,7 @@ def what_opening_shows_is_durable(engine: type[DiskEngine], path: Path) -> None:
 class NeverSyncs(DiskEngine):
     """Planted bug: commits return before they are durable."""
 
-    def sync(self) -> None:
+    def sync_commit(self) -> None:
         """Forgets to."""
 
 
@@ -132,7 +132,7 @@ class CommitsByHalves(DiskEngine):
                 MemoryEngine.commit(self, [Change(log=change.log, delete_from=change.delete_from)])
                 self.disk.write(self._pages())
                 failures, self.disk.fail_syncs = self.disk.fail_syncs, 0
-                self.sync()
+                self.sync_commit()
                 self.disk.fail_syncs = failures
         super().commit(changes)
 
@@ -140,7 +140,7 @@ class CommitsByHalves(DiskEngine):
 class OpensWithoutSettling(DiskEngine):
     """Planted bug: an opening shows what the cache holds."""
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         self.disk.sync()
 
 
@@ -165,23 +165,23 @@ def test_the_planted_bug_is_caught(rule: Rule, tmp_path: Path) -> None:
 
 def test_a_failed_commit_poisons_every_log_of_the_store(tmp_path: Path) -> None:
     disk = Disk()
-    environment = open_disk(disk, tmp_path)
-    a, b = environment.log(identity("a")), environment.log(identity("b"))
+    store = open_disk(disk, tmp_path)
+    a, b = store.log(identity("a")), store.log(identity("b"))
     disk.fail_syncs = 1
     with pytest.raises(StoragePoisoned) as caught:
         a.append(entries(1))
     assert isinstance(caught.value.__cause__, OSError)
-    assert environment.poisoned is caught.value.__cause__
+    assert store.poisoned is caught.value.__cause__
     for use in (
         lambda: b.append(entries(1)),
         lambda: b.get(1),
-        lambda: environment.log(identity("c")),
-        environment.logs,
-        environment.idle,
+        lambda: store.log(identity("c")),
+        store.logs,
+        store.idle,
     ):
         with pytest.raises(StoragePoisoned):
             use()
-    environment.close()
+    store.close()
 
 
 def test_a_poisoned_store_can_be_opened_again_while_old_handles_live(tmp_path: Path) -> None:
@@ -192,7 +192,7 @@ def test_a_poisoned_store_can_be_opened_again_while_old_handles_live(tmp_path: P
     with pytest.raises(StoragePoisoned):
         log.append(entries(1))
     again = open_disk(disk, tmp_path)
-    again.log(identity()).append(entries(2, again.log(identity()).tail))
+    again.log(identity()).append(entries(2, again.log(identity()).last_id))
     with pytest.raises(StoragePoisoned):
         log.get(1)
     again.close()
@@ -200,8 +200,8 @@ def test_a_poisoned_store_can_be_opened_again_while_old_handles_live(tmp_path: P
 
 def test_a_full_disk_is_no_poison(tmp_path: Path) -> None:
     disk = Disk()
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity())
     run = entries(4)
     log.append(run[:2])
     disk.full = True
@@ -209,23 +209,23 @@ def test_a_full_disk_is_no_poison(tmp_path: Path) -> None:
     for batch in refused:
         with pytest.raises(StorageFull):
             log.write(batch)
-        assert log.tail == end_of(run[:2])
+        assert log.last_id == end_of(run[:2])
     disk.full = False
     log.append(run[2:])
     assert log.get_range(0, 9) == run
-    environment.close()
+    store.close()
 
 
 def test_a_refused_truncation_leaves_the_watermark_high(tmp_path: Path) -> None:
     disk = Disk()
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity())
     log.append(entries(4))
-    environment.idle()
+    store.idle()
     disk.full = True
     with pytest.raises(StorageFull):
         log.truncate(1)
-    environment.close()
+    store.close()
     disk.full = False
     del disk.cache[identity().group, 1]
     with pytest.raises(CorruptEntry, match="4 entries were acknowledged"):
@@ -234,15 +234,15 @@ def test_a_refused_truncation_leaves_the_watermark_high(tmp_path: Path) -> None:
 
 def test_what_is_pruned_at_once_is_never_stored(tmp_path: Path) -> None:
     disk = Disk()
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity())
     log.write(WriteBatch(entries=entries(40, size=4_000), prune_to=20))
     kept = [first for name, first in disk.cache if name == identity().group and first > 0]
     assert max(kept) > 20
     assert len([first for first in kept if first <= 20]) == 1  # the row that also holds entry 21
-    log.write(WriteBatch(entries=entries(40, log.tail, size=4_000), prune_to=999))
+    log.write(WriteBatch(entries=entries(40, log.last_id, size=4_000), prune_to=999))
     assert not [first for name, first in disk.cache if name == identity().group and first > 0]
-    environment.close()
+    store.close()
 
 
 class Model:
@@ -279,7 +279,7 @@ class Model:
         return WriteBatch(reset_to=reset, truncate_from=truncate, entries=new, prune_to=prune)
 
     def check(self, log: Any) -> None:
-        assert (log.last_pruned, log.tail) == (self.last_pruned, self.tail)
+        assert (log.last_pruned, log.last_id) == (self.last_pruned, self.tail)
         assert log.get_range(0, 1 << 40) == self.entries
         for entry in self.entries:
             assert log.term_at(entry.index) == entry.term
@@ -299,34 +299,34 @@ def test_random_batches_with_crashes_equal_a_plain_list(
     monkeypatch.setattr(segments, "SEGMENT_SIZE", 600)
     rng = random.Random(seed)
     disk, model = Disk(), Model()
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity())
     for _ in range(80):
         log.write(model.batch(rng))
         crash = rng.random()
         if crash < 0.15:
-            abandon(environment)
+            abandon(store)
             if crash < 0.05:
                 disk.lose_power()
         elif crash < 0.2:
-            environment.close()
+            store.close()
         elif crash < 0.3:
-            environment.idle()
+            store.idle()
             continue
         else:
             continue
-        environment = open_disk(disk, tmp_path)
-        log = environment.log(identity())
+        store = open_disk(disk, tmp_path)
+        log = store.log(identity())
         model.check(log)
-        environment.verify(log)
+        store.verify(log)
     model.check(log)
-    environment.close()
+    store.close()
 
 
 def test_errors_name_the_store(tmp_path: Path) -> None:
-    environment = open_disk(Disk(), tmp_path)
+    store = open_disk(Disk(), tmp_path)
     with pytest.raises(InvalidBatch, match=f"disk://{tmp_path}") as caught:
-        environment.log(identity()).append(entries(2)[1:])
+        store.log(identity()).append(entries(2)[1:])
     error: StorageError = caught.value
     assert error.url == f"disk://{tmp_path}"
-    environment.close()
+    store.close()

@@ -51,10 +51,10 @@ def small(tmp_path: Path) -> Generator[tuple[Path, Resize]]:
 def holds(backend: str, directory: Path, acknowledged: Sequence[int]) -> None:
     """The store, opened anew, has at least what was acknowledged, and only what was written."""
     url = url_of(backend, directory, QUERY.get(backend, ""))
-    with closing(open_storage(url, peer=PEER)) as environment:
-        log = environment.log(identity())
-        assert log.tail.index >= acknowledged[-1]
-        assert log.get_range(0, log.tail.index) == entries(log.tail.index)
+    with closing(open_storage(url, peer=PEER)) as store:
+        log = store.log(identity())
+        assert log.last_id.index >= acknowledged[-1]
+        assert log.get_range(0, log.last_id.index) == entries(log.last_id.index)
 
 
 def numbers(lines: Sequence[str], word: str) -> list[int]:

@@ -51,21 +51,21 @@ class Expected(msgspec.Struct, frozen=True):
     entries: tuple[str, ...]
 
 
-def fill(environment: Store) -> None:
+def fill(handle: Store) -> None:
     """Writes everything that format 1 can hold: two logs, every kind of entry, every part of a batch."""
     replicas = [
         Replica(peer, store, 0) for peer, store in zip((PEER, *OTHERS), STORES, strict=True)
     ]
     founders = Configuration(tuple(Member(replica, Role.VOTER) for replica in replicas))
-    _fill_first(environment, replicas, founders)
-    second = environment.log(_identity("second", {}))
+    _fill_first(handle, replicas, founders)
+    second = handle.log(_identity("second", {}))
     run = _sealed([(EntryKind.COMMAND, 1, b"a" * size) for size in (1, 70_000, 0)])
     second.append(run)
     second.write(WriteBatch(truncate_from=3, entries=_sealed([(EntryKind.NOOP, 4, b"")], run[1])))
 
 
-def _fill_first(environment: Store, replicas: Sequence[Replica], founders: Configuration) -> None:
-    log = environment.log(_identity("first", {"election_timeout": "1.5", "machine": "ab" * 32}))
+def _fill_first(store: Store, replicas: Sequence[Replica], founders: Configuration) -> None:
+    log = store.log(_identity("first", {"election_timeout": "1.5", "machine": "ab" * 32}))
     configuration = configuration_codec.encode(founders)
     parts = [(EntryKind.CONFIG, 1, configuration), (EntryKind.BOOTSTRAPPED, 1, b"")]
     parts += [(EntryKind.COMMAND, 1, f"command {n}".encode() * (n % 7)) for n in range(3, 60)]
@@ -98,7 +98,9 @@ def _fill_first(environment: Store, replicas: Sequence[Replica], founders: Confi
 
 def _identity(name: str, parts: dict[str, str]) -> LogIdentity:
     tag = name.encode()
-    return LogIdentity(group=tag.ljust(32, b"g"), peer=PEER, key=tag.ljust(32, b"k"), parts=parts)
+    return LogIdentity(
+        group=tag.ljust(32, b"g"), peer=PEER, key=tag.ljust(32, b"k"), components=parts
+    )
 
 
 def _sealed(
@@ -114,12 +116,12 @@ def _sealed(
 
 def read_all(log: GroupLog[Any], identity: LogIdentity) -> Expected:
     """All that a log holds."""
-    entries = log.get_range(0, log.tail.index)
+    entries = log.get_range(0, log.last_id.index)
     return Expected(
         identity=identity,
         hard_state=log.hard_state,
         last_pruned=log.last_pruned,
-        tail=log.tail,
+        tail=log.last_id,
         term_starts=tuple(log.term_starts),
         snapshot=log.snapshot,
         entries=tuple(Digest.hash(entry.sealed).hex() for entry in entries),
@@ -134,20 +136,20 @@ def place_of(backend: str, directory: Path) -> Path:
 def _main(directory: Path) -> None:
     directory.mkdir(parents=True)
     for backend in BACKENDS:
-        environment = open_storage(backend, peer=PEER, data_dir=directory)
-        fill(environment)
-        environment.close()
+        store = open_storage(backend, peer=PEER, data_dir=directory)
+        fill(store)
+        store.close()
     found: list[Expected] = []
-    environment = open_storage("memory", peer=PEER)
-    fill(environment)
-    for identity in sorted(environment.logs(), key=lambda each: each.group):
-        expected = read_all(environment.log(identity), identity)
+    store = open_storage("memory", peer=PEER)
+    fill(store)
+    for identity in sorted(store.logs(), key=lambda each: each.group):
+        expected = read_all(store.log(identity), identity)
         if expected.identity.group.startswith(b"second"):
             # Made with the log, so each backend's is another.
             hard_state = msgspec.structs.replace(expected.hard_state, store=b"")
             expected = msgspec.structs.replace(expected, hard_state=hard_state)
         found.append(expected)
-    environment.close()
+    store.close()
     text = msgspec.json.format(msgspec.json.encode(found))
     (directory / "expected.json").write_bytes(text + b"\n")
     for path in directory.rglob("*"):

@@ -18,12 +18,12 @@ from mosaik.storage.store import catalog as records_module
 from mosaik.storage.store import crash_recovery as recover_module
 from mosaik.storage.store.crash_recovery import recover
 from mosaik.storage.store.format.metadata import LogRecord
-from mosaik.storage.store.format.segments import HEAD_SIZE, ReadRows, good_prefix, pack
+from mosaik.storage.store.format.segments import HEAD_SIZE, ReadSegments, pack, valid_prefix
 from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.state import LogState
-from mosaik.storage.store.store import EngineEnvironment
-from mosaik.storage.store.verify import find_damage_in_look
+from mosaik.storage.store.store import EngineStore
+from mosaik.storage.store.verify import scan_inspected_log
 from tests.storage.support import (
     Disk,
     abandon,
@@ -44,21 +44,21 @@ class Store:
         self.path = path
         self.disk = Disk()
         self.run = entries(10)
-        environment = open_disk(self.disk, path)
-        log = environment.log(identity())
+        store = open_disk(self.disk, path)
+        log = store.log(identity())
         for at in range(0, 6, 2):
             log.append(self.run[at : at + 2])
-        environment.idle()
+        store.idle()
         for at in range(6, 10, 2):
             log.append(self.run[at : at + 2])
-        abandon(environment)
+        abandon(store)
 
-    def open(self) -> tuple[EngineEnvironment, EngineLog[Any]]:
-        environment = open_disk(self.disk, self.path)
+    def open(self) -> tuple[EngineStore, EngineLog[Any]]:
+        store = open_disk(self.disk, self.path)
         try:
-            return environment, environment.log(identity())
+            return store, store.log(identity())
         except BaseException:  # a test that expects an error has a closed store
-            environment.close()
+            store.close()
             raise
 
     def flip(self, index: int, offset: int = 45) -> None:
@@ -98,7 +98,7 @@ def test_without_a_watermark_they_would_not_be(
     # Planted bug: the log is believed to be as long as the engine says.
     def trusting(
         record: LogRecord,
-        rows: ReadRows,
+        rows: ReadSegments,
         last_segment: tuple[int, bytes] | None,
         mark: Mark,
         *,
@@ -120,36 +120,36 @@ def test_a_whole_log_that_vanished_is_missed(store: Store) -> None:
 
 def test_a_log_that_only_voted_and_vanished_is_missed(tmp_path: Path) -> None:
     disk = Disk()
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity())
     log.write(WriteBatch(hard_state=hard(log, term=7)))
-    environment.close()
+    store.close()
     del disk.cache[LOG, -1]
-    environment = open_disk(disk, tmp_path)
+    store = open_disk(disk, tmp_path)
     with pytest.raises(CorruptEntry, match="the log is gone") as caught:
-        environment.log(identity())
+        store.log(identity())
     assert caught.value.index == 0, "it is no entry that peers could supply"
-    environment.close()
+    store.close()
 
 
 def what_does_not_lengthen_the_log_is_missed(path: Path, change: Change) -> None:
     """The engine loses the last batch, which was acknowledged long ago, and says nothing."""
     disk = Disk()
-    environment = open_disk(disk, path)
-    log = environment.log(identity())
+    store = open_disk(disk, path)
+    log = store.log(identity())
     log.append(entries(10))
     before = dict(disk.cache)
     log.write(change(log))
-    environment.idle()
-    abandon(environment)
+    store.idle()
+    abandon(store)
     disk.cache = before
     for _ in range(2):
-        environment = open_disk(disk, path)
+        store = open_disk(disk, path)
         with pytest.raises(CorruptEntry, match="number 1, and number 2 was acknowledged; restore"):
-            environment.log(identity())
-        [finding] = find_damage_in_look(environment.look(LOG))
+            store.log(identity())
+        [finding] = scan_inspected_log(store.look(LOG))
         assert "lacks the last vote" in finding.reason
-        environment.close()
+        store.close()
 
 
 Change = Callable[[EngineLog[Any]], WriteBatch[Any]]
@@ -172,7 +172,7 @@ def test_by_the_end_of_the_log_alone_it_would_not_be(
     what: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Planted bug: the watermark remembers where the log ends, and not which record it had.
-    monkeypatch.setattr(LogState, "mark", property(lambda state: Mark(state.tail)))
+    monkeypatch.setattr(LogState, "mark", property(lambda state: Mark(state.last_id)))
     with pytest.raises(pytest.fail.Exception):
         what_does_not_lengthen_the_log_is_missed(tmp_path, CHANGES[what])
 
@@ -203,23 +203,23 @@ def test_another_entry_at_the_watermark_refuses(store: Store) -> None:
 def test_entries_lost_beyond_the_watermark_cannot_be_missed(store: Store) -> None:
     # The bound that the watermark gives: what was acknowledged within its lateness.
     store.lose(9)
-    environment, log = store.open()
+    handle, log = store.open()
     assert log.last().index == 8
     assert log.suspect is None
-    environment.close()
+    handle.close()
 
 
 @pytest.mark.parametrize("offset", [1, 20, 37, 45])
 @pytest.mark.parametrize("index", [9, 10])
 def test_damage_beyond_the_watermark_is_suspect(store: Store, index: int, offset: int) -> None:
     store.flip(index, offset)
-    environment, log = store.open()
+    handle, log = store.open()
     assert log.suspect == IndexRange(index, 10)
     assert log.last().index == index - 1
-    assert log.tail == end_of(store.run[: index - 1])
+    assert log.last_id == end_of(store.run[: index - 1])
     assert log.get(index) is None
     assert log.get_range(0, 99) == store.run[: index - 1]
-    environment.close()
+    handle.close()
     # Neither served nor dropped: the bytes are there as they were.
     assert (LOG, 9) in store.disk.cache
 
@@ -227,48 +227,48 @@ def test_damage_beyond_the_watermark_is_suspect(store: Store, index: int, offset
 def test_the_reach_of_unreadable_damage_is_not_underrated(store: Store) -> None:
     # With the length itself damaged nobody can tell how many entries followed.
     store.flip(9, 6)
-    environment, log = store.open()
+    handle, log = store.open()
     assert log.suspect is not None
     assert log.suspect.start == 9
     assert log.suspect.end >= 10
-    environment.close()
+    handle.close()
 
 
 def test_several_damaged_rows_are_one_suspect_range(store: Store) -> None:
     store.flip(7)
     store.flip(9)
-    environment, log = store.open()
+    handle, log = store.open()
     assert log.suspect == IndexRange(7, 10)
     assert log.last().index == 6
-    environment.close()
+    handle.close()
 
 
 def test_a_term_whose_entries_are_gone_is_suspect(store: Store) -> None:
-    environment, log = store.open()
-    log.append(entries(2, log.tail, term=2))
-    abandon(environment)
+    handle, log = store.open()
+    log.append(entries(2, log.last_id, term=2))
+    abandon(handle)
     store.lose(11)
-    environment, log = store.open()
+    handle, log = store.open()
     assert log.suspect == IndexRange(11, 11)
     assert log.last().term == 1
-    environment.close()
+    handle.close()
 
 
 def terms_of_a_damaged_tail(store: Store) -> list[int]:
     """What three openings say of a tail that began a term, with a vote in a later term between them."""
-    environment, log = store.open()
-    log.append(entries(2, log.tail, term=5))
-    abandon(environment)
+    handle, log = store.open()
+    log.append(entries(2, log.last_id, term=5))
+    abandon(handle)
     store.flip(11)
     said: list[int] = []
     for _ in range(3):
-        environment, log = store.open()
+        handle, log = store.open()
         assert log.suspect is not None
         said.append(log.suspect_term)
         hard = log.hard_state
         log.write(WriteBatch(hard_state=msgspec.structs.replace(hard, term=hard.term + 4)))
         assert log.suspect_term == said[-1]
-        environment.close()
+        handle.close()
     return said
 
 
@@ -292,81 +292,81 @@ def test_without_a_record_of_it_a_vote_would_make_it_be_forgotten(
 )
 def test_truncation_ends_the_suspicion(store: Store, batch: WriteBatch[Any]) -> None:
     store.flip(9)
-    environment, log = store.open()
+    handle, log = store.open()
     log.write(batch)
     assert log.suspect is None
-    environment.close()
-    environment, log = store.open()
+    handle.close()
+    handle, log = store.open()
     assert log.suspect is None
     assert (
         log.get_range(0, 99) == store.run[: batch.truncate_from - 1 if batch.truncate_from else 0]
     )
-    environment.close()
+    handle.close()
 
 
 def test_truncation_above_the_suspect_range_does_not(store: Store) -> None:
     store.flip(9)
-    environment, log = store.open()
+    handle, log = store.open()
     log.truncate(10)
     assert log.suspect == IndexRange(9, 10)
-    environment.close()
+    handle.close()
 
 
 def test_a_tail_supplied_in_part_stays_suspect_over_a_restart(store: Store) -> None:
     store.flip(9)
-    environment, log = store.open()
+    handle, log = store.open()
     with pytest.raises(InvalidBatch):
         log.append(store.run[9:])
     log.append(store.run[8:9])
     assert log.suspect == IndexRange(10, 10)
-    environment.close()
-    environment, log = store.open()
+    handle.close()
+    handle, log = store.open()
     assert log.get(9) == store.run[8]
     assert log.suspect == IndexRange(10, 10)
     log.append(store.run[9:])
     assert log.suspect is None
-    environment.close()
-    environment, log = store.open()
+    handle.close()
+    handle, log = store.open()
     assert log.suspect is None
     assert log.get_range(0, 99) == store.run
-    environment.verify(log)
-    environment.close()
+    handle.verify(log)
+    handle.close()
 
 
 def test_the_damaged_end_of_a_row_is_removed_when_it_is_supplied(store: Store) -> None:
     store.flip(10)
-    environment, log = store.open()
+    handle, log = store.open()
     log.append(store.run[9:])
     assert log.suspect is None
     assert log.get_range(0, 99) == store.run
-    environment.close()
+    handle.close()
 
 
 def test_pruning_with_a_suspect_tail_keeps_the_suspicion(store: Store) -> None:
     store.flip(9)
-    environment, log = store.open()
+    handle, log = store.open()
     log.prune_prefix(99)
     assert log.available() == IndexRange(8, 8)
-    environment.close()
-    environment, log = store.open()
+    handle.close()
+    handle, log = store.open()
     assert log.suspect == IndexRange(9, 10)
-    environment.close()
+    handle.close()
 
 
 def test_a_log_that_was_pruned_to_its_end_has_no_time(store: Store) -> None:
     """Before it is opened anew as little as afterwards, when nothing is left that would tell."""
-    environment, log = store.open()
+    handle, log = store.open()
     log.prune_prefix(99)
-    late = entries(1, log.tail, time_ms=0)
+    late = entries(1, log.last_id, time_ms=0)
     log.append(late)
     assert log.get_range(0, 99) == late
-    environment.close()
+    handle.close()
 
 
 @pytest.mark.parametrize("index", [1, 2, 3])
 def test_damage_further_down_is_found_exactly_where_it_is_read(store: Store, index: int) -> None:
     store.flip(index)
-    environment, log = store.open()
+    handle, log = store.open()
     for good in range(1, 11):
         if good != index:
             assert log.get(good) == store.run[good - 1]
@@ -374,39 +374,39 @@ def test_damage_further_down_is_found_exactly_where_it_is_read(store: Store, ind
         log.get(index)
     assert caught.value.index == index
     with pytest.raises(CorruptEntry) as caught:
-        environment.verify(log)
+        handle.verify(log)
     assert caught.value.index == index
-    environment.close()
+    handle.close()
 
 
 def test_damaged_lengths_do_not_mislead(store: Store) -> None:
     store.flip(1, 7)
-    environment, log = store.open()
+    handle, log = store.open()
     with pytest.raises(CorruptEntry) as caught:
         log.get(2)
     assert caught.value.index == 1
-    environment.close()
+    handle.close()
 
 
 def test_a_row_missing_in_the_middle_is_found(store: Store) -> None:
     store.lose(3)
-    environment, log = store.open()
+    handle, log = store.open()
     for read in (lambda: log.get(3), lambda: log.get(4), lambda: log.get_range(1, 9)):
         with pytest.raises(CorruptEntry, match="missing"):
             read()
     assert log.get_range(5, 10) == store.run[4:]
-    environment.close()
+    handle.close()
 
 
 def test_a_row_in_another_rows_place_is_found(store: Store) -> None:
     other = entries(2, end_of(store.run[:2]), size=18)
     [row] = pack(other, [entry.sealed for entry in other])
     store.disk.cache[LOG, 3] = row.blob
-    environment, log = store.open()
+    handle, log = store.open()
     with pytest.raises(CorruptEntry, match="does not continue") as caught:
         log.get_range(1, 10)
     assert caught.value.index == 5
-    environment.close()
+    handle.close()
 
 
 def test_a_damaged_record_is_found(store: Store) -> None:
@@ -420,23 +420,23 @@ def test_a_damaged_record_is_found(store: Store) -> None:
 def test_opening_reads_the_end_and_nothing_else(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    environment = open_disk(disk := Disk(), tmp_path)
-    log = environment.log(identity())
+    store = open_disk(disk := Disk(), tmp_path)
+    log = store.log(identity())
     run: list[Entry[Any]] = entries(4_000, size=400)
     log.append(run)
-    environment.close()
+    store.close()
     read: list[int] = []
 
     def counted(first: int, blob: bytes, pruned: int) -> tuple[Entry[Any] | None, int]:
         read.append(first)
-        return good_prefix(first, blob, pruned)
+        return valid_prefix(first, blob, pruned)
 
-    monkeypatch.setattr(recover_module, "good_prefix", counted)
+    monkeypatch.setattr(recover_module, "valid_prefix", counted)
     monkeypatch.setattr(recover_module, "find", None)
-    environment = open_disk(disk, tmp_path)
-    environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    store.log(identity())
     assert len(read) == 1
-    environment.close()
+    store.close()
 
 
 def test_what_the_next_opening_could_not_read_is_not_written(tmp_path: Path) -> None:
@@ -446,46 +446,46 @@ def test_what_the_next_opening_could_not_read_is_not_written(tmp_path: Path) -> 
             log.write(WriteBatch(reset_to=anchor))
     with pytest.raises(InvalidBatch, match="terms and indices end at"):
         log.append(entries(1, term=MAX_COUNT + 1))
-    assert log.tail == LogId()
-    log.environment.close()
+    assert log.last_id == LogId()
+    log.store.close()
 
 
 def test_a_damaged_end_that_can_be_read_again_does_not_refuse(store: Store) -> None:
     """A bad cable, or a cache. Its term began there, and a vote since then made the record forget that."""
-    environment, log = store.open()
-    run = entries(3, log.tail, term=5)
+    handle, log = store.open()
+    run = entries(3, log.last_id, term=5)
     log.append(run)
-    abandon(environment)
+    abandon(handle)
     good = store.disk.cache[LOG, 11]
     store.flip(11)
-    environment, log = store.open()
+    handle, log = store.open()
     assert log.suspect == IndexRange(11, 13)
     log.write(WriteBatch(hard_state=hard(log, term=6)))
-    environment.close()
+    handle.close()
     store.disk.cache[LOG, 11] = good
     for _ in range(2):
-        environment, log = store.open()
-        assert (log.tail, log.suspect) == (end_of(store.run), IndexRange(11, 13))
-        environment.close()
-    environment, log = store.open()
+        handle, log = store.open()
+        assert (log.last_id, log.suspect) == (end_of(store.run), IndexRange(11, 13))
+        handle.close()
+    handle, log = store.open()
     log.append(run)
     assert log.suspect is None
-    environment.close()
-    environment, log = store.open()
+    handle.close()
+    handle, log = store.open()
     assert log.get_range(0, 99) == store.run + run
-    environment.close()
+    handle.close()
 
 
 def test_a_damaged_end_is_no_reason_not_to_open_on_a_full_disk(store: Store) -> None:
     store.flip(9)
     store.disk.full = True
-    environment, log = store.open()
+    handle, log = store.open()
     assert log.suspect == IndexRange(9, 10)
-    environment.close()
+    handle.close()
     store.disk.full = False
-    environment, log = store.open()
+    handle, log = store.open()
     log.append(store.run[8:9])
-    environment.close()
-    environment, log = store.open()
+    handle.close()
+    handle, log = store.open()
     assert log.suspect == IndexRange(10, 10)
-    environment.close()
+    handle.close()

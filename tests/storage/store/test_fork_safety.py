@@ -17,7 +17,7 @@ import pytest
 from mosaik.errors import StorageClosed, StorageUnavailable
 from mosaik.storage import Change, Writer, open_storage
 from mosaik.storage.registry import storage_format
-from mosaik.storage.store.open import engine_environment
+from mosaik.storage.store.open import open_engine_store
 from mosaik.storage.writer import Worker
 from tests.storage.stores import ROOT, require, url_of
 from tests.storage.support import PEER, Disk, DiskEngine, entries, identity
@@ -40,7 +40,7 @@ if child == 0:
 else:
     signal.alarm(20)
     assert os.waitpid(child, 0)[1] == 0
-    log.append(entries(20, log.tail))
+    log.append(entries(20, log.last_id))
     os.kill(os.getpid(), signal.SIGKILL)
 """
 
@@ -53,11 +53,11 @@ def test_a_child_that_ends_takes_nothing_with_it(
     url = url_of(durable_backend, tmp_path)
     program = subprocess.run([sys.executable, "-c", PROGRAM, url, how], cwd=ROOT, check=False)
     assert program.returncode == -signal.SIGKILL
-    environment = open_storage(url, peer=PEER)
-    log = environment.log(identity())
-    assert (log.tail.index, log.suspect) == (25, None)
-    environment.verify(log)
-    environment.close()
+    store = open_storage(url, peer=PEER)
+    log = store.log(identity())
+    assert (log.last_id.index, log.suspect) == (25, None)
+    store.verify(log)
+    store.close()
 
 
 def forked(work: Callable[[], object]) -> Callable[[], str]:
@@ -88,8 +88,8 @@ def test_a_store_that_was_open_at_the_fork_is_refused_for_what_it_is(
     durable_backend: str, tmp_path: Path
 ) -> None:
     """The engine's own tables say in the child that it is open, long after the parent has closed it."""
-    environment = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
-    environment.log(identity()).append(entries(1))
+    store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
+    store.log(identity()).append(entries(1))
     closed, close = os.pipe()
 
     def work() -> object:
@@ -99,7 +99,7 @@ def test_a_store_that_was_open_at_the_fork_is_refused_for_what_it_is(
         return open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
 
     told = forked(work)
-    environment.close()
+    store.close()
     os.write(close, b".")
     assert "method 'spawn'" in told()
     os.close(closed)
@@ -112,7 +112,7 @@ def test_a_store_that_was_closed_before_the_fork_can_be_opened(tmp_path: Path) -
         require(name)
         open_storage(name, peer=PEER, data_dir=tmp_path).close()
         told = forked(partial(open_storage, name, peer=PEER, data_dir=tmp_path))
-        assert told().startswith("SharedEnvironment")
+        assert told().startswith("SharedStore")
 
 
 def test_a_child_has_writers_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -127,7 +127,7 @@ def test_a_child_has_writers_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None
 
     async def use(writer: Writer) -> object:
         try:
-            return await writer.call(writer.environment.logs)
+            return await writer.call(writer.store.logs)
         finally:
             await writer.close()
 
@@ -164,8 +164,8 @@ def test_a_child_does_not_wait_for_its_parents_writer() -> None:
             super().commit(changes)
 
     go_on.set()
-    environment = engine_environment(lambda: Busy(Disk()), key="busy", url="busy", peer=PEER)
-    log = environment.log(identity())
+    store = open_engine_store(lambda: Busy(Disk()), key="busy", url="busy", peer=PEER)
+    log = store.log(identity())
     inside.clear()
     go_on.clear()
     writing = threading.Thread(target=log.append, args=(entries(1),))
@@ -174,9 +174,9 @@ def test_a_child_does_not_wait_for_its_parents_writer() -> None:
     child = os.fork()
     if child == 0:
         signal.alarm(5)  # which ends it with a signal, should it wait
-        environment.close()
+        store.close()
         os._exit(0)
     assert os.waitpid(child, 0)[1] == 0
     go_on.set()
     writing.join()
-    environment.close()
+    store.close()

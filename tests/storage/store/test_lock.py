@@ -23,8 +23,8 @@ def test_the_second_opener_is_told_who_holds_it(tmp_path: Path) -> None:
 
 
 def test_a_forked_child_neither_holds_it_nor_uses_the_store(tmp_path: Path) -> None:
-    environment = open_disk(Disk(), tmp_path)
-    log = environment.log(identity())
+    store = open_disk(Disk(), tmp_path)
+    log = store.log(identity())
     to_child, from_parent = os.pipe()
     to_parent, from_child = os.pipe()
     pid = os.fork()
@@ -33,7 +33,7 @@ def test_a_forked_child_neither_holds_it_nor_uses_the_store(tmp_path: Path) -> N
             log.append(entries(1))
         except BaseException as error:  # a child that went on would run pytest a second time
             os.write(from_child, type(error).__name__.encode())
-        environment.close()
+        store.close()
         os.read(to_child, 1)
         os._exit(0)
     try:
@@ -41,7 +41,7 @@ def test_a_forked_child_neither_holds_it_nor_uses_the_store(tmp_path: Path) -> N
         log.append(entries(1))
         with pytest.raises(StorageLocked):
             open_disk(Disk(), tmp_path)
-        environment.close()
+        store.close()
         lock = StoreLock(tmp_path / "mosaik.lock")  # although the child still lives
         lock.release()
     finally:
@@ -53,7 +53,7 @@ def test_a_forked_child_neither_holds_it_nor_uses_the_store(tmp_path: Path) -> N
 
 def test_a_forked_child_meets_its_parents_lock(durable_backend: str, tmp_path: Path) -> None:
     """What the parent shares with itself is not the child's to share."""
-    environment = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
+    store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
     reader, writer = os.pipe()
     child = os.fork()
     if child == 0:  # pragma: no cover  # it ends below, without pytest
@@ -71,8 +71,8 @@ def test_a_forked_child_meets_its_parents_lock(durable_backend: str, tmp_path: P
         told = pipe.read().decode()
     os.waitpid(child, 0)
     assert f"process {os.getpid()} has this store open" in told
-    environment.log(identity()).append(entries(1))
-    environment.close()
+    store.log(identity()).append(entries(1))
+    store.close()
 
 
 def test_a_place_that_cannot_be_locked_is_named(tmp_path: Path) -> None:

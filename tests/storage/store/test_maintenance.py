@@ -18,9 +18,9 @@ from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import open_existing, open_storage
 from mosaik.storage.store.format.segments import HEAD_SIZE
 from mosaik.storage.store.format.watermark import Header, Watermark
-from mosaik.storage.store.pool import SharedEnvironment
-from mosaik.storage.store.store import EngineEnvironment
-from mosaik.storage.store.verify import Finding, find_damage, find_damage_in_look
+from mosaik.storage.store.pool import SharedStore
+from mosaik.storage.store.store import EngineStore
+from mosaik.storage.store.verify import Finding, find_corruption, scan_inspected_log
 from tests.storage.stores import place_of, url_of
 from tests.storage.support import (
     OTHER,
@@ -37,27 +37,27 @@ RUN = entries(100)
 
 
 def fill(backend: str, directory: Path, *, peer: bytes = PEER) -> None:
-    environment = open_storage(backend, peer=peer, data_dir=directory)
-    environment.log(identity(peer=peer)).append(RUN)
-    environment.close()
+    store = open_storage(backend, peer=peer, data_dir=directory)
+    store.log(identity(peer=peer)).append(RUN)
+    store.close()
 
 
 def test_it_is_opened_as_its_owner(durable_backend: str, tmp_path: Path) -> None:
     fill(durable_backend, tmp_path, peer=OTHER)
-    environment = open_existing(url_of(durable_backend, tmp_path))
-    assert environment.logs() == [identity(peer=OTHER)]
-    assert environment.log(identity(peer=OTHER)).get_range(0, 999) == RUN
-    environment.close()
-    environment = open_existing(durable_backend, data_dir=tmp_path)
-    assert environment.logs() == [identity(peer=OTHER)]
-    environment.close()
+    store = open_existing(url_of(durable_backend, tmp_path))
+    assert store.logs() == [identity(peer=OTHER)]
+    assert store.log(identity(peer=OTHER)).get_range(0, 999) == RUN
+    store.close()
+    store = open_existing(durable_backend, data_dir=tmp_path)
+    assert store.logs() == [identity(peer=OTHER)]
+    store.close()
 
 
 def test_what_stands_in_front_does_not_matter(durable_backend: str, tmp_path: Path) -> None:
     fill(durable_backend, tmp_path, peer=OTHER)
-    environment = open_existing(f"slow+{url_of(durable_backend, tmp_path, 'delay=0s')}")
-    assert environment.logs() == [identity(peer=OTHER)]
-    environment.close()
+    store = open_existing(f"slow+{url_of(durable_backend, tmp_path, 'delay=0s')}")
+    assert store.logs() == [identity(peer=OTHER)]
+    store.close()
 
 
 def test_nothing_is_made_where_nothing_is(durable_backend: str, tmp_path: Path) -> None:
@@ -82,10 +82,10 @@ def test_memory_has_nothing_that_could_be_there() -> None:
 
 
 def test_one_that_is_in_use_is_locked(durable_backend: str, tmp_path: Path) -> None:
-    environment = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
+    store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
     with pytest.raises(StorageLocked, match="process"):
         open_existing(url_of(durable_backend, tmp_path))
-    environment.close()
+    store.close()
 
 
 def test_one_that_an_opening_would_empty_is_left_alone(
@@ -102,9 +102,9 @@ def test_one_that_an_opening_would_empty_is_left_alone(
         open_existing(url_of(durable_backend, tmp_path))
     watermark.write_header(header)
     watermark.close()
-    environment = open_existing(url_of(durable_backend, tmp_path))
-    assert environment.log(identity()).get_range(0, 999) == RUN
-    environment.close()
+    store = open_existing(url_of(durable_backend, tmp_path))
+    assert store.log(identity()).get_range(0, 999) == RUN
+    store.close()
 
 
 # -- looking ----------------------------------------------------------------------------------------
@@ -128,28 +128,28 @@ def damage(disk: Disk, index: int, *, header: bool = False) -> None:
 
 
 def written(disk: Disk, directory: Path) -> None:
-    environment = open_disk(disk, directory)
-    log = environment.log(identity())
+    store = open_disk(disk, directory)
+    log = store.log(identity())
     for at in range(0, 100, 10):
         log.append(RUN[at : at + 10])
-    environment.close()
+    store.close()
 
 
 def findings(disk: Disk, directory: Path) -> list[Finding]:
-    environment = open_disk(disk, directory)
+    store = open_disk(disk, directory)
     try:
-        return list(find_damage_in_look(environment.look(identity().group)))
+        return list(scan_inspected_log(store.look(identity().group)))
     finally:
-        environment.close()
+        store.close()
 
 
 def test_a_good_log_has_no_findings(tmp_path: Path) -> None:
     disk = Disk()
     written(disk, tmp_path)
     assert findings(disk, tmp_path) == []
-    environment = open_disk(disk, tmp_path)
+    store = open_disk(disk, tmp_path)
     reached: list[int] = []
-    assert list(find_damage(environment.log(identity()), reached.append)) == []
+    assert list(find_corruption(store.log(identity()), reached.append)) == []
     assert reached[-1] == 100
 
 
@@ -179,21 +179,21 @@ def test_missing_entries_are_named_to_the_last_that_was_acknowledged(tmp_path: P
     disk.cache = {
         key: blob for key, blob in disk.cache.items() if key not in {(group, 91), (group, 41)}
     }
-    environment = open_disk(disk, tmp_path)
+    store = open_disk(disk, tmp_path)
     with pytest.raises(CorruptEntry, match="100 entries were acknowledged"):
-        environment.log(identity())
-    environment.close()
+        store.log(identity())
+    store.close()
     assert [(each.first, each.last) for each in findings(disk, tmp_path)] == [(41, 50), (91, 100)]
 
 
 def test_a_suspect_tail_is_named_as_such(tmp_path: Path) -> None:
     disk = Disk()
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity())
     log.append(RUN[:90])
-    environment.idle()  # the watermark stands at 90
+    store.idle()  # the watermark stands at 90
     log.append(RUN[90:])
-    environment._poisoned_by(KeyboardInterrupt("killed"))
+    store._poisoned_by(KeyboardInterrupt("killed"))
     damage(disk, 97)
     (found,) = findings(disk, tmp_path)
     assert (found.first, found.last, found.suspect) == (97, 100, True)
@@ -202,89 +202,89 @@ def test_a_suspect_tail_is_named_as_such(tmp_path: Path) -> None:
 def test_a_view_is_not_written_to(tmp_path: Path) -> None:
     disk = Disk()
     written(disk, tmp_path)
-    environment = open_disk(disk, tmp_path)
-    look = environment.look(identity().group)
+    store = open_disk(disk, tmp_path)
+    look = store.look(identity().group)
     with pytest.raises(InvalidBatch, match="a view of a log"):
         look.log.append(entries(1, after=end_of(RUN)))
-    log = environment.log(identity())
-    assert log.tail == end_of(RUN)
+    log = store.log(identity())
+    assert log.last_id == end_of(RUN)
     with pytest.raises(StorageLocked):
-        environment.look(identity().group)
+        store.look(identity().group)
 
 
 def test_a_log_is_given_up_without_being_opened(durable_backend: str, tmp_path: Path) -> None:
-    environment = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
-    log = environment.log(identity())
+    store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
+    log = store.log(identity())
     log.append(RUN)
-    environment.log(identity("other")).append(RUN)
+    store.log(identity("other")).append(RUN)
     before = log.hard_state.store
-    environment.close()
-    environment = open_existing(durable_backend, data_dir=tmp_path)
-    assert isinstance(environment, SharedEnvironment)
-    assert isinstance(environment.shared, EngineEnvironment)
-    fresh = environment.shared.empty(identity().group)
+    store.close()
+    store = open_existing(durable_backend, data_dir=tmp_path)
+    assert isinstance(store, SharedStore)
+    assert isinstance(store.shared, EngineStore)
+    fresh = store.shared.empty(identity().group)
     assert fresh is not None
     assert fresh.store != before
-    log = environment.log(identity())
+    log = store.log(identity())
     assert log.hard_state == fresh
-    assert log.tail.index == 0
+    assert log.last_id.index == 0
     assert log.get_range(0, 999) == []
-    assert environment.log(identity("other")).get_range(0, 999) == RUN
-    environment.close()
-    environment = open_existing(durable_backend, data_dir=tmp_path)
-    assert environment.log(identity()).hard_state == fresh
-    environment.close()
+    assert store.log(identity("other")).get_range(0, 999) == RUN
+    store.close()
+    store = open_existing(durable_backend, data_dir=tmp_path)
+    assert store.log(identity()).hard_state == fresh
+    store.close()
 
 
 def test_a_log_whose_record_is_damaged_can_be_given_up(tmp_path: Path) -> None:
     disk, group = Disk(), identity("a").group
-    environment = open_disk(disk, tmp_path)
+    store = open_disk(disk, tmp_path)
     for name in "ab":
-        environment.log(identity(name)).append(entries(5))
-    environment.close()
+        store.log(identity(name)).append(entries(5))
+    store.close()
     (key,) = (key for key in disk.cache if key[0] == group and key[1] < 0)
     disk.cache[key] = disk.cache[key][:-1] + bytes([disk.cache[key][-1] ^ 1])
-    environment = open_disk(disk, tmp_path)
-    assert environment.empty(group) is None
-    assert environment.log(identity("a")).tail == LogId()
-    assert environment.log(identity("b")).tail.index == 5
-    environment.close()
+    store = open_disk(disk, tmp_path)
+    assert store.empty(group) is None
+    assert store.log(identity("a")).last_id == LogId()
+    assert store.log(identity("b")).last_id.index == 5
+    store.close()
 
 
 @pytest.mark.parametrize("lost", ["vote", "entries"])
 def test_a_damaged_log_is_refused_until_it_is_given_up(tmp_path: Path, lost: str) -> None:
     """Giving it up may fail for want of room, or be cut short before and after its only transaction."""
     disk, group = Disk(), identity().group
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity())
     log.append(RUN[:6])
     before = dict(disk.cache)
     log.write(
         WriteBatch(hard_state=hard(log, term=7)) if lost == "vote" else WriteBatch(entries=RUN[6:9])
     )
-    environment.close()
+    store.close()
     disk.cache = before
 
-    def refused() -> EngineEnvironment:
-        environment = open_disk(disk, tmp_path)
+    def refused() -> EngineStore:
+        store = open_disk(disk, tmp_path)
         with pytest.raises(CorruptEntry):
-            environment.log(identity())
-        return environment
+            store.log(identity())
+        return store
 
-    environment, disk.full = refused(), True
+    store, disk.full = refused(), True
     with pytest.raises(StorageFull):
-        environment.empty(group)
-    environment.close()
-    environment, disk.full = refused(), False
+        store.empty(group)
+    store.close()
+    store, disk.full = refused(), False
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Watermark, "forget", _killed)
         with pytest.raises(KeyboardInterrupt):
-            environment.empty(group)
-    environment.close()
-    environment = refused()
-    assert environment.empty(group) is not None
-    assert environment.log(identity()).tail == LogId()
-    environment.close()
+            store.empty(group)
+    store.close()
+    store = refused()
+    assert store.empty(group) is not None
+    assert store.log(identity()).last_id == LogId()
+    store.close()
 
 
 def _killed(*_: object) -> None:

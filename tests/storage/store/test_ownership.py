@@ -48,56 +48,56 @@ def test_a_store_belongs_to_one_node(disk: Disk, tmp_path: Path) -> None:
     ) as caught:
         open_disk(disk, tmp_path, peer=OTHER)
     assert caught.value.part == "peer"
-    environment = open_disk(disk, tmp_path)
+    store = open_disk(disk, tmp_path)
     with pytest.raises(StorageMismatch):
-        environment.log(identity(peer=OTHER))
-    environment.close()
+        store.log(identity(peer=OTHER))
+    store.close()
 
 
 def test_a_changed_parameter_is_named_with_its_values_and_the_cure(
     disk: Disk, tmp_path: Path
 ) -> None:
-    environment = open_disk(disk, tmp_path)
-    environment.log(identity("a", machine="counter", heartbeat_interval="0.5")).append(entries(1))
-    environment.close()
-    environment = open_disk(disk, tmp_path)
+    store = open_disk(disk, tmp_path)
+    store.log(identity("a", machine="counter", heartbeat_interval="0.5")).append(entries(1))
+    store.close()
+    store = open_disk(disk, tmp_path)
     changed = identity("a", machine="counter", heartbeat_interval="0.25")
     changed = type(changed)(
-        group=b"n" * 32, peer=changed.peer, key=changed.key, parts=changed.parts
+        group=b"n" * 32, peer=changed.peer, key=changed.key, components=changed.components
     )
     with pytest.raises(StorageMismatch, match=r"'0\.5' and now is '0\.25'.*log rebind") as caught:
-        environment.log(changed)
+        store.log(changed)
     assert caught.value.part == "heartbeat_interval"
-    assert [log.group for log in environment.logs()] == [identity("a").group]
-    environment.log(identity("another key", machine="counter"))
-    environment.close()
+    assert [log.group for log in store.logs()] == [identity("a").group]
+    store.log(identity("another key", machine="counter"))
+    store.close()
 
 
 def test_the_same_group_under_another_key_is_refused(disk: Disk, tmp_path: Path) -> None:
-    environment = open_disk(disk, tmp_path)
+    store = open_disk(disk, tmp_path)
     mine = identity("a")
-    environment.log(mine)
+    store.log(mine)
     with pytest.raises(StorageMismatch, match="another key"):
-        environment.log(type(mine)(group=mine.group, peer=mine.peer, key=b"x" * 32))
-    environment.close()
+        store.log(type(mine)(group=mine.group, peer=mine.peer, key=b"x" * 32))
+    store.close()
 
 
 @pytest.mark.parametrize("field", ["group", "peer", "key"])
 def test_ids_have_their_length(disk: Disk, tmp_path: Path, field: str) -> None:
-    environment = open_disk(disk, tmp_path)
+    store = open_disk(disk, tmp_path)
     short = msgspec.structs.replace(identity(), **{field: b"short"})
     with pytest.raises(ValueError, match=field):
-        environment.log(short)
-    environment.close()
+        store.log(short)
+    store.close()
 
 
 def test_a_store_id_stays(disk: Disk, tmp_path: Path) -> None:
-    environment = open_disk(disk, tmp_path)
-    first = environment.log(identity()).hard_state.store
-    environment.close()
-    environment = open_disk(disk, tmp_path)
-    assert environment.log(identity()).hard_state.store == first
-    environment.close()
+    store = open_disk(disk, tmp_path)
+    first = store.log(identity()).hard_state.store
+    store.close()
+    store = open_disk(disk, tmp_path)
+    assert store.log(identity()).hard_state.store == first
+    store.close()
 
 
 def test_a_lost_watermark_is_refused(disk: Disk, tmp_path: Path) -> None:
@@ -124,9 +124,9 @@ def test_a_store_that_died_while_it_was_made_is_made_again(disk: Disk, tmp_path:
 
 
 def test_logs_without_a_store_record_are_refused(disk: Disk, tmp_path: Path) -> None:
-    environment = open_disk(disk, tmp_path)
-    environment.log(identity())
-    environment.close()
+    store = open_disk(disk, tmp_path)
+    store.log(identity())
+    store.close()
     del disk.cache[STORE_KEY, -1]
     with pytest.raises(CorruptEntry, match="its own record is gone"):
         open_disk(disk, tmp_path)
@@ -183,48 +183,48 @@ def boots(monkeypatch: pytest.MonkeyPatch) -> _Boots:
 
 
 def test_unsynced_entries_survive_the_process(disk: Disk, tmp_path: Path, boots: _Boots) -> None:
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = environment.log(identity())
+    handle = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    log = handle.log(identity())
     log.append(entries(3))
     store = log.hard_state.store
-    abandon(environment)
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = environment.log(identity())
+    abandon(handle)
+    handle = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    log = handle.log(identity())
     assert (log.last().index, log.hard_state.store) == (3, store)
-    environment.close()
+    handle.close()
 
 
 @pytest.mark.parametrize("then", SyncMode)
 def test_after_a_restart_of_the_machine_an_unsynced_store_is_a_new_one(
     disk: Disk, tmp_path: Path, boots: _Boots, caplog: pytest.LogCaptureFixture, then: SyncMode
 ) -> None:
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = environment.log(identity(machine="counter"))
+    handle = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    log = handle.log(identity(machine="counter"))
     log.append(entries(3))
-    environment.idle()
+    handle.idle()
     store = log.hard_state.store
-    abandon(environment)
+    abandon(handle)
     boots.number += 1
     with caplog.at_level(logging.WARNING):
-        environment = open_disk(disk, tmp_path, sync=then)
+        handle = open_disk(disk, tmp_path, sync=then)
     assert "new store id" in caplog.text
-    assert environment.logs() == [identity(machine="counter")]
-    log = environment.log(identity(machine="counter"))
+    assert handle.logs() == [identity(machine="counter")]
+    log = handle.log(identity(machine="counter"))
     assert log.last() == Cursor(0, 0)
     assert log.hard_state.store != store
     store = log.hard_state.store
-    environment.close()
-    environment = open_disk(disk, tmp_path, sync=then)
-    assert environment.log(identity(machine="counter")).hard_state.store == store
-    environment.close()
+    handle.close()
+    handle = open_disk(disk, tmp_path, sync=then)
+    assert handle.log(identity(machine="counter")).hard_state.store == store
+    handle.close()
 
 
 def test_another_node_does_not_take_over_a_store_that_a_restart_made_worthless(
     disk: Disk, tmp_path: Path, boots: _Boots
 ) -> None:
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    environment.log(identity()).append(entries(3))
-    abandon(environment)
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    store.log(identity()).append(entries(3))
+    abandon(store)
     boots.number += 1
     with pytest.raises(StorageMismatch, match="belongs to node"):
         open_disk(disk, tmp_path, sync=SyncMode.OS, peer=OTHER)
@@ -237,9 +237,9 @@ def test_what_a_power_failure_left_of_an_unsynced_store_is_not_shown_to_its_engi
 ) -> None:
     """It would refuse it, or end the process. What else lies in the directory stays."""
     url = url_of(durable_backend, tmp_path, "sync=os")
-    environment = open_storage(url, peer=PEER)
-    environment.log(identity()).append(entries(3))
-    environment.close()
+    store = open_storage(url, peer=PEER)
+    store.log(identity()).append(entries(3))
+    store.close()
     with child("append", durable_backend, str(tmp_path), "9", "99", "sync=os") as writer:
         writer.until("idle")
         writer.kill()
@@ -257,11 +257,11 @@ def test_what_a_power_failure_left_of_an_unsynced_store_is_not_shown_to_its_engi
     with pytest.raises(StorageMismatch, match="belongs to node"):
         open_storage(url, peer=OTHER)
     for count in (3, 6):
-        environment = open_storage(url, peer=PEER)
-        log = environment.log(identity())
-        assert log.tail.index == count - 3
-        log.append(entries(3, log.tail))
-        environment.close()
+        store = open_storage(url, peer=PEER)
+        log = store.log(identity())
+        assert log.last_id.index == count - 3
+        log.append(entries(3, log.last_id))
+        store.close()
     assert [other.read_text() for other in others] == ["somebody else's"] * 3
 
 
@@ -269,58 +269,58 @@ def test_a_synced_store_that_is_opened_unsynced_is_watched_from_then_on(
     disk: Disk, tmp_path: Path, boots: _Boots
 ) -> None:
     open_disk(disk, tmp_path).close()
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    environment.log(identity()).append(entries(3))
-    abandon(environment)
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    store.log(identity()).append(entries(3))
+    abandon(store)
     boots.number += 1
-    environment = open_disk(disk, tmp_path)
-    assert environment.log(identity()).last() == Cursor(0, 0)
-    environment.close()
+    store = open_disk(disk, tmp_path)
+    assert store.log(identity()).last() == Cursor(0, 0)
+    store.close()
 
 
 def test_after_a_clean_close_it_is_the_old_one(disk: Disk, tmp_path: Path, boots: _Boots) -> None:
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = environment.log(identity())
+    handle = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    log = handle.log(identity())
     log.append(entries(3))
     store = log.hard_state.store
-    environment.close()
+    handle.close()
     disk.lose_power()
     boots.number += 1
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = environment.log(identity())
+    handle = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    log = handle.log(identity())
     assert (log.last().index, log.hard_state.store) == (3, store)
-    environment.close()
+    handle.close()
 
 
 def test_a_close_that_could_not_sync_is_not_clean(
     disk: Disk, tmp_path: Path, boots: _Boots
 ) -> None:
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    environment.log(identity()).append(entries(3))
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    store.log(identity()).append(entries(3))
     disk.fail_syncs = 1
     with pytest.raises(StorageUnavailable, match="Input/output"):
-        environment.close()
+        store.close()
     disk.lose_power()
     boots.number += 1
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    assert environment.log(identity()).last() == Cursor(0, 0)
-    environment.close()
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    assert store.log(identity()).last() == Cursor(0, 0)
+    store.close()
 
 
 def test_a_restart_during_the_renewal_repeats_it(
     disk: Disk, tmp_path: Path, boots: _Boots, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    environment.log(identity()).append(entries(3))
-    abandon(environment)
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    store.log(identity()).append(entries(3))
+    abandon(store)
     boots.number += 1
     with monkeypatch.context() as patch:
         patch.setattr(Path, "rename", _fail)
         with pytest.raises(StorageUnavailable):
             open_disk(disk, tmp_path, sync=SyncMode.OS)
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    assert environment.log(identity()).last() == Cursor(0, 0)
-    environment.close()
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    assert store.log(identity()).last() == Cursor(0, 0)
+    store.close()
 
 
 def _fail(*_: object) -> None:
@@ -331,17 +331,17 @@ def test_without_the_boot_id_the_restart_would_go_unseen(
     disk: Disk, tmp_path: Path, boots: _Boots
 ) -> None:
     # Planted bug: the machine restarts and the boot id stays. Half of what was unsynced is back.
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = environment.log(identity())
+    handle = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    log = handle.log(identity())
     disk.sync()
     log.append(entries(3))
     store = log.hard_state.store
-    abandon(environment)
+    abandon(handle)
     disk.lose_power()
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = environment.log(identity())
+    handle = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    log = handle.log(identity())
     assert (log.last().index, log.hard_state.store) == (0, store)  # it votes as one who forgot
-    environment.close()
+    handle.close()
 
 
 def test_the_kernel_names_the_boot(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -354,14 +354,14 @@ def test_the_kernel_names_the_boot(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_an_unreadable_log_record_does_not_stop_the_renewal(
     disk: Disk, tmp_path: Path, boots: _Boots
 ) -> None:
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    environment.log(identity())
-    abandon(environment)
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    store.log(identity())
+    abandon(store)
     DiskEngine(disk, sync=SyncMode.OS).commit([Change(log=identity().group, meta=b"garbage")])
     boots.number += 1
-    environment = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    assert environment.logs() == []
-    environment.close()
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    assert store.logs() == []
+    store.close()
 
 
 def test_a_changed_format_is_damage() -> None:
@@ -375,15 +375,15 @@ def test_a_changed_format_is_damage() -> None:
 
 def test_whose_record_is_damaged_is_said(disk: Disk, tmp_path: Path) -> None:
     """Whoever opens another log has to know which one to look after."""
-    environment = open_disk(disk, tmp_path)
-    environment.log(identity("a"))
-    environment.close()
+    store = open_disk(disk, tmp_path)
+    store.log(identity("a"))
+    store.close()
     disk.cache[identity("a").group, -1] = bytes(90)
-    environment = open_disk(disk, tmp_path)
-    for ask in (lambda: environment.log(identity("b")), environment.logs):
+    store = open_disk(disk, tmp_path)
+    for ask in (lambda: store.log(identity("b")), store.logs):
         with pytest.raises(CorruptEntry, match=f"group {short(identity('a').group)}: the record"):
             ask()
-    environment.close()
+    store.close()
 
 
 def test_there_are_no_more_logs_than_a_watermark_holds(
@@ -391,11 +391,11 @@ def test_there_are_no_more_logs_than_a_watermark_holds(
 ) -> None:
     """With one more, the next opening would refuse all of them."""
     monkeypatch.setattr(catalog, "MAX_LOGS", 2)
-    environment = open_disk(disk, tmp_path)
+    store = open_disk(disk, tmp_path)
     for name in ("a", "b"):
-        environment.log(identity(name))
+        store.log(identity(name))
     with pytest.raises(StorageFull, match="holds 2 logs"):
-        environment.log(identity("c"))
-    environment.log(identity("a")).retire()
-    environment.log(identity("c"))
-    environment.close()
+        store.log(identity("c"))
+    store.log(identity("a")).delete()
+    store.log(identity("c"))
+    store.close()

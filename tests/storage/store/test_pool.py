@@ -19,8 +19,8 @@ from mosaik.errors import (
 )
 from mosaik.storage import EnginePlugin, Location, StorageURL, Store
 from mosaik.storage.backends.memory import MemoryEngine
-from mosaik.storage.store.open import engine_environment
-from mosaik.storage.store.pool import SharedEnvironment, share
+from mosaik.storage.store.open import open_engine_store
+from mosaik.storage.store.pool import SharedStore, share
 from tests.storage.support import OTHER, PEER, Disk, DiskEngine, entries, identity
 
 
@@ -40,12 +40,12 @@ class Fixture:
         self.opened += 1
         return DiskEngine(self.disk)
 
-    def open(self, path: Path, *, speed: int = 1, peer: bytes = PEER) -> SharedEnvironment:
-        environment = self.plugin.open(
-            StorageURL.of_path("disk", path), Options(speed), data_dir=None, peer=peer
+    def open(self, path: Path, *, speed: int = 1, peer: bytes = PEER) -> SharedStore:
+        store = self.plugin.open(
+            StorageURL.from_path("disk", path), Options(speed), data_dir=None, peer=peer
         )
-        assert isinstance(environment, SharedEnvironment)
-        return environment
+        assert isinstance(store, SharedStore)
+        return store
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def test_a_store_that_was_closed_by_way_of_a_log_is_opened_anew(
     a = store.open(tmp_path)
     log = a.log(identity())
     log.append(entries(1))
-    log.environment.close()
+    log.store.close()
     with pytest.raises(StorageClosed):
         a.log(identity())
     b = store.open(tmp_path)
@@ -127,18 +127,18 @@ def test_an_opening_that_fails_holds_nothing(store: Fixture, tmp_path: Path) -> 
 def test_a_store_that_takes_long_to_open_keeps_no_other_waiting() -> None:
     """Nor a fork, which may be asked for on the event loop."""
     asked, answer = threading.Event(), threading.Event()
-    opened: list[SharedEnvironment] = []
+    opened: list[SharedStore] = []
 
     def slowly() -> Store:
         asked.set()
         answer.wait(30)
-        return engine_environment(MemoryEngine, key="slow", url="slow", peer=PEER)
+        return open_engine_store(MemoryEngine, key="slow", url="slow", peer=PEER)
 
     def ask() -> None:
         opened.append(share("slow", Options(), slowly, peer=PEER))
 
     def at_once() -> Store:
-        return engine_environment(MemoryEngine, key="quick", url="quick", peer=PEER)
+        return open_engine_store(MemoryEngine, key="quick", url="quick", peer=PEER)
 
     both = [threading.Thread(target=ask) for _ in range(2)]
     both[0].start()

@@ -21,11 +21,11 @@ from mosaik.primitives.membership import (
 from mosaik.primitives.position import IndexRange
 from mosaik.storage import Repairable
 from mosaik.storage.store import catalog as records_module
-from mosaik.storage.store.crash_recovery import is_whole
-from mosaik.storage.store.format.segments import HEAD_SIZE, ReadRows, Row, pack
+from mosaik.storage.store.crash_recovery import is_complete
+from mosaik.storage.store.format.segments import HEAD_SIZE, ReadSegments, Segment, pack
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.repair import splice
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.store import EngineStore
 from tests.storage.support import PEER, Disk, abandon, end_of, entries, hard, identity, open_disk
 
 LOG = identity().group
@@ -36,8 +36,8 @@ class Store:
 
     def __init__(self, path: Path, *others: bytes) -> None:
         self.path, self.disk = path, Disk()
-        environment = open_disk(self.disk, path)
-        log = environment.log(identity())
+        store = open_disk(self.disk, path)
+        log = store.log(identity())
         voters = [Replica(PEER, log.hard_state.store, 0)]
         voters += [Replica(peer, b"s" * 16, 0) for peer in others]
         named = Configuration(tuple(Member(voter, Role.VOTER) for voter in voters))
@@ -47,14 +47,14 @@ class Store:
         for entry in self.run:
             log.append([entry])
         log.write(WriteBatch(hard_state=hard(log, configs=(1,))))
-        environment.close()
+        store.close()
 
     def flip(self, index: int) -> None:
         blob = bytearray(self.disk.cache[LOG, index])
         blob[HEAD_SIZE + 45] ^= 1
         self.disk.cache[LOG, index] = bytes(blob)
 
-    def open(self) -> EngineEnvironment:
+    def open(self) -> EngineStore:
         return open_disk(self.disk, self.path)
 
 
@@ -65,70 +65,70 @@ def store(tmp_path: Path) -> Store:
 
 def require_distrusted(log: EngineLog[Any], store: Store) -> None:
     assert log.suspect == IndexRange(5, 9)
-    assert log.tail == end_of(store.run[:4])
+    assert log.last_id == end_of(store.run[:4])
     assert log.get_range(0, 99) == store.run[:4]
 
 
 def test_what_follows_a_damaged_entry_is_suspect_and_stays_so(store: Store) -> None:
     store.flip(5)
-    environment = store.open()
-    assert isinstance(environment, Repairable)
+    handle = store.open()
+    assert isinstance(handle, Repairable)
     with pytest.raises(CorruptEntry) as found:
-        environment.log(identity()).get_range(1, 9)
-    assert environment.mark_faulty(identity(), found.value.index)
-    log = environment.log(identity())
+        handle.log(identity()).get_range(1, 9)
+    assert handle.mark_faulty(identity(), found.value.index)
+    log = handle.log(identity())
     require_distrusted(log, store)
     log.write(WriteBatch(hard_state=hard(log, term=3)))  # a vote leaves it as it is
     require_distrusted(log, store)
-    abandon(environment)
-    environment = store.open()
-    log = environment.log(identity())
+    abandon(handle)
+    handle = store.open()
+    log = handle.log(identity())
     require_distrusted(log, store)
     # Nothing was dropped yet.
     assert (LOG, 9) in store.disk.cache
     log.append(store.run[4:7])
     assert log.suspect == IndexRange(8, 9)
-    abandon(environment)
-    environment = store.open()
-    log = environment.log(identity())
+    abandon(handle)
+    handle = store.open()
+    log = handle.log(identity())
     assert log.suspect == IndexRange(8, 9)
     log.append(store.run[7:])
     assert log.suspect is None
-    environment.close()
-    environment = store.open()
-    assert environment.log(identity()).get_range(0, 99) == store.run
-    environment.close()
+    handle.close()
+    handle = store.open()
+    assert handle.log(identity()).get_range(0, 99) == store.run
+    handle.close()
 
 
 def test_an_end_that_would_not_open_opens_without_what_is_missing(store: Store) -> None:
     del store.disk.cache[LOG, 8], store.disk.cache[LOG, 9]
-    environment = store.open()
+    handle = store.open()
     with pytest.raises(CorruptEntry) as found:
-        environment.log(identity())
-    assert environment.mark_faulty(identity(), found.value.index)
-    log = environment.log(identity())
+        handle.log(identity())
+    assert handle.mark_faulty(identity(), found.value.index)
+    log = handle.log(identity())
     for _ in range(3):
         assert log.suspect == IndexRange(8, 9)
-        assert log.tail == end_of(store.run[:7])
-        environment.close()
-        environment = store.open()  # the watermark knows of seven entries by now
-        log = environment.log(identity())
-    environment.close()
+        assert log.last_id == end_of(store.run[:7])
+        handle.close()
+        handle = store.open()  # the watermark knows of seven entries by now
+        log = handle.log(identity())
+    handle.close()
 
 
 def test_every_handle_of_a_log_knows_what_was_given_up_and_voted_since(store: Store) -> None:
     """As one that an application made and gives to a group again and again."""
     store.flip(5)
-    environment = store.open()
-    given = environment.log(identity())
-    assert environment.mark_faulty(identity(), 5)
+    handle = store.open()
+    given = handle.log(identity())
+    assert handle.mark_faulty(identity(), 5)
     assert given.suspect == IndexRange(5, 9)
     one, other = (Replica(peer * 32, b"s" * 16, 0) for peer in (b"x", b"y"))
-    log = environment.log(identity())
+    log = handle.log(identity())
     log.write(WriteBatch(hard_state=hard(log, term=9, voted_for=one)))
     with pytest.raises(InvalidBatch, match="a second vote in term 9"):
         given.write(WriteBatch(hard_state=hard(given, term=9, voted_for=other)))
-    environment.close()
+    handle.close()
 
 
 def test_a_suspect_end_stays_so_when_what_is_before_it_is_mended(tmp_path: Path) -> None:
@@ -140,43 +140,43 @@ def test_a_suspect_end_stays_so_when_what_is_before_it_is_mended(tmp_path: Path)
         blob[HEAD_SIZE + sum(len(entry.sealed) for entry in run[4:index]) - 1] ^= 1
         disk.cache[LOG, 5] = bytes(blob)
 
-    environment = open_disk(disk, tmp_path)
-    environment.log(identity()).append(run[:4])
-    environment.idle()
-    environment.log(identity()).append(run[4:])
-    abandon(environment)  # killed before the watermark knows of these
+    store = open_disk(disk, tmp_path)
+    store.log(identity()).append(run[:4])
+    store.idle()
+    store.log(identity()).append(run[4:])
+    abandon(store)  # killed before the watermark knows of these
     flip(9)
-    environment = open_disk(disk, tmp_path)
-    assert environment.log(identity()).suspect == IndexRange(9, 9)
-    environment.close()
+    store = open_disk(disk, tmp_path)
+    assert store.log(identity()).suspect == IndexRange(9, 9)
+    store.close()
     flip(7)
-    environment = open_disk(disk, tmp_path)
+    store = open_disk(disk, tmp_path)
     with pytest.raises(CorruptEntry):
-        environment.log(identity())
-    assert environment.repair(identity(), run[6:])
-    log = environment.log(identity())
-    assert (log.tail, log.suspect) == (end_of(run[:8]), IndexRange(9, 9))
-    environment.close()
+        store.log(identity())
+    assert store.repair(identity(), run[6:])
+    log = store.log(identity())
+    assert (log.last_id, log.suspect) == (end_of(run[:8]), IndexRange(9, 9))
+    store.close()
 
 
 def test_another_damaged_entry_before_it_is_not_trusted_either(store: Store) -> None:
     store.flip(5)
     store.flip(4)
-    environment = store.open()
-    assert environment.mark_faulty(identity(), 5)
-    log = environment.log(identity())
+    handle = store.open()
+    assert handle.mark_faulty(identity(), 5)
+    log = handle.log(identity())
     assert log.suspect == IndexRange(4, 9)
-    environment.close()
+    handle.close()
 
 
 def test_the_only_voter_keeps_its_log_as_it_is(tmp_path: Path) -> None:
     store = Store(tmp_path)
     store.flip(5)
     before = dict(store.disk.cache)
-    environment = store.open()
-    assert not environment.mark_faulty(identity(), 5)
-    assert environment.log(identity()).tail == end_of(store.run)
-    environment.close()
+    handle = store.open()
+    assert not handle.mark_faulty(identity(), 5)
+    assert handle.log(identity()).last_id == end_of(store.run)
+    handle.close()
     assert {key: blob for key, blob in store.disk.cache.items() if key[0] == LOG} == {
         key: blob for key, blob in before.items() if key[0] == LOG
     }
@@ -184,9 +184,9 @@ def test_the_only_voter_keeps_its_log_as_it_is(tmp_path: Path) -> None:
 
 def test_one_whose_voters_cannot_be_read_does_too(store: Store) -> None:
     store.flip(1)
-    environment = store.open()
-    assert not environment.mark_faulty(identity(), 1)
-    environment.close()
+    handle = store.open()
+    assert not handle.mark_faulty(identity(), 1)
+    handle.close()
 
 
 @pytest.mark.parametrize("others", [1, 2])
@@ -195,58 +195,58 @@ def test_a_configuration_that_cannot_be_read_may_have_removed_a_voter(
 ) -> None:
     """With one other voter before, this one may be alone by now, and have acknowledged things alone."""
     store = Store(tmp_path, *[bytes([number]) * 32 for number in range(others)])
-    environment = store.open()
-    log = environment.log(identity())
-    log.write(WriteBatch(hard_state=hard(log, configs=(1, 10)), entries=entries(1, log.tail)))
-    environment.close()
+    handle = store.open()
+    log = handle.log(identity())
+    log.write(WriteBatch(hard_state=hard(log, configs=(1, 10)), entries=entries(1, log.last_id)))
+    handle.close()
     store.flip(10)
-    environment = store.open()
-    assert environment.mark_faulty(identity(), 10) is (others > 1)
-    environment.close()
+    handle = store.open()
+    assert handle.mark_faulty(identity(), 10) is (others > 1)
+    handle.close()
 
 
 def test_a_history_that_was_founded_anew_has_no_other_voter(tmp_path: Path) -> None:
     """Its first configuration removed them all at once, and this replica was in none before."""
     store = Store(tmp_path, b"q" * 32, b"r" * 32, b"s" * 32)
-    environment = store.open()
-    log = environment.log(identity())
+    handle = store.open()
+    log = handle.log(identity())
     anew = HardState(store=b"n" * 16, configs=(1, 10))
     log.write(WriteBatch(hard_state=anew, reset_to=LogId(), entries=store.run))
-    log.append(entries(1, log.tail))
-    environment.close()
+    log.append(entries(1, log.last_id))
+    handle.close()
     store.flip(10)
-    environment = store.open()
-    assert not environment.mark_faulty(identity(), 10)
-    environment.close()
+    handle = store.open()
+    assert not handle.mark_faulty(identity(), 10)
+    handle.close()
 
 
 def test_what_was_truncated_since_it_was_read_is_not_distrusted(store: Store) -> None:
-    environment = store.open()
-    environment.log(identity()).truncate(6)
-    assert not environment.mark_faulty(identity(), 7)
-    environment.close()
+    handle = store.open()
+    handle.log(identity()).truncate(6)
+    assert not handle.mark_faulty(identity(), 7)
+    handle.close()
 
 
 def test_an_entry_that_can_be_read_is_not_distrusted(store: Store) -> None:
-    environment = store.open()
-    assert not environment.mark_faulty(identity(), 5)
-    environment.close()
+    handle = store.open()
+    assert not handle.mark_faulty(identity(), 5)
+    handle.close()
 
 
 def test_a_lost_vote_is_no_matter_for_peers(store: Store) -> None:
     """The record that is written would hide that an older one was found."""
     before = store.disk.cache[LOG, -1]
-    environment = store.open()
-    log = environment.log(identity())
+    handle = store.open()
+    log = handle.log(identity())
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=9)))
-    environment.close()
+    handle.close()
     store.disk.cache[LOG, -1] = before
     store.flip(5)
-    environment = store.open()
+    handle = store.open()
     with pytest.raises(CorruptEntry, match="lacks the last vote"):
-        environment.mark_faulty(identity(), 5)
+        handle.mark_faulty(identity(), 5)
     assert store.disk.cache[LOG, -1] == before
-    environment.close()
+    handle.close()
 
 
 # -- what peers give back ---------------------------------------------------------------------------
@@ -255,24 +255,24 @@ def test_a_lost_vote_is_no_matter_for_peers(store: Store) -> None:
 @pytest.mark.parametrize("index", [2, 5, 9])
 def test_an_entry_that_is_given_back_stands_where_it_stood(store: Store, index: int) -> None:
     store.flip(index)
-    environment = store.open()
-    assert environment.repair(identity(), store.run[index - 1 :])
-    log = environment.log(identity())
+    handle = store.open()
+    assert handle.repair(identity(), store.run[index - 1 :])
+    log = handle.log(identity())
     assert log.suspect is None
     assert log.get_range(0, 99) == store.run
-    environment.close()
-    environment = store.open()
-    assert environment.log(identity()).get_range(0, 99) == store.run
-    environment.close()
+    handle.close()
+    handle = store.open()
+    assert handle.log(identity()).get_range(0, 99) == store.run
+    handle.close()
 
 
 def test_lost_rows_are_put_back_together(store: Store) -> None:
     del store.disk.cache[LOG, 5], store.disk.cache[LOG, 6]
-    environment = store.open()
-    assert not environment.repair(identity(), store.run[4:5]), "too few"
-    assert environment.repair(identity(), store.run[4:6])
-    assert environment.log(identity()).get_range(0, 99) == store.run
-    environment.close()
+    handle = store.open()
+    assert not handle.repair(identity(), store.run[4:5]), "too few"
+    assert handle.repair(identity(), store.run[4:6])
+    assert handle.log(identity()).get_range(0, 99) == store.run
+    handle.close()
 
 
 @pytest.mark.parametrize(("first", "last"), [(4, 6), (5, 9), (1, 8)])
@@ -282,70 +282,70 @@ def test_neighbours_that_were_damaged_together_are_put_back_together(
     """Small rows share a page of the disk."""
     for index in range(first, last + 1):
         store.flip(index)
-    environment = store.open()
-    assert not environment.repair(identity(), store.run[first - 1 : last - 1]), "too few"
-    assert environment.repair(identity(), store.run[first - 1 :])
-    assert environment.log(identity()).get_range(0, 99) == store.run
-    environment.close()
-    environment = store.open()
-    environment.verify(environment.log(identity()))
-    environment.close()
+    handle = store.open()
+    assert not handle.repair(identity(), store.run[first - 1 : last - 1]), "too few"
+    assert handle.repair(identity(), store.run[first - 1 :])
+    assert handle.log(identity()).get_range(0, 99) == store.run
+    handle.close()
+    handle = store.open()
+    handle.verify(handle.log(identity()))
+    handle.close()
 
 
 @pytest.mark.parametrize(("met", "begins"), [(7, 4), (4, 4), (3, 3), (9, 9)])
 def test_damage_may_have_begun_before_where_it_was_met(store: Store, met: int, begins: int) -> None:
     for index in (4, 5, 6, 7):
         store.flip(index)
-    environment = store.open()
-    assert environment.first_corrupt(identity(), met) == begins
-    environment.close()
+    handle = store.open()
+    assert handle.first_corrupt(identity(), met) == begins
+    handle.close()
 
 
 def test_damage_to_what_was_pruned_is_none(tmp_path: Path) -> None:
     """The pruned entries still lie in the row with others."""
     disk, run = Disk(), entries(9)
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity())
     log.append(run[:2])
     log.append(run[2:])
     log.prune_prefix(5)
-    environment.close()
+    store.close()
     blob = bytearray(disk.cache[LOG, 3])
     blob[HEAD_SIZE + 45] ^= 1
     disk.cache[LOG, 3] = bytes(blob)
-    environment = open_disk(disk, tmp_path)
-    assert environment.log(identity()).get_range(0, 99) == run[5:]
-    assert environment.first_corrupt(identity(), 3) == 6
-    environment.close()
+    store = open_disk(disk, tmp_path)
+    assert store.log(identity()).get_range(0, 99) == run[5:]
+    assert store.first_corrupt(identity(), 3) == 6
+    store.close()
 
 
 def test_a_damaged_log_lends_what_can_be_read_of_it(store: Store) -> None:
     store.flip(7)
     del store.disk.cache[LOG, 9]
-    environment = store.open()
+    handle = store.open()
     with pytest.raises(CorruptEntry):
-        environment.log(identity())
+        handle.log(identity())
     for first, lent in ((3, store.run[2:6]), (7, []), (8, [store.run[7]]), (9, [])):
-        assert environment.read_for_repair(identity(), first, 1 << 20) == lent
-    assert environment.read_for_repair(identity(), 1, 1) == store.run[:1]
-    environment.close()
+        assert handle.read_for_repair(identity(), first, 1 << 20) == lent
+    assert handle.read_for_repair(identity(), 1, 1) == store.run[:1]
+    handle.close()
 
 
 def test_of_a_row_only_what_is_damaged_need_be_given(tmp_path: Path) -> None:
     """Two entries share it, and the first one is good."""
     disk, run = Disk(), entries(6)
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity())
     for at in range(0, 6, 2):
         log.append(run[at : at + 2])
-    environment.close()
+    store.close()
     blob = bytearray(disk.cache[LOG, 3])
     blob[-1] ^= 1
     disk.cache[LOG, 3] = bytes(blob)
-    environment = open_disk(disk, tmp_path)
-    assert environment.repair(identity(), run[3:])
-    assert environment.log(identity()).get_range(0, 99) == run
-    environment.close()
+    store = open_disk(disk, tmp_path)
+    assert store.repair(identity(), run[3:])
+    assert store.log(identity()).get_range(0, 99) == run
+    store.close()
 
 
 @pytest.mark.parametrize("acknowledged", [0, 7])
@@ -365,14 +365,14 @@ def test_where_nobody_knows_how_the_log_ended_nothing_is_put_there(
 
 def test_what_a_log_is_done_without_is_named_to_whoever_looks(store: Store) -> None:
     store.flip(5)
-    environment = store.open()
-    assert environment.mark_faulty(identity(), 5)
-    environment.close()
-    environment = store.open()
-    assert "entry 5 was damaged" in environment.look(LOG).lost
+    handle = store.open()
+    assert handle.mark_faulty(identity(), 5)
+    handle.close()
+    handle = store.open()
+    assert "entry 5 was damaged" in handle.look(LOG).loss
     # An engine that set aside what it would have dropped keeps it until nothing is missed.
-    assert not is_whole(environment._usable(), environment._watermark, url="")
-    environment.close()
+    assert not is_complete(handle._usable(), handle._watermark, url="")
+    handle.close()
 
 
 def others(run: list[Entry[Any]], index: int) -> list[Entry[Any]]:
@@ -384,17 +384,19 @@ def others(run: list[Entry[Any]], index: int) -> list[Entry[Any]]:
 def test_what_never_stood_there_is_refused(store: Store, index: int) -> None:
     store.flip(index)
     before = dict(store.disk.cache)
-    environment = store.open()
-    assert not environment.repair(identity(), others(store.run, index))
-    assert not environment.repair(identity(), [])
-    environment.close()
+    handle = store.open()
+    assert not handle.repair(identity(), others(store.run, index))
+    assert not handle.repair(identity(), [])
+    handle.close()
     assert store.disk.cache[LOG, index] == before[LOG, index]
 
 
 def test_the_planted_bug_that_takes_whatever_fits_before_changes_what_was_acknowledged(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def careless(rows: ReadRows, anchor: LogId, mark: LogId, given: list[Entry[Any]]) -> list[Row]:
+    def careless(
+        rows: ReadSegments, anchor: LogId, mark: LogId, given: list[Entry[Any]]
+    ) -> list[Segment]:
         del rows, anchor, mark
         return pack(given[:1], [given[0].sealed])
 
@@ -409,36 +411,36 @@ def test_who_gives_an_entry_need_not_have_all_that_follows_it_in_its_row(
 ) -> None:
     """As a follower that lags has not; what can be read here still is not asked of him."""
     disk, run = Disk(), entries(9)
-    environment = open_disk(disk, tmp_path)
-    environment.log(identity()).append(run)
-    environment.close()
+    store = open_disk(disk, tmp_path)
+    store.log(identity()).append(run)
+    store.close()
     blob = bytearray(disk.cache[LOG, 1])
     for index in damaged:
         blob[HEAD_SIZE + sum(len(entry.sealed) for entry in run[:index]) - 1] ^= 1
     disk.cache[LOG, 1] = bytes(blob)
-    environment = open_disk(disk, tmp_path)
-    assert not environment.repair(identity(), others(run, 4)[:2])
-    assert environment.repair(identity(), run[3:5])
-    assert environment.read_for_repair(identity(), 1, 1 << 20) == run[: 9 if damaged == [4] else 7]
-    assert environment.repair(identity(), run[3:8])
-    assert environment.log(identity()).get_range(0, 99) == run
-    environment.close()
+    store = open_disk(disk, tmp_path)
+    assert not store.repair(identity(), others(run, 4)[:2])
+    assert store.repair(identity(), run[3:5])
+    assert store.read_for_repair(identity(), 1, 1 << 20) == run[: 9 if damaged == [4] else 7]
+    assert store.repair(identity(), run[3:8])
+    assert store.log(identity()).get_range(0, 99) == run
+    store.close()
 
 
 def test_neighbours_behind_what_was_certainly_acknowledged_are_put_back(tmp_path: Path) -> None:
     """The watermark runs behind, and tools do not know a server's. The good row after them is proof."""
     disk, run = Disk(), entries(9)
-    environment = open_disk(disk, tmp_path)
-    environment.log(identity()).append(run[:1])
-    environment.idle()
+    store = open_disk(disk, tmp_path)
+    store.log(identity()).append(run[:1])
+    store.idle()
     for entry in run[1:]:
-        environment.log(identity()).append([entry])
-    abandon(environment)
+        store.log(identity()).append([entry])
+    abandon(store)
     for index in (4, 5):
         blob = bytearray(disk.cache[LOG, index])
         blob[-1] ^= 1
         disk.cache[LOG, index] = bytes(blob)
-    environment = open_disk(disk, tmp_path)
-    assert environment.repair(identity(), run[3:5])
-    assert environment.log(identity()).get_range(0, 99) == run
-    environment.close()
+    store = open_disk(disk, tmp_path)
+    assert store.repair(identity(), run[3:5])
+    assert store.log(identity()).get_range(0, 99) == run
+    store.close()

@@ -13,8 +13,8 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Change
 from mosaik.storage.backends.memory import MemoryEngine
-from mosaik.storage.store.open import engine_environment
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.open import open_engine_store
+from mosaik.storage.store.store import EngineStore
 from tests.storage.support import PEER, end_of, entries, identity
 
 
@@ -31,11 +31,11 @@ class Interrupted(MemoryEngine):
             self.let_in()
 
 
-def a_reader_sees_whole_batches(amend: Callable[[EngineEnvironment], None]) -> None:
+def a_reader_sees_whole_batches(amend: Callable[[EngineStore], None]) -> None:
     engine = Interrupted()
-    environment = engine_environment(lambda: engine, key="here", url="here", peer=PEER)
-    amend(environment)
-    log = environment.log(identity())
+    store = open_engine_store(lambda: engine, key="here", url="here", peer=PEER)
+    amend(store)
+    log = store.log(identity())
     old = entries(5)
     log.append(old)
     new = [*old[:2], *entries(4, end_of(old[:2]), term=2)]
@@ -57,7 +57,7 @@ def a_reader_sees_whole_batches(amend: Callable[[EngineEnvironment], None]) -> N
     log.write(WriteBatch(truncate_from=3, entries=new[2:]))
     reader.join()
     assert found == [new]
-    environment.close()
+    store.close()
 
 
 def test_a_reader_sees_whole_batches() -> None:
@@ -66,8 +66,8 @@ def test_a_reader_sees_whole_batches() -> None:
 
 def test_without_the_lock_it_would_not() -> None:
     # Planted bug: callers do not wait for each other.
-    def unlocked(environment: Any) -> None:
-        environment._lock = nullcontext()
+    def unlocked(store: Any) -> None:
+        store._lock = nullcontext()
 
     with pytest.raises(AssertionError):
         a_reader_sees_whole_batches(unlocked)

@@ -100,7 +100,7 @@ def test_a_torn_write_leaves_the_mark_before(path: Path) -> None:
         torn = content.copy()
         torn[slot * SLOT_SIZE + 50 : (slot + 1) * SLOT_SIZE] = b"\xff" * (SLOT_SIZE - 50)
         path.write_bytes(torn)
-        assert reopen(path).mark(A).tail.index == expected
+        assert reopen(path).mark(A).last_id.index == expected
     both = content.copy()
     both[2 * SLOT_SIZE + 20] ^= 1
     both[3 * SLOT_SIZE + 20] ^= 1
@@ -172,10 +172,10 @@ def test_the_mark_is_late_by_a_bound(path: Path, monkeypatch: pytest.MonkeyPatch
     mark = Watermark.create(path, HEADER)
     assert not mark.overdue
     mark.acknowledge(A, Mark(LogId(1, 1, 1)))
-    clock[0] += watermark.LATENESS / 2
+    clock[0] += watermark.MAX_LAG / 2
     mark.acknowledge(A, Mark(LogId(1, 2, 1)))
     assert not mark.overdue
-    clock[0] += watermark.LATENESS / 2
+    clock[0] += watermark.MAX_LAG / 2
     assert mark.overdue
     mark.flush()
     assert not mark.overdue
@@ -186,47 +186,47 @@ def test_commits_write_an_overdue_mark(tmp_path: Path, monkeypatch: pytest.Monke
     clock = [100.0]
     monkeypatch.setattr("mosaik.storage.store.format.watermark.time.monotonic", lambda: clock[0])
     disk = Disk()
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity())
     log.append(entries(3))
-    clock[0] += watermark.LATENESS
-    log.append(entries(1, log.tail))
-    abandon(environment)
+    clock[0] += watermark.MAX_LAG
+    log.append(entries(1, log.last_id))
+    abandon(store)
     mark = reopen(tmp_path / "mosaik.watermark")
-    assert mark.mark(identity().group).tail.index == 3
+    assert mark.mark(identity().group).last_id.index == 3
     mark.close()
 
 
 def test_what_an_opening_shows_is_marked(tmp_path: Path) -> None:
     disk = Disk()
-    environment = open_disk(disk, tmp_path)
-    environment.log(identity()).append(entries(3))
-    abandon(environment)
-    environment = open_disk(disk, tmp_path)
-    environment.log(identity())
-    environment.close()
+    store = open_disk(disk, tmp_path)
+    store.log(identity()).append(entries(3))
+    abandon(store)
+    store = open_disk(disk, tmp_path)
+    store.log(identity())
+    store.close()
     mark = reopen(tmp_path / "mosaik.watermark")
-    assert mark.mark(identity().group).tail.index == 3
+    assert mark.mark(identity().group).last_id.index == 3
     mark.close()
 
 
 def a_lawful_truncation_is_no_alarm(path: Path) -> None:
     """Whatever moment the process dies at, around a truncation below the watermark."""
     disk = Disk()
-    environment = open_disk(disk, path)
-    log = environment.log(identity())
+    store = open_disk(disk, path)
+    log = store.log(identity())
     run = entries(10)
     log.append(run)
-    environment.idle()
+    store.idle()
     before = dict(disk.cache)
     log.write(WriteBatch(truncate_from=4, entries=entries(2, end_of(run[:3]), term=2)))
     after = dict(disk.cache)
-    abandon(environment)
+    abandon(store)
     for pages in (after, before):
         disk.cache = dict(pages)
-        environment = open_disk(disk, path)
-        assert environment.log(identity()).suspect is None
-        abandon(environment)
+        store = open_disk(disk, path)
+        assert store.log(identity()).suspect is None
+        abandon(store)
 
 
 def test_a_lawful_truncation_is_no_alarm(tmp_path: Path) -> None:
@@ -249,13 +249,13 @@ def a_truncation_begun_twice_is_no_alarm(path: Path, monkeypatch: pytest.MonkeyP
     """A process is killed between writing and syncing the lowered mark, the next one truncates, too, and then
     the power fails."""
     disk, file = Disk(), path / "mosaik.watermark"
-    environment = open_disk(disk, path)
-    environment.log(identity()).append(entries(20))
-    environment.idle()
+    store = open_disk(disk, path)
+    store.log(identity()).append(entries(20))
+    store.idle()
     durable = file.read_bytes()
-    abandon(environment)
-    environment = open_disk(disk, path)
-    log = environment.log(identity())
+    abandon(store)
+    store = open_disk(disk, path)
+    log = store.log(identity())
     sync = os.fdatasync
 
     def killed(_: int) -> None:
@@ -269,16 +269,16 @@ def a_truncation_begun_twice_is_no_alarm(path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(os, "fdatasync", killed)
     with pytest.raises(KeyboardInterrupt):
         log.truncate(11)
-    abandon(environment)
+    abandon(store)
     monkeypatch.setattr(os, "fdatasync", synced)
-    environment = open_disk(disk, path)
-    environment.log(identity()).truncate(11)
-    abandon(environment)
+    store = open_disk(disk, path)
+    store.log(identity()).truncate(11)
+    abandon(store)
     disk.lose_power()
     file.write_bytes(durable)
-    environment = open_disk(disk, path)
-    assert environment.log(identity()).tail.index == 10
-    abandon(environment)
+    store = open_disk(disk, path)
+    assert store.log(identity()).last_id.index == 10
+    abandon(store)
 
 
 def test_a_truncation_begun_twice_is_no_alarm(
@@ -293,7 +293,7 @@ def test_a_mark_that_is_only_in_the_cache_would_be_one(
     def trusts(_: Watermark) -> None:
         """Planted bug: what the file shows is taken to be on the disk."""
 
-    monkeypatch.setattr(Watermark, "settle", trusts)
+    monkeypatch.setattr(Watermark, "sync", trusts)
     with pytest.raises(CorruptEntry, match="20 entries were acknowledged"):
         a_truncation_begun_twice_is_no_alarm(tmp_path, monkeypatch)
 
@@ -303,10 +303,10 @@ def test_a_truncation_after_a_flush_that_was_interrupted_is_no_alarm(
 ) -> None:
     """One log's mark was written, and for that of a new one there was no room."""
     disk, write = Disk(), os.pwrite
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity("a"))
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity("a"))
     log.append(entries(10))
-    environment.log(identity("b")).append(entries(1))
+    store.log(identity("b")).append(entries(1))
 
     def full(descriptor: int, content: bytes, at: int) -> int:
         if at + len(content) > os.fstat(descriptor).st_size:
@@ -316,54 +316,54 @@ def test_a_truncation_after_a_flush_that_was_interrupted_is_no_alarm(
     with monkeypatch.context() as patch:
         patch.setattr(os, "pwrite", full)
         with pytest.raises(StorageFull):
-            environment.idle()
+            store.idle()
     log.truncate(6)
-    abandon(environment)
-    environment = open_disk(disk, tmp_path)
-    assert environment.log(identity("a")).tail.index == 5
-    environment.close()
+    abandon(store)
+    store = open_disk(disk, tmp_path)
+    assert store.log(identity("a")).last_id.index == 5
+    store.close()
 
 
 @pytest.mark.parametrize("last_pruned", [LogId(), LogId(5, 10, 99), LogId(5, 50, 99)])
 def test_a_lawful_reset_is_no_alarm(tmp_path: Path, anchor: LogId) -> None:
     disk = Disk()
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity())
     log.append(entries(10))
-    environment.idle()
+    store.idle()
     before = dict(disk.cache)
     log.write(WriteBatch(reset_to=anchor, truncate_from=anchor.index))
     after = dict(disk.cache)
-    abandon(environment)
+    abandon(store)
     for pages in (after, before):
         disk.cache = dict(pages)
-        environment = open_disk(disk, tmp_path)
-        environment.log(identity())
-        abandon(environment)
+        store = open_disk(disk, tmp_path)
+        store.log(identity())
+        abandon(store)
 
 
 def test_a_retired_log_is_no_alarm(tmp_path: Path) -> None:
     disk = Disk()
-    environment = open_disk(disk, tmp_path)
-    log = environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    log = store.log(identity())
     log.append(entries(10))
-    environment.idle()
+    store.idle()
     before = dict(disk.cache)
-    log.retire()
+    log.delete()
     after = dict(disk.cache)
-    abandon(environment)
+    abandon(store)
     for pages in (after, before):
         disk.cache = dict(pages)
-        environment = open_disk(disk, tmp_path)
-        environment.log(identity())
-        abandon(environment)
+        store = open_disk(disk, tmp_path)
+        store.log(identity())
+        abandon(store)
 
 
 def test_a_mark_that_cannot_be_written_poisons(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    environment = open_disk(Disk(), tmp_path)
-    log = environment.log(identity())
+    store = open_disk(Disk(), tmp_path)
+    log = store.log(identity())
     log.append(entries(1))
 
     def fail(_: int) -> None:
@@ -371,8 +371,8 @@ def test_a_mark_that_cannot_be_written_poisons(
 
     monkeypatch.setattr("os.fdatasync", fail)
     with pytest.raises(StoragePoisoned):
-        environment.idle()
-    assert environment.poisoned is not None
+        store.idle()
+    assert store.poisoned is not None
 
 
 def _no_room(*_: object) -> int:
@@ -384,43 +384,43 @@ def test_a_log_that_cannot_be_forgotten_for_want_of_room_keeps_its_place(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     disk = Disk()
-    environment = open_disk(disk, tmp_path)
-    other, log = environment.log(identity("other")), environment.log(identity())
+    store = open_disk(disk, tmp_path)
+    other, log = store.log(identity("other")), store.log(identity())
     for each in (other, log):
         each.append(entries(10))
-        environment.idle()
-    other.retire()  # there is another place that is free
+        store.idle()
+    other.delete()  # there is another place that is free
     with monkeypatch.context() as patch:
         patch.setattr(os, call, _no_room)
         with pytest.raises(StorageFull):
-            log.retire()
+            log.delete()
     log.truncate(6)
-    environment.close()
+    store.close()
     mark = reopen(tmp_path / "mosaik.watermark")
-    assert mark.mark(identity().group).tail.index == 5
+    assert mark.mark(identity().group).last_id.index == 5
     mark.close()
-    environment = open_disk(disk, tmp_path)
-    assert environment.log(identity()).tail.index == 5
-    environment.close()
+    store = open_disk(disk, tmp_path)
+    assert store.log(identity()).last_id.index == 5
+    store.close()
 
 
 @pytest.mark.parametrize("call", ["pwrite", "fdatasync"])
 def test_a_truncation_without_room_leaves_the_mark_where_the_log_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
-    environment = open_disk(Disk(), tmp_path)
-    log = environment.log(identity())
+    store = open_disk(Disk(), tmp_path)
+    log = store.log(identity())
     log.append(entries(10))
-    environment.idle()
+    store.idle()
     with monkeypatch.context() as patch:
         patch.setattr(os, call, _no_room)
         with pytest.raises(StorageFull):
             log.truncate(3)
-    environment.idle()
+    store.idle()
     mark = reopen(tmp_path / "mosaik.watermark")
-    assert mark.mark(identity().group).tail.index == 10
+    assert mark.mark(identity().group).last_id.index == 10
     mark.close()
-    environment.close()
+    store.close()
 
 
 @pytest.mark.parametrize("call", ["pwrite", "fdatasync"])
@@ -445,7 +445,7 @@ def test_a_truncation_that_is_tried_again_lowers_the_mark_again(
     mark.lower(A, Mark(LogId(1, 2, 3)))
     assert synced, "what the file shows is not on the disk"
     mark.close()
-    assert reopen(path).mark(A).tail.index == 2
+    assert reopen(path).mark(A).last_id.index == 2
 
 
 def test_marks_are_on_the_disk_before_the_store_is_called_clean(
@@ -476,10 +476,10 @@ def test_marks_are_on_the_disk_before_the_store_is_called_clean(
 def test_a_watermark_is_closed_though_its_last_write_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    environment = open_disk(Disk(), tmp_path, sync=SyncMode.OS)
-    watermark = environment._watermark
+    store = open_disk(Disk(), tmp_path, sync=SyncMode.OS)
+    watermark = store._watermark
     assert watermark is not None
     monkeypatch.setattr(os, "pwrite", _no_room)
     with pytest.raises(StorageUnavailable, match="No space"):
-        environment.close()
+        store.close()
     assert watermark._descriptor < 0

@@ -27,9 +27,9 @@ def opened(tmp_path: Path) -> Iterator[Open]:
 
     def open_log() -> GroupLog[Any]:
         stack.close()
-        environment = open_storage("switched+sqlite", peer=PEER, data_dir=tmp_path)
-        stack.callback(environment.close)
-        return environment.log(identity())
+        store = open_storage("switched+sqlite", peer=PEER, data_dir=tmp_path)
+        stack.callback(store.close)
+        return store.log(identity())
 
     with stack:
         yield open_log
@@ -41,7 +41,7 @@ def disk(tmp_path: Path) -> NodeDisk:
 
 
 def append(log: GroupLog[Any]) -> None:
-    log.append(entries(1, log.tail))
+    log.append(entries(1, log.last_id))
 
 
 def test_so_many_syncs_fail_as_were_told_to_and_no_more(opened: Open, disk: NodeDisk) -> None:
@@ -105,9 +105,9 @@ def test_a_node_may_be_told_before_it_starts(tmp_path: Path) -> None:
     disk.heal()
     disk.fill()
     assert (tmp_path / "node-1").stat().st_mode & 0o777 == 0o700
-    environment = open_storage("switched+sqlite", peer=PEER, data_dir=tmp_path / "node-1")
-    with closing(environment):
-        log = environment.log(identity())
+    store = open_storage("switched+sqlite", peer=PEER, data_dir=tmp_path / "node-1")
+    with closing(store):
+        log = store.log(identity())
         with pytest.raises(StorageFull):
             append(log)
 

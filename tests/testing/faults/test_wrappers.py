@@ -32,7 +32,7 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, Store, Writer, list_backends, open_storage
 from mosaik.storage.plugin import WrapperPlugin
-from mosaik.storage.store.pool import SharedEnvironment
+from mosaik.storage.store.pool import SharedStore
 from mosaik.testing.faults import (
     Difference,
     FaultyEnvironment,
@@ -56,12 +56,12 @@ class Opener:
         self.directory = directory
         self.stack = ExitStack()
 
-    def __call__(self, url: str, **where: Any) -> SharedEnvironment:
+    def __call__(self, url: str, **where: Any) -> SharedStore:
         """``{}`` in the URL is the test's directory."""
-        environment = open_storage(url.format(self.directory), peer=PEER, **where)
-        self.stack.callback(environment.close)
-        assert isinstance(environment, SharedEnvironment)
-        return environment
+        store = open_storage(url.format(self.directory), peer=PEER, **where)
+        self.stack.callback(store.close)
+        assert isinstance(store, SharedStore)
+        return store
 
 
 @pytest.fixture
@@ -73,7 +73,7 @@ def opened(tmp_path: Path) -> Iterator[Opener]:
 
 def append(log: GroupLog[Any], count: int = 1) -> None:
     for _ in range(count):
-        log.append(entries(1, log.tail))
+        log.append(entries(1, log.last_id))
 
 
 # -- faulty ------------------------------------------------------------------------------------------
@@ -81,13 +81,13 @@ def append(log: GroupLog[Any], count: int = 1) -> None:
 
 def test_a_failed_sync_poisons_and_the_batch_is_there_afterwards(opened: Opener) -> None:
     url = "faulty+sqlite://{}/a.db?fail_sync_at=6"
-    environment = opened(url)
-    log = environment.log(identity())
+    store = opened(url)
+    log = store.log(identity())
     append(log, 5)
     with pytest.raises(StoragePoisoned, match=r"sync of commit 6 fails.*faulty\+sqlite://"):
         append(log)
-    assert isinstance(environment.poisoned, OSError)
-    for use in (lambda: append(log), lambda: log.get(1), environment.logs, environment.idle):
+    assert isinstance(store.poisoned, OSError)
+    for use in (lambda: append(log), lambda: log.get(1), store.logs, store.idle):
         with pytest.raises(StoragePoisoned):
             use()
     again = opened(url).log(identity())  # while the poisoned one has not been closed
@@ -158,7 +158,7 @@ def test_without_options_nothing_happens(opened: Opener) -> None:
 
 async def test_a_slow_disk_takes_its_time_on_the_writer_thread(opened: Opener) -> None:
     writer = Writer(opened("slow+memory://?delay=150ms"))
-    log = await writer.call(lambda: writer.environment.log(identity()))
+    log = await writer.call(lambda: writer.store.log(identity()))
     written = asyncio.Event()
     started = time.monotonic()
     writer.write(log, WriteBatch(entries=entries(1)), lambda error: written.set())
@@ -173,16 +173,16 @@ async def test_a_slow_disk_takes_its_time_on_the_writer_thread(opened: Opener) -
 
 def test_a_full_disk_stays_full_until_it_is_closed(opened: Opener) -> None:
     url = "full+lmdb://{}/a?after=1KiB"
-    environment = opened(url)
-    log = environment.log(identity())
+    store = opened(url)
+    log = store.log(identity())
     with pytest.raises(StorageFull):
         append(log, 100)
     held = log.get_range(1, 100)
     assert 0 < sum(len(entry.sealed) for entry in held) <= 1024
     with pytest.raises(StorageFull):
         log.write(WriteBatch(hard_state=hard_state(log, term=9)))
-    assert environment.poisoned is None
-    environment.close()
+    assert store.poisoned is None
+    store.close()
     log = opened(url).log(identity())
     assert log.get_range(1, 100) == held
     append(log)
@@ -194,33 +194,35 @@ TEE = "tee+lmdb://{0}/a?second=sqlite%3A//{0}/b.db"
 
 
 def test_two_equal_stores_answer_as_one(opened: Opener) -> None:
-    environment = opened(TEE)
-    log = environment.log(identity())
+    store = opened(TEE)
+    log = store.log(identity())
     log.write(WriteBatch(hard_state=hard_state(log, term=1), entries=entries(5)))
     log.truncate(4)
     log.prune_prefix(1)
     with pytest.raises(InvalidBatch):
         log.append(entries(1))
     assert [entry.index for entry in log.get_range(1, 9)] == [2, 3]
-    environment.verify(log)
-    environment.close()
+    store.verify(log)
+    store.close()
     for url in ("lmdb://{}/a", "sqlite://{}/b.db"):
         alone = opened(url).log(identity())
-        assert (alone.hard_state.term, alone.last_pruned.index, alone.tail.index) == (1, 1, 3)
+        assert (alone.hard_state.term, alone.last_pruned.index, alone.last_id.index) == (1, 1, 3)
 
 
 def test_a_store_that_was_changed_on_its_own_is_noticed_at_opening(opened: Opener) -> None:
-    environment = opened(TEE)
-    append(environment.log(identity()), 3)
-    environment.close()
+    store = opened(TEE)
+    append(store.log(identity()), 3)
+    store.close()
     alone = opened("sqlite://{}/b.db")
     append(alone.log(identity()))
     alone.close()
-    environment = opened(TEE)
-    with pytest.raises(Difference, match=r"differ in log \w+ at index 4: tail gives .*3.* and .*4"):
-        environment.log(identity())
+    store = opened(TEE)
+    with pytest.raises(
+        Difference, match=r"differ in log \w+ at index 4: last_id gives .*3.* and .*4"
+    ):
+        store.log(identity())
     with pytest.raises(StoragePoisoned):
-        environment.logs()
+        store.logs()
     for url in ("lmdb://{}/a", "sqlite://{}/b.db"):  # neither is locked any more
         opened(url).close()
 
@@ -249,11 +251,11 @@ class LyingLog(WrappedStorage[Any]):
 
 @pytest.fixture
 def lied_to() -> Iterator[TeeEnvironment]:
-    environment = TeeEnvironment(
+    store = TeeEnvironment(
         open_storage("memory", peer=PEER), Lying(open_storage("memory", peer=PEER))
     )
-    with environment:
-        yield environment
+    with store:
+        yield store
 
 
 def test_an_answer_that_differs_is_named_with_both(lied_to: TeeEnvironment) -> None:
@@ -371,7 +373,7 @@ def test_two_openings_share_the_wrapper_and_what_it_wraps(opened: Opener) -> Non
     assert one.shared is other.shared
     assert isinstance(one.shared, FaultyEnvironment)
     inner = one.shared.inner
-    assert isinstance(inner, SharedEnvironment)
+    assert isinstance(inner, SharedStore)
     assert inner.shared is direct.shared
     assert one.key == other.key != direct.key
     append(one.log(identity("a")))
@@ -388,10 +390,10 @@ def test_two_openings_share_the_wrapper_and_what_it_wraps(opened: Opener) -> Non
 
 
 def test_after_closing_nothing_is_served(opened: Opener) -> None:
-    environment = opened("faulty+memory://")
-    log = environment.log(identity())
+    store = opened("faulty+memory://")
+    log = store.log(identity())
     append(log)
-    environment.close()
+    store.close()
     uses: list[Callable[[], object]] = [lambda: log.get(1), lambda: append(log)]
     for use in uses:
         with pytest.raises(StorageClosed):

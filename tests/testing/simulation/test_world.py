@@ -279,7 +279,7 @@ LOG = b"log"
 
 
 def change(first: int, text: bytes) -> Change:
-    return Change(log=LOG, rows=((first, text),), meta=b"meta")
+    return Change(log=LOG, segments=((first, text),), meta=b"meta")
 
 
 @pytest.fixture
@@ -288,7 +288,7 @@ def disk(tmp_path: Path) -> SimDisk:
 
 
 def rows(disk: SimDisk) -> list[tuple[int, bytes]]:
-    return SimEngine(disk).rows(LOG, 0, 99, 1 << 20)
+    return SimEngine(disk).segments(LOG, 0, 99, 1 << 20)
 
 
 def test_what_is_committed_outlives_the_process(disk: SimDisk) -> None:
@@ -329,7 +329,7 @@ def test_a_disk_is_wiped_and_rolled_back_with_its_watermark(disk: SimDisk) -> No
     assert disk.watermark.read_bytes() == b"mark 1"
     assert disk.tampered
     SimEngine(disk).commit([change(2, b"another")])
-    assert image.rows.rows(LOG, 0, 99, 1 << 20) == [(1, b"one")], "the image is a copy"
+    assert image.rows.segments(LOG, 0, 99, 1 << 20) == [(1, b"one")], "the image is a copy"
     disk.wipe()
     assert rows(disk) == []
     assert not disk.watermark.exists()

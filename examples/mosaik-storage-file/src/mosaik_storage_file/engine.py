@@ -96,7 +96,7 @@ class FileEngine:
             self._release()
             raise
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         _sync_directory(self._path.parent)  # whoever renamed the file may have died before this
         self._write(os.pread(self._file, self._end - self._last, self._last), self._last)
         os.fdatasync(self._file)
@@ -109,7 +109,7 @@ class FileEngine:
     def meta(self, log: bytes) -> bytes | None:
         return self._logs.get(log, _Log()).meta or None
 
-    def rows(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
+    def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         held = self._logs.get(log, _Log())
         found: list[tuple[int, bytes]] = []
         at = max(0, bisect_right(held.firsts, first) - 1)
@@ -279,7 +279,7 @@ class FileEngine:
             yield Change(log=key, meta=log.meta)
             for at in range(0, len(log.firsts), 16):
                 rows = [self._row(log, first) for first in log.firsts[at : at + 16]]
-                yield Change(log=key, rows=rows)
+                yield Change(log=key, segments=rows)
 
 
 def _frame(mark: bytes, number: int, body: bytes) -> bytes:
@@ -290,10 +290,10 @@ def _frame(mark: bytes, number: int, body: bytes) -> bytes:
 def _encode(changes: Sequence[Change]) -> bytes:
     told: list[_Told] = []
     for each in changes:
-        sizes = [(first, len(blob)) for first, blob in each.rows]
+        sizes = [(first, len(blob)) for first, blob in each.segments]
         told.append((each.log, each.drop, each.delete_from, each.delete_below, each.meta, sizes))
     head = msgspec.msgpack.encode(told)
-    return b"".join([len(head).to_bytes(4), head, *(b for c in changes for _, b in c.rows)])
+    return b"".join([len(head).to_bytes(4), head, *(b for c in changes for _, b in c.segments)])
 
 
 def _sync_directory(path: Path) -> None:

@@ -40,9 +40,9 @@ from mosaik.storage.data_dir.store_check import StoreCheck, open_unrecorded
 from mosaik.storage.log_stores import native_url
 from mosaik.storage.protocol import require_storage
 from mosaik.storage.store.log import EngineLog
-from mosaik.storage.store.ownership import check_given
-from mosaik.storage.store.store import EngineEnvironment
-from mosaik.storage.url import StorageURL, in_memory
+from mosaik.storage.store.ownership import check_supplied_log
+from mosaik.storage.store.store import EngineStore
+from mosaik.storage.url import StorageURL, is_memory_url
 
 __all__ = [
     "DamagedLog",
@@ -121,7 +121,7 @@ class StorageChoice:
                     '[storage] url, to "sqlite" for one in %s, or to "memory" if that is meant',
                     node.data_dir,
                 )
-        if isinstance(storage, str) and not in_memory(storage):
+        if isinstance(storage, str) and not is_memory_url(storage):
             _require_identity(node, storage)
         elif isinstance(storage, Storage) and storage.durable:
             _require_identity(node, instance_url(storage))
@@ -134,7 +134,7 @@ class StorageChoice:
 
     def __repr__(self) -> str:
         if isinstance(self.storage, str):
-            return StorageURL.shown(self.storage)
+            return StorageURL.redact(self.storage)
         if isinstance(self.storage, Storage):
             return instance_url(self.storage)
         return type(self.storage).__name__
@@ -155,7 +155,7 @@ def _require_instance(storage: object) -> None:
 def _require_identity(node: Node, storage: str) -> None:
     if not node.durable:
         raise ConfigError(
-            f"the store {StorageURL.shown(storage)} is durable, but this node's identity ends with its "
+            f"the store {StorageURL.redact(storage)} is durable, but this node's identity ends with its "
             "process, so it would come back as a stranger to its own log; set [network] data_dir, or give "
             "Network(data_dir=...) a directory or identity=... a key"
         )
@@ -167,7 +167,7 @@ def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
     Raises:
         CorruptEntry: a configuration entry that the hard state names is missing or damaged.
     """
-    hard, anchor, tail = log.hard_state, log.last_pruned, log.tail
+    hard, anchor, tail = log.hard_state, log.last_pruned, log.last_id
     configurations: list[tuple[int, Any]] = []
     suspect = log.suspect
     for index in hard.configs:
@@ -192,7 +192,7 @@ def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
 
 def _newest(log: GroupLog[Any]) -> list[Entry[Any]]:
     """Entries up to the last one, as many as fit. Halved until they do, since sizes are unknown."""
-    last = log.tail.index
+    last = log.last_id.index
     count = min(_NEWEST_ENTRIES, last - log.last_pruned.index)
     while count > 0:
         entries = log.get_range(last - count + 1, last, limit=_NEWEST_BYTES)
@@ -222,18 +222,18 @@ class OpenedLog:
         self.recovered = recovered
         self.checksum_at_applied = checksum_at_applied
         """The checksum that the log holds at the index that was asked about at opening."""
-        self.volatile = Capability.KILL_SAFE not in writer.environment.describe().capabilities
+        self.volatile = Capability.KILL_SAFE not in writer.store.describe().capabilities
         """The store does not outlive this process."""
 
     @property
     def store(self) -> object:
         """The store that holds the log, in this opening; logs of other groups may lie in it."""
-        return self._writer.store
+        return self._writer.shared_store
 
     @property
     def is_remote(self) -> bool:
         """Whether the store may be lost without notice, so that it has to be looked after; see `check`."""
-        return isinstance(self.store, EngineEnvironment) and self.store.is_remote
+        return isinstance(self.store, EngineStore) and self.store.is_remote
 
     async def check(self) -> None:
         """Makes sure that the store is still this node's.
@@ -241,7 +241,7 @@ class OpenedLog:
         Raises:
             StorageError: it is not.
         """
-        if isinstance(self.store, EngineEnvironment):
+        if isinstance(self.store, EngineStore):
             await self._writer.call(self.store.check)
 
     def write(self, batch: WriteBatch[Any], done: Callable[[StorageError | None], None]) -> None:
@@ -282,7 +282,7 @@ class OpenedLog:
 
     def describe(self) -> Description:
         """What the store gives."""
-        return self._writer.environment.describe()
+        return self._writer.store.describe()
 
     async def call(self, work: Callable[[], T]) -> T:
         """Does something else that blocks, after what was submitted before."""
@@ -292,7 +292,7 @@ class OpenedLog:
         """Forgets the log for good."""
         if self._store_check is not None:
             await self._writer.call(self._store_check.release)
-        await self._writer.call(self._log.retire)
+        await self._writer.call(self._log.delete)
 
     async def close(self) -> None:
         """Finishes what was submitted and releases the store."""
@@ -324,16 +324,16 @@ class DamagedLog:
 
     async def first_corrupt(self, index: int) -> int:
         """From where on entries have to be given back; see `Repairable`."""
-        environment, identity = self._writer.environment, self._identity
-        if not isinstance(environment, Repairable):
+        store, identity = self._writer.store, self._identity
+        if not isinstance(store, Repairable):
             return index
-        return await self._writer.call(lambda: environment.first_corrupt(identity, index))
+        return await self._writer.call(lambda: store.first_corrupt(identity, index))
 
     async def repair(self, entries: Sequence[Entry[Any]]) -> bool:
         """Whether these were missing, and are there again; see `Repairable`."""
-        environment, identity = self._writer.environment, self._identity
+        store, identity = self._writer.store, self._identity
         return await self._writer.call(
-            lambda: isinstance(environment, Repairable) and environment.repair(identity, entries)
+            lambda: isinstance(store, Repairable) and store.repair(identity, entries)
         )
 
     def read_for_repair(self, first: int, limit: int, found: Found) -> None:
@@ -350,14 +350,14 @@ def _lend(writer: Writer, identity: LogIdentity, first: int, limit: int, found: 
         if not isinstance(outcome, Exception):
             found(outcome)
 
-    environment = writer.environment
-    if isinstance(environment, Repairable):
-        writer.run(partial(environment.read_for_repair, identity, first, limit), answered)
+    store = writer.store
+    if isinstance(store, Repairable):
+        writer.run(partial(store.read_for_repair, identity, first, limit), answered)
 
 
 def _identity_of(config: GroupConfig, node: Node) -> LogIdentity:
     return LogIdentity(
-        group=config.group_id, peer=node.peer, key=config.key.fingerprint, parts=config.parts
+        group=config.group_id, peer=node.peer, key=config.key.fingerprint, components=config.parts
     )
 
 
@@ -375,7 +375,7 @@ async def _open_writer(choice: StorageChoice, node: Node, check: StoreCheck | No
             if check
             else partial(open_unrecorded, chosen, peer=node.peer)
         )
-    return Writer(chosen.environment if isinstance(chosen, GroupLog) else chosen)
+    return Writer(chosen.store if isinstance(chosen, GroupLog) else chosen)
 
 
 async def open_damaged(choice: StorageChoice, config: GroupConfig, node: Node) -> DamagedLog:
@@ -416,12 +416,12 @@ async def open_log(
     check = _store_check(node, identity)
     writer = await _open_writer(choice, node, check)
 
-    def opened(distrusted: bool) -> OpenedLog:
-        environment = writer.environment
-        if given is None or distrusted:
-            log: GroupLog[Any] = environment.log(identity, decode)
+    def opened(faulty_index: bool) -> OpenedLog:
+        store = writer.store
+        if given is None or faulty_index:
+            log: GroupLog[Any] = store.log(identity, decode)
         else:
-            check_given(identity, given.identity, environment.describe().url)
+            check_supplied_log(identity, given.identity, store.describe().url)
             log = given
         if check is not None:
             check.accept(log)
@@ -430,19 +430,19 @@ async def open_log(
         return OpenedLog(writer, log, identity, recovered, entry.checksum if entry else 0, check)
 
     def work() -> OpenedLog:
-        _require_fitness(choice, node, writer.environment)
-        if former is not None and isinstance(writer.store, EngineEnvironment):
-            writer.store.upgrade_machine(identity, former)
+        _require_fitness(choice, node, writer.store)
+        if former is not None and isinstance(writer.shared_store, EngineStore):
+            writer.shared_store.upgrade_machine(identity, former)
         if check is not None:
-            check.require_log(writer.environment)
-        if given is None and isinstance(writer.store, EngineEnvironment):
-            writer.store.rebind_unused(identity, check.require_expected if check else None)
-        if damaged is None or _is_there(writer.environment, identity, damaged.index):
-            return opened(distrusted=False)
+            check.require_log(writer.store)
+        if given is None and isinstance(writer.shared_store, EngineStore):
+            writer.shared_store.rebind_unused(identity, check.require_expected if check else None)
+        if damaged is None or _is_there(writer.store, identity, damaged.index):
+            return opened(faulty_index=False)
         found = damaged
-        while _distrust(writer.environment, identity, found):
+        while _distrust(writer.store, identity, found):
             try:
-                return opened(distrusted=True)
+                return opened(faulty_index=True)
             except CorruptEntry as error:
                 if error.index >= found.index:
                     raise  # nothing was gained
@@ -456,28 +456,28 @@ async def open_log(
         raise
 
 
-def _is_there(environment: Store, identity: LogIdentity, index: int) -> bool:
+def _is_there(store: Store, identity: LogIdentity, index: int) -> bool:
     """Whether an entry that was damaged can be read again: it may be given back after all."""
-    if not index or not isinstance(environment, Repairable):
+    if not index or not isinstance(store, Repairable):
         return False
     try:
-        return environment.log(identity).get(index) is not None
+        return store.log(identity).get(index) is not None
     except CorruptEntry:
         return False
 
 
-def _distrust(environment: Store, identity: LogIdentity, damaged: CorruptEntry) -> bool:
+def _distrust(store: Store, identity: LogIdentity, damaged: CorruptEntry) -> bool:
     """Whether the log can be opened without a damaged entry and what follows: peers supply these."""
-    if not damaged.index or not isinstance(environment, Repairable):
+    if not damaged.index or not isinstance(store, Repairable):
         return False  # entry 0 is none: what is damaged is the log's record, and a vote may be lost
-    return environment.mark_faulty(identity, damaged.index)
+    return store.mark_faulty(identity, damaged.index)
 
 
-def _require_fitness(choice: StorageChoice, node: Node, environment: Store) -> None:
-    described = environment.describe()
+def _require_fitness(choice: StorageChoice, node: Node, store: Store) -> None:
+    described = store.describe()
     if Capability.KILL_SAFE in described.capabilities:
         _require_identity(node, described.url)
-    elif not choice.allow_volatile and not in_memory(described.url):
+    elif not choice.allow_volatile and not is_memory_url(described.url):
         raise ConfigError(
             f"the store {described.url} does not survive the death of its process under these settings; "
             "choose others, or say with_log_storage(..., allow_volatile=True)"

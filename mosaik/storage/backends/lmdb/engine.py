@@ -38,7 +38,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from mosaik._util.descriptors import close_on_exec
-from mosaik._util.fs import sync_directory, write_anew
+from mosaik._util.fs import rewrite_and_sync, sync_directory
 from mosaik.errors import ConfigError, CorruptEntry, StorageFull, StorageUnavailable
 from mosaik.storage.backends.lmdb.preflight import LMDB_REMEDY, check_meta_pages
 from mosaik.storage.contract import Capability, Description, SyncMode
@@ -121,7 +121,7 @@ class LmdbEngine:
             return self._connect(options)
 
     def _connect(self, options: LmdbOptions) -> lmdb.Environment:
-        environment: lmdb.Environment = self._lmdb.open(
+        store: lmdb.Environment = self._lmdb.open(
             str(self._path),
             map_size=options.map_size,
             max_dbs=2,
@@ -133,7 +133,7 @@ class LmdbEngine:
             mode=0o600,
         )
         close_on_exec(self._data)  # LMDB does that for all its descriptors but one
-        return environment
+        return store
 
     def _lengthen(self) -> None:
         """Gives the file all pages that it says are in use.
@@ -166,11 +166,11 @@ class LmdbEngine:
                 f"LMDB cannot open the store: {error}", url=self._url
             ) from error
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         """Syncs all pages. Which meta page counts is known to be durable only if both are written anew."""
         with self._mapped():
             self._environment.sync(True)
-            write_anew(self._data, 2 * self._environment.stat()["psize"])
+            rewrite_and_sync(self._data, 2 * self._environment.stat()["psize"])
 
     def logs(self) -> list[bytes]:
         with self._mapped(), self._environment.begin(db=self._meta) as transaction:
@@ -181,7 +181,7 @@ class LmdbEngine:
         with self._mapped(), self._environment.begin(db=self._meta) as transaction:
             return transaction.get(log)
 
-    def rows(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
+    def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         found: list[tuple[int, bytes]] = []
         size = 0
         with self._mapped(), self._environment.begin(db=self._rows) as transaction:
@@ -236,7 +236,7 @@ class LmdbEngine:
         if error.code != errno.EIO:
             return error.code in {errno.ENOSPC, errno.EDQUOT}
         space = os.statvfs(self._path)
-        size = sum([len(blob) for change in changes for _, blob in change.rows])
+        size = sum([len(blob) for change in changes for _, blob in change.segments])
         return space.f_bavail * space.f_frsize < size + _TREE_PAGES
 
     def _is_sound(self) -> bool:
@@ -264,7 +264,7 @@ class LmdbEngine:
             self._delete(transaction, log, change.delete_from, 1 << 64)
         if change.delete_below is not None:
             self._delete(transaction, log, 0, change.delete_below)
-        for first, blob in change.rows:
+        for first, blob in change.segments:
             transaction.put(_key(log, first), blob, db=self._rows)
         if change.meta:
             transaction.put(log, change.meta, db=self._meta)

@@ -222,7 +222,7 @@ class RocksdbEngine:
             )
         return said
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         """Writes what was replayed into a file of its own: its pages in the old log may exist only in
         the kernel's cache. Opening has done so already, unless that was switched off."""
         with self._mapped():
@@ -236,7 +236,7 @@ class RocksdbEngine:
             found: bytes | None = self._db.get(b"m" + log)
             return found
 
-    def rows(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
+    def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         return self._reading(lambda at: _rows(at, log, first, last, limit))
 
     def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
@@ -256,7 +256,7 @@ class RocksdbEngine:
             return found
 
     def commit(self, changes: Sequence[Change]) -> None:
-        self._require_room(sum([len(blob) for change in changes for _, blob in change.rows]))
+        self._require_room(sum([len(blob) for change in changes for _, blob in change.segments]))
         self._aside.keep()
         refused_since: float | None = None
         while True:
@@ -303,7 +303,7 @@ class RocksdbEngine:
                 batch.delete_range(_key(log, change.delete_from), _end(log))
             if change.delete_below is not None:
                 batch.delete_range(_key(log, 0), _key(log, change.delete_below))
-            for first, blob in change.rows:
+            for first, blob in change.segments:
                 batch.put(_key(log, first), blob)
             if change.meta:
                 batch.put(b"m" + log, change.meta)
@@ -312,10 +312,10 @@ class RocksdbEngine:
         return batch
 
     @property
-    def set_aside(self) -> bool:
+    def has_saved_copy(self) -> bool:
         return self._aside.there
 
-    def discard(self) -> None:
+    def discard_saved_copy(self) -> None:
         self._aside.discard()
 
     def describe(self) -> Description:

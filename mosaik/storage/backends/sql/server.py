@@ -148,7 +148,7 @@ class ServerEngine:
                 self._prepare(make, options.timeout)
                 self._settings = server.settings(self._connection, self._url)
                 self._lock(options.lock_timeout)
-                number, self.epoch, self.written = self._begin_epoch(make)
+                number, self.epoch, self.last_write_epoch = self._begin_epoch(make)
         except BaseException:  # whatever it was, the session ends, and with it the store's lock
             self.close()
             raise
@@ -245,7 +245,7 @@ class ServerEngine:
 
     # -- reading ------------------------------------------------------------------------------------
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         """Nothing: what a session can read, the server has made durable as its settings say, and the
         epoch waited for whatever was under way."""
 
@@ -260,7 +260,7 @@ class ServerEngine:
             record = self._connection.execute(self._say.meta, {"log_": self._prefix + log}).scalar()
         return None if record is None else bytes(record)
 
-    def rows(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
+    def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         key, first = self._prefix + log, min(first, _LAST)
         with self._mapped():
             lengths = self._connection.execute(
@@ -325,7 +325,7 @@ class ServerEngine:
                 if self._server.is_full(error.orig or error) and not error.connection_invalidated:
                     raise StorageFull("the server's disk is full", url=self._url) from error
                 raise
-        self.written = self.epoch
+        self.last_write_epoch = self.epoch
 
     @contextmanager
     def _transaction(self) -> Generator[None]:
@@ -353,7 +353,7 @@ class ServerEngine:
             delete_rows(change.delete_from, _LAST)
         if change.delete_below:
             delete_rows(0, min(change.delete_below - 1, _LAST))
-        for batch in _batches(change.rows):
+        for batch in _batches(change.segments):
             values = [{"log": log, "first": first, "entries": blob} for first, blob in batch]
             connection.execute(say.put_rows, values)
         if change.meta:
@@ -510,7 +510,7 @@ class ServerPlugin(EnginePlugin[Any]):
             scheme,
             options,
             connect,
-            layout=Layout.NOWHERE,
+            layout=Layout.NO_FILES,
             capabilities=frozenset(Capability),
             drivers=("sqlalchemy", "alembic", *drivers),
             install=install,
@@ -525,20 +525,20 @@ class ServerPlugin(EnginePlugin[Any]):
 
     def probe(self, url: StorageURL, options: Any, *, data_dir: Path | None, peer: bytes) -> Probe:
         """See `EnginePlugin.probe`."""
-        from mosaik.storage.store.open import driver_needed
+        from mosaik.storage.store.open import require_driver
         from mosaik.storage.store.pool import is_open
 
-        with driver_needed(self, url.text()):
+        with require_driver(self, url.text()):
             url, options = self._named(url, options, short(peer))
             # Groups that share a store need no connection each; a pooler may have none to spare.
             missing = (
                 "" if is_open(self.address(url)) else _why_missing(self._server(), url, options)
             )
-        return Probe(url.text(), missing, watermark=self.notes(url, data_dir))
+        return Probe(url.text(), missing, watermark=self.watermark_path(url, data_dir))
 
     def owner(self, url: StorageURL, options: Any, *, data_dir: Path | None) -> bytes:
         """See `EnginePlugin.owner`; the URL has to name the store."""
-        from mosaik.storage.store.open import driver_needed
+        from mosaik.storage.store.open import require_driver
         from mosaik.storage.store.ownership import read_owner
 
         del data_dir
@@ -547,15 +547,15 @@ class ServerPlugin(EnginePlugin[Any]):
                 f"{url} is a database that may hold the stores of many nodes; say which one: ?store=…"
             )
         url, options = self._named(url, options, "")
-        with driver_needed(self, url.text()):
+        with require_driver(self, url.text()):
             engine = ServerEngine(self._server(), url, options, make=False)
         try:
             return read_owner(engine, url.text())
         finally:
             engine.close()
 
-    def notes(self, url: StorageURL, data_dir: Path | None) -> Path | None:
-        """See `EnginePlugin.notes`: in the node's data directory, named after the store."""
+    def watermark_path(self, url: StorageURL, data_dir: Path | None) -> Path | None:
+        """See `EnginePlugin.watermark_path`: in the node's data directory, named after the store."""
         if data_dir is None:
             return None
         name = blake2s(self.address(url).encode(), digest_size=8).hexdigest()

@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from mosaik._util.fs import sync_directory, write_anew
+from mosaik._util.fs import rewrite_and_sync, sync_directory
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -151,7 +151,7 @@ class SqliteEngine:
         self._aside.put_back()
         require_database(path, url)
         _create(path, url)
-        write_anew(path.with_name(path.name + "-wal"))
+        rewrite_and_sync(path.with_name(path.name + "-wal"))
         self._aside.hold()
         self._engine = create_engine(
             "sqlite+pysqlite://", creator=lambda: _connect_driver(path), poolclass=StaticPool
@@ -220,13 +220,13 @@ class SqliteEngine:
         return StorageUnavailable(f"SQLite: {error}", url=self._url)
 
     @property
-    def set_aside(self) -> bool:
+    def has_saved_copy(self) -> bool:
         return self._aside.there
 
-    def discard(self) -> None:
+    def discard_saved_copy(self) -> None:
         self._aside.discard()
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         """Checkpoints the write-ahead log: its content is written into the database file and synced."""
         with self._mapped():
             busy, pages, done = self._cursor.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
@@ -250,7 +250,7 @@ class SqliteEngine:
             row = self._statements.meta.run(self._cursor, {"log_": log}).fetchone()
         return row[0] if row is not None else None
 
-    def rows(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
+    def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         found: list[tuple[int, bytes]] = []
         size = 0
         values = {"log_": log, "first_": min(first, _LAST)}
@@ -314,7 +314,7 @@ class SqliteEngine:
         if change.delete_below:
             values = {"log_": log, "first_": 0, "last_": min(change.delete_below - 1, _LAST)}
             say.delete_rows.run(cursor, values)
-        for first, blob in change.rows:
+        for first, blob in change.segments:
             say.put_row.run(cursor, {"log": log, "first": first, "entries": blob})
         if change.meta:
             say.put_meta.run(cursor, {"log": log, "record": change.meta})
@@ -357,7 +357,7 @@ class SqliteEngine:
 
 
 def _size(change: Change) -> int:
-    return sum([len(blob) for _, blob in change.rows])
+    return sum([len(blob) for _, blob in change.segments])
 
 
 def _is_full(error: sqlite3.Error) -> bool:

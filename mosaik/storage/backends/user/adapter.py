@@ -41,7 +41,7 @@ from mosaik.storage.contract import Description, SyncMode
 from mosaik.storage.engine import Change
 from mosaik.storage.protocol import Batch, Storage, capabilities_of
 from mosaik.storage.store.format.metadata import RecordCodec
-from mosaik.storage.store.format.segments import row_of_entry, split_row
+from mosaik.storage.store.format.segments import segment_of_entry, split_segment
 
 __all__ = ["MAX_GROUPS", "WINDOW", "RemoteStorageEngine", "StorageEngine"]
 
@@ -86,7 +86,7 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         name: random; names the sidecar files of a store without a path.
-        epoch: see `Fenced.written`.
+        epoch: see `Fenced.last_write_epoch`.
         revision: counts the batches. A database may skip a write, and its sync, that changes no byte.
     """
 
@@ -130,7 +130,7 @@ class StorageEngine:
         """A random name that the store keeps from its first commit on."""
         return self._state.name
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         """Writes one batch, whose sync also covers a commit that a killed process left unsynced."""
         if self._logs:
             with suppress(StorageFull):  # a full store can still be read
@@ -142,7 +142,7 @@ class StorageEngine:
     def meta(self, log: bytes) -> bytes | None:
         return self._logs.get(log, _Log(log)).meta or None
 
-    def rows(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
+    def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         held = self._logs.get(log)
         if held is None or not held.has_entries:
             return []
@@ -154,7 +154,7 @@ class StorageEngine:
             stop = min(end, start + step - 1)
             entries = self._store.read(start + held.offset, stop + held.offset)
             for index in range(start, stop + 1):
-                row = row_of_entry(index, entries.get(index + held.offset, b""))
+                row = segment_of_entry(index, entries.get(index + held.offset, b""))
                 found.append((index, row))
                 size += len(row)
                 if size >= limit:
@@ -166,7 +166,7 @@ class StorageEngine:
 
     def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
         last = self._logs.get(log, _Log(log)).last
-        return next(iter(self.rows(log, last, last, 1)), None)
+        return next(iter(self.segments(log, last, last, 1)), None)
 
     def commit(self, changes: Sequence[Change]) -> None:
         if not self._logs:
@@ -221,10 +221,10 @@ class RemoteStorageEngine(StorageEngine):
         return self._epoch
 
     @property
-    def written(self) -> int:
+    def last_write_epoch(self) -> int:
         return self._state.epoch
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         """Writes nothing: the store's owner is not checked yet, and it may be another running node."""
 
     def check(self) -> None:
@@ -281,8 +281,8 @@ class _Draft:
             log = self._keep(log, log.first, change.delete_from - 1)
         if change.delete_below is not None:
             log = self._keep(log, change.delete_below, log.last)
-        for first, row in change.rows:
-            log = self._put(log, first, split_row(first, row))
+        for first, row in change.segments:
+            log = self._put(log, first, split_segment(first, row))
         if change.meta is not None:
             log = replace(log, meta=change.meta)
         if log.meta or log.has_entries:

@@ -31,9 +31,9 @@ from mosaik.storage.contract import Capability, Store
 from mosaik.storage.log_stores import LogStore, native_url
 from mosaik.storage.plugin import API_VERSION, Layout, Probe, Schema
 from mosaik.storage.protocol import Storage, capabilities_of, path_of, require_storage
-from mosaik.storage.store.fork_safety import store_files
+from mosaik.storage.store.fork_safety import store_file_matcher
 from mosaik.storage.store.format.metadata import FORMAT
-from mosaik.storage.store.open import Beside, StoreLock, absent, engine_environment
+from mosaik.storage.store.open import SidecarFiles, StoreLock, open_engine_store, probe_missing_path
 from mosaik.storage.store.ownership import read_owner
 from mosaik.storage.store.pool import share
 from mosaik.storage.url import StorageURL, read_options
@@ -126,7 +126,7 @@ def probe_instance(store: Storage[Any], url: str, *, peer: bytes, data_dir: Path
         real = path.resolve()
         files = {*real.parent.glob(f"{escape(real.name)}.*")}
         files -= {*real.parent.glob(f"{escape(real.name)}.mosaik.*")}
-        return probe if files or path.exists() else absent(probe, path)
+        return probe if files or path.exists() else probe_missing_path(probe, path)
 
 
 class ClassPlugin:
@@ -188,7 +188,7 @@ class ClassPlugin:
         shown = self._shown(url, store)
         with _typed_errors(store, shown), ExitStack() as held:
             if (beside := _beside(store)) is not None:
-                if not beside.found:
+                if not beside.exists:
                     raise StorageUnavailable("there is no store", url=shown)
                 held.callback(StoreLock(beside.lock).release)
             return read_owner(held.enter_context(closing(StorageEngine(store, shown))), shown)
@@ -202,7 +202,7 @@ class ClassPlugin:
         path = path_of(store)
         if url.host or url.path or path is None:
             return url.text()
-        return StorageURL.of_path(self.scheme, path, url.query).text()
+        return StorageURL.from_path(self.scheme, path, url.query).text()
 
     def _construct(
         self, url: StorageURL, options: msgspec.Struct, data_dir: Path | None
@@ -276,39 +276,39 @@ def _options_of(cls: type) -> type[msgspec.Struct]:
     return msgspec.defstruct("Options", fields, frozen=True, kw_only=True)
 
 
-def _beside(store: Storage[Any]) -> Beside | None:
+def _beside(store: Storage[Any]) -> SidecarFiles | None:
     path = path_of(store)
     if path is None:
         return None
     # The infix keeps them apart from a lock file of the store's own.
     path = path.resolve()
-    return Beside.of(path.with_name(f"{path.name}.mosaik"), Layout.FILE)
+    return SidecarFiles.of(path.with_name(f"{path.name}.mosaik"), Layout.FILE)
 
 
 def _open(store: Storage[Any], key: str, url: str, peer: bytes, data_dir: Path | None) -> Store:
-    def environment(
-        connect: Callable[[], StorageEngine], beside: Beside | None, notes: Path | None = None
+    def open_with(
+        connect: Callable[[], StorageEngine], beside: SidecarFiles | None, notes: Path | None = None
     ) -> Store:
         if beside is not None:
             make_directory(beside.lock.parent)
-        return engine_environment(
+        return open_engine_store(
             connect,
             key=key,
             url=url,
             peer=peer,
-            beside=beside,
-            notes=notes,
-            is_engine_file=store_files(path_of(store)),
+            sidecars=beside,
+            remote_watermark=notes,
+            is_engine_file=store_file_matcher(path_of(store)),
         )
 
     with _typed_errors(store, url), ExitStack() as undo:
         beside = _beside(store)
         if beside is not None or not store.durable:
-            return environment(lambda: StorageEngine(store, url), beside)
+            return open_with(lambda: StorageEngine(store, url), beside)
         engine = undo.enter_context(closing(RemoteStorageEngine(store, url)))
         if data_dir is not None:
-            beside = Beside.of(data_dir / f"storage-{engine.name}", Layout.FILE)
-        opened = environment(lambda: engine, beside, beside.watermark if beside else None)
+            beside = SidecarFiles.of(data_dir / f"storage-{engine.name}", Layout.FILE)
+        opened = open_with(lambda: engine, beside, beside.watermark if beside else None)
         undo.pop_all()
         return opened
 

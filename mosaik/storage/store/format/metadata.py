@@ -66,7 +66,7 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
         suspect_term: the highest term that an entry of such a tail may have had.
         revision: how often it was written; with it the watermark tells a record that is an old one. What
             was written before there was this field reads as 0.
-        distrusted: an entry that was acknowledged and is damaged: it and all after it are suspect; or 0.
+        faulty_index: an entry that was acknowledged and is damaged: it and all after it are suspect; or 0.
     """
 
     store: bytes
@@ -78,7 +78,7 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
     suspect: int = 0
     suspect_term: int = 0
     revision: int = 0
-    distrusted: int = 0
+    faulty_index: int = 0
 
 
 class RecordCodec(Generic[T]):

@@ -29,21 +29,21 @@ from mosaik.storage.engine import SEGMENT_SIZE
 __all__ = [
     "HEAD_SIZE",
     "Found",
-    "ReadRows",
-    "Row",
-    "all_rows",
+    "ReadSegments",
+    "Segment",
+    "all_segments",
     "find",
-    "good_prefix",
+    "valid_prefix",
     "pack",
     "read",
-    "read_good",
-    "rest_of",
-    "row_of_entry",
-    "split_row",
+    "read_valid",
+    "segment_suffix",
+    "segment_of_entry",
+    "split_segment",
 ]
 
-#: ``Engine.rows`` of one log: (first, last, limit) -> rows.
-ReadRows = Callable[[int, int, int], list[tuple[int, bytes]]]
+#: ``Engine.segments`` of one log: (first, last, limit) -> rows.
+ReadSegments = Callable[[int, int, int], list[tuple[int, bytes]]]
 
 #: A row's head: its last index, and the checksum of that and of its first.
 _HEAD: Final = struct.Struct(">QI")
@@ -59,7 +59,7 @@ _READ_SIZE: Final = 1 << 20
 _LAST: Final = (1 << 63) - 1
 
 
-class Row(NamedTuple):
+class Segment(NamedTuple):
     """A row to be written: the indices of its first and last entry, and its bytes."""
 
     first: int
@@ -90,10 +90,10 @@ class Found(NamedTuple):
         """
         return split_sealed(self.blob[self.end :], first=self.entry.index + 1)
 
-    def row(self) -> Row:
+    def row(self) -> Segment:
         """The row without what comes after the entry."""
         last = self.entry.index
-        return Row(self.first, last, _head(self.first, last) + self.blob[HEAD_SIZE : self.end])
+        return Segment(self.first, last, _head(self.first, last) + self.blob[HEAD_SIZE : self.end])
 
 
 def _head(first: int, last: int) -> bytes:
@@ -113,7 +113,7 @@ def _last_of(first: int, blob: bytes) -> int:
     raise Corruption(first, "the head of its row is damaged")
 
 
-def rest_of(row: int, blob: bytes, offset: int, index: int) -> Row | None:
+def segment_suffix(row: int, blob: bytes, offset: int, index: int) -> Segment | None:
     """What a row still holds from an offset on, where the entry ``index`` begins.
 
     Args:
@@ -127,10 +127,10 @@ def rest_of(row: int, blob: bytes, offset: int, index: int) -> Row | None:
     except Corruption:
         return None
     rest = blob[offset:]
-    return Row(index, last, _head(index, last) + rest) if last >= index and rest else None
+    return Segment(index, last, _head(index, last) + rest) if last >= index and rest else None
 
 
-def pack(entries: Sequence[Entry[Any]], sealed: list[bytes]) -> list[Row]:
+def pack(entries: Sequence[Entry[Any]], sealed: list[bytes]) -> list[Segment]:
     """Cuts a run of entries into rows.
 
     Args:
@@ -141,28 +141,28 @@ def pack(entries: Sequence[Entry[Any]], sealed: list[bytes]) -> list[Row]:
     room = SEGMENT_SIZE - HEAD_SIZE
     if ends[-1] <= room:
         return [_packed(first, sealed)]
-    rows: list[Row] = []
+    rows: list[Segment] = []
     start, offset = 0, 0
     while start < len(sealed):
         stop = max(start + 1, bisect_right(ends, offset + room))
-        # Row by row, not sliced from one large string, whose memory would be mapped and unmapped.
+        # Segment by row, not sliced from one large string, whose memory would be mapped and unmapped.
         rows.append(_packed(first + start, sealed[start:stop]))
         start, offset = stop, ends[stop - 1]
     return rows
 
 
-def _packed(first: int, sealed: list[bytes]) -> Row:
+def _packed(first: int, sealed: list[bytes]) -> Segment:
     last = first + len(sealed) - 1
-    return Row(first, last, b"".join([_head(first, last), *sealed]))
+    return Segment(first, last, b"".join([_head(first, last), *sealed]))
 
 
-def row_of_entry(index: int, sealed: bytes) -> bytes:
+def segment_of_entry(index: int, sealed: bytes) -> bytes:
     """Returns the row that holds one entry. The entry is not verified."""
     return _head(index, index) + sealed
 
 
-def split_row(first: int, blob: bytes) -> list[bytes]:
-    """Returns the sealed entries of a row that `pack` or `row_of_entry` made, without verifying them."""
+def split_segment(first: int, blob: bytes) -> list[bytes]:
+    """Returns the sealed entries of a row that `pack` or `segment_of_entry` made, without verifying them."""
     entries: list[bytes] = []
     offset = HEAD_SIZE
     for _ in range(first, _last_of(first, blob)):
@@ -192,7 +192,7 @@ def _offset(blob: bytes, first: int, index: int) -> int:
     raise Corruption(at, "it is missing")
 
 
-def find(rows: ReadRows, index: int) -> Found:
+def find(rows: ReadSegments, index: int) -> Found:
     """The entry and the row that holds it.
 
     Raises:
@@ -207,7 +207,7 @@ def find(rows: ReadRows, index: int) -> Found:
 
 
 def read(
-    rows: ReadRows,
+    rows: ReadSegments,
     first: int,
     last: int,
     limit: int,
@@ -243,7 +243,7 @@ def read(
                     return
 
 
-def read_good(rows: ReadRows, first: int, last: int) -> Iterator[Entry[Any]]:
+def read_valid(rows: ReadSegments, first: int, last: int) -> Iterator[Entry[Any]]:
     """Those of the entries that can be read, whatever is damaged between them."""
     while first <= last:
         try:
@@ -264,7 +264,7 @@ def _check_link(before: Entry[Any] | None, entry: Entry[Any]) -> None:
         raise Corruption(entry.index, "its term or time goes back")
 
 
-def all_rows(rows: ReadRows) -> Iterator[list[tuple[int, bytes]]]:
+def all_segments(rows: ReadSegments) -> Iterator[list[tuple[int, bytes]]]:
     """Every row of a log, as it is, in runs of about a megabyte."""
     first = skipped = 0
     # An engine begins with the row that may hold `first`: the last one again, which may be a large one.
@@ -273,7 +273,7 @@ def all_rows(rows: ReadRows) -> Iterator[list[tuple[int, bytes]]]:
         first, skipped = found[-1][0] + 1, len(found[-1][1])
 
 
-def good_prefix(first: int, blob: bytes, pruned: int = 0) -> tuple[Entry[Any] | None, int]:
+def valid_prefix(first: int, blob: bytes, pruned: int = 0) -> tuple[Entry[Any] | None, int]:
     """What of a row can be read.
 
     Args:

@@ -12,7 +12,7 @@ of a pair are written in turn, each with a sequence number and a checksum, so a 
 the other holds the value before. A slot fits one sector and is overwritten in place.
 
 Marks run *behind* the acknowledgements. `acknowledge` notes a mark in memory; `flush` writes what
-was noted, with one sync, when the writer is idle or the oldest note is `LATENESS` seconds old. Too
+was noted, with one sync, when the writer is idle or the oldest note is `MAX_LAG` seconds old. Too
 low a mark protects less, by that bound. Too high a mark would be a false alarm, so a mark is lowered
 durably *before* a transaction that removes entries below it: a crash in between leaves it low.
 
@@ -41,10 +41,10 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.storage.contract import SyncMode
 from mosaik.storage.store.format.metadata import FORMAT
 
-__all__ = ["LATENESS", "Header", "Mark", "Watermark"]
+__all__ = ["MAX_LAG", "Header", "Mark", "Watermark"]
 
 #: Seconds that a mark is late, at most.
-LATENESS: Final = 1.0
+MAX_LAG: Final = 1.0
 SLOT_SIZE: Final = 128
 #: More logs than this in one store are refused; it bounds the file that is read at opening.
 MAX_LOGS: Final = 1_000_000
@@ -92,7 +92,7 @@ class Mark(NamedTuple):
         revision: of its record.
     """
 
-    tail: LogId = LogId()
+    last_id: LogId = LogId()
     revision: int = 0
 
 
@@ -207,7 +207,7 @@ class Watermark:
             raise
         return cls(path, descriptor, pairs, header)
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         """Makes durable what the file shows: whoever was killed, or could not sync, may have left marks in
         the kernel's cache alone, and `lower` goes by them.
 
@@ -245,8 +245,8 @@ class Watermark:
 
     @property
     def overdue(self) -> bool:
-        """A note is older than `LATENESS`."""
-        return bool(self._dirty) and time.monotonic() - self._dirty_since >= LATENESS
+        """A note is older than `MAX_LAG`."""
+        return bool(self._dirty) and time.monotonic() - self._dirty_since >= MAX_LAG
 
     def flush(self) -> None:
         """Writes what was noted, with one sync.
@@ -282,7 +282,7 @@ class Watermark:
         """
         if log in self._dirty:
             self._dirty[log] = to
-        if self._shown(log) > to.tail.index:
+        if self._shown(log) > to.last_id.index:
             self._put(self._pair(log), _LOG, _log_body(log, to))
             self._marks[log] = to  # before the sync: should that fail, this is what the file shows
         elif not self._unsynced:
@@ -351,7 +351,7 @@ class Watermark:
 
 
 def _log_body(log: bytes, mark: Mark) -> bytes:
-    return _LOG_BODY.pack(log, *mark.tail, mark.revision)
+    return _LOG_BODY.pack(log, *mark.last_id, mark.revision)
 
 
 def _header_body(header: Header) -> bytes:

@@ -37,7 +37,7 @@ class PlainStore:
         """All that a real log holds."""
         store = cls(log.hard_state.store)
         store.hard_state, store.last_pruned = log.hard_state, log.last_pruned
-        first, last = log.last_pruned.index + 1, log.tail.index
+        first, last = log.last_pruned.index + 1, log.last_id.index
         while first <= last:
             found = log.get_range(first, last)
             _require(bool(found) and found[0].index == first, f"no entry at {first} of {last}")
@@ -79,7 +79,10 @@ class PlainStore:
     def seen_by(self, log: GroupLog[Any]) -> PlainStore:
         """This, as far as the log of a damaged disk reaches: not every entry of it can be read."""
         seen = self.copy()
-        held, count = [*self.entries, *self.behind], max(0, log.tail.index - self.last_pruned.index)
+        held, count = (
+            [*self.entries, *self.behind],
+            max(0, log.last_id.index - self.last_pruned.index),
+        )
         seen.entries, seen.behind = held[:count], held[count:]
         seen.suspect = log.suspect.end if log.suspect is not None else 0
         seen.suspect_term = log.suspect_term

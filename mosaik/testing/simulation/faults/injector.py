@@ -437,7 +437,7 @@ class Faults:
 
     def _lose(self, node: SimNode, earlier: Rows, happened: Happened) -> bool:
         """Whether an engine could be put back so that all that it loses is known."""
-        store = node.environment
+        store = node.sim_store
         if store is None or store.closed or not store.opened or not self._is_losable(node):
             return False
         happened()

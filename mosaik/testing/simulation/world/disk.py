@@ -1,7 +1,7 @@
 """A simulated disk: what a process wrote on it outlives the process, as far as it was synced.
 
 The engine is the one of `mosaik.storage.backends.memory`; everything above it is what ships: plans, seals, identity,
-watermark and recovery (`EngineEnvironment`). The watermark lies in a real file, in a directory that the
+watermark and recovery (`EngineStore`). The watermark lies in a real file, in a directory that the
 system keeps in memory.
 """
 
@@ -28,7 +28,7 @@ from mosaik.storage.engine import Change
 from mosaik.storage.store.format.metadata import STORE_KEY
 from mosaik.storage.store.log import EngineLog, LogSlot
 from mosaik.storage.store.ownership import claim
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.store import EngineStore
 from mosaik.testing.simulation.checks.store import PlainStore
 
 if TYPE_CHECKING:
@@ -181,7 +181,7 @@ class SimEngine:
             raise StorageUnavailable(f"the process that opened {self._disk.name} is gone")
         return self._rows
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         """What is read is durable."""
 
     def logs(self) -> list[bytes]:
@@ -190,8 +190,8 @@ class SimEngine:
     def meta(self, log: bytes) -> bytes | None:
         return self._alive().meta(log)
 
-    def rows(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
-        return self._alive().rows(log, first, last, limit)
+    def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
+        return self._alive().segments(log, first, last, limit)
 
     def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
         return self._alive().last_segment(log)
@@ -221,7 +221,7 @@ class SimEngine:
         self._rows = None
 
 
-class SimEnvironment(EngineEnvironment):
+class SimEnvironment(EngineStore):
     """The shipped environment, which tells an observer what became durable.
 
     Attributes:
@@ -282,10 +282,10 @@ class SimEnvironment(EngineEnvironment):
         self.node.called_damaged(CorruptEntry(index, "it is asked of others"), since_empty=True)
         return super().first_corrupt(identity, index)
 
-    def retire(self, slot: LogSlot) -> None:
+    def delete_log(self, slot: LogSlot) -> None:
         landed = self.disk.rows.commits
         try:
-            super().retire(slot)
+            super().delete_log(slot)
         finally:
             if self.disk.rows.commits > landed:
                 self.disk.contents = None  # also where the process does not live to hear of it

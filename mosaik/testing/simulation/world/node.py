@@ -134,7 +134,7 @@ class SimNode(MonitoredNode):
         self.group: Group[Any, Any, Any] | None = None
         self.machine: NotingMap | None = None
         self.worker: SimWorker | None = None
-        self.environment: SimEnvironment | None = None
+        self.sim_store: SimEnvironment | None = None
         self.left = False
         self.terminated = self.closing = False
         self.disk_seconds = ORDINARY_DISK
@@ -256,10 +256,10 @@ class SimNode(MonitoredNode):
                 except Exception as error:  # noqa: BLE001  # reported as a violation
                     simulation.failed(error, f"{self.name}'s last write")
         left = transport.crash(silent=silent) if transport is not None else []
-        if self.environment is not None:
-            self.environment.kill(machine=silent)
-            simulation.forget_worker(self.environment)
-            self.environment = None
+        if self.sim_store is not None:
+            self.sim_store.kill(machine=silent)
+            simulation.forget_worker(self.sim_store)
+            self.sim_store = None
         if self.disk.volatile:
             self.disk.wipe()
         self.core = None
@@ -278,15 +278,15 @@ class SimNode(MonitoredNode):
 
     def open_store(self) -> SimEnvironment:
         """A process opens the store."""
-        environment = self.environment = SimEnvironment(self.disk, self)
-        return environment
+        store = self.sim_store = SimEnvironment(self.disk, self)
+        return store
 
-    def opened(self, environment: SimEnvironment, log: EngineLog[Any]) -> None:
-        del environment
+    def opened(self, store: SimEnvironment, log: EngineLog[Any]) -> None:
+        del store
         known = self.disk.contents
         if known is not None:
             self._require_remembered(known, log)
-            if self.disk.tampered and log.tail.index < known.last:
+            if self.disk.tampered and log.last_id.index < known.last:
                 self._require_missed(known, log)
         try:
             found = PlainStore.read(log)
@@ -328,7 +328,7 @@ class SimNode(MonitoredNode):
             self.simulation.ledger.require(
                 log.suspect is not None,
                 Property.STORE_CONTRACT,
-                f"{self.name} opens a log that ends at {log.tail.index} and misses nothing; it held {known}",
+                f"{self.name} opens a log that ends at {log.last_id.index} and misses nothing; it held {known}",
             )
 
     def _require_remembered(self, known: PlainStore, log: EngineLog[Any]) -> None:

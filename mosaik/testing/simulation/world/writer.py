@@ -25,17 +25,17 @@ class SimWorker(Worker):
         writing: the transaction that is under way.
     """
 
-    def __init__(self, environment: Store) -> None:
-        assert isinstance(environment, SimEnvironment)
-        super().__init__(environment)
+    def __init__(self, store: Store) -> None:
+        assert isinstance(store, SimEnvironment)
+        super().__init__(store)
         self.writing: list[Write] | None = None
         self.dead = False
         self._busy = False
         self._worked = 0.0
-        self._node: Final = environment.node
-        self._scheduler: Final[Scheduler] = environment.node.scheduler
-        environment.node.worker = self
-        self.store: Final = environment
+        self._node: Final = store.node
+        self._scheduler: Final[Scheduler] = store.node.scheduler
+        store.node.worker = self
+        self.sim_store: Final = store
 
     def start(self) -> None:
         """It begins when there is something to do."""
@@ -82,5 +82,5 @@ class SimWorker(Worker):
             self._scheduler.soon(self._next_item)
 
     def _rest(self, since: float) -> None:
-        if not (self.dead or self._busy) and self._worked == since and not self.store.closed:
+        if not (self.dead or self._busy) and self._worked == since and not self.sim_store.closed:
             self.idle()

@@ -89,8 +89,8 @@ class Worker:
 
     def do_open(self, url: str, place: str) -> None:
         """Opens the store, unless it is open, and its logs: ``opened``."""
-        environment = self._environment or self._open(url, place)
-        self._logs = [environment.log(identity(name)) for name in LOGS]
+        store = self._environment or self._open(url, place)
+        self._logs = [store.log(identity(name)) for name in LOGS]
         self._say("opened")
 
     def do_run(self, seed: int | str, first: int, count: int) -> None:
@@ -114,7 +114,7 @@ class Worker:
         for _ in range(count):
             self._environment.commit(
                 [
-                    (log, WriteBatch(entries=entries(1, log.tail, term=_LATE, tag=f"{tag}:")))
+                    (log, WriteBatch(entries=entries(1, log.last_id, term=_LATE, tag=f"{tag}:")))
                     for log in self._logs[:logs]
                 ]
             )
@@ -124,7 +124,7 @@ class Worker:
         """Commits an entry of so many bytes to a log that no history knows: ``filled``."""
         assert self._environment is not None
         log = self._environment.log(identity("fill"))
-        log.append(entries(1, log.tail, size=size))
+        log.append(entries(1, log.last_id, size=size))
         self._say("filled")
 
     def do_write(self, *parts: tuple[int, str]) -> None:
@@ -160,10 +160,10 @@ class Worker:
         """Examines the store, opens it and verifies its logs: ``at NAME INDEX`` on the way, and
         ``verified``."""
         examine_storage(url, data_dir=data_dir(url, place))
-        environment = self._open(url, place)
+        store = self._open(url, place)
         for name in LOGS:
             self._say(f"at {name} 0")
-            environment.verify(environment.log(identity(name)), partial(self._say_at, name))
+            store.verify(store.log(identity(name)), partial(self._say_at, name))
         self._say("verified")
 
     def _say_at(self, name: str, index: int) -> None:

@@ -36,7 +36,7 @@ def in_order(ground: Ground) -> None:
     require(log, [held[3], *tail], "after all parts at once", end_of(held[:3]))
     if (log.hard_state.term, log.snapshot) != (2, ref):
         raise Broken(f"after all parts at once: term {log.hard_state.term}, {log.snapshot}")
-    more = entries(4, log.tail, term=2)
+    more = entries(4, log.last_id, term=2)
     log.write(WriteBatch(entries=more, prune_to=more[1].index))  # what it adds itself, too
     require(log, more[2:], "pruned into the same batch", end_of(more[:2]))
     log.write(WriteBatch(truncate_from=more[3].index, prune_to=more[2].index))
@@ -49,18 +49,16 @@ def in_order(ground: Ground) -> None:
 
 @rule("BATCH-02", "Batches of several logs are committed together, and refused together.")
 def together(ground: Ground) -> None:
-    environment = ground.open()
-    logs = [environment.log(identity(name)) for name in "abc"]
+    store = ground.open()
+    logs = [store.log(identity(name)) for name in "abc"]
     runs = [entries(5, tag=name) for name in "abc"]
-    environment.commit(
-        [(log, WriteBatch(entries=run)) for log, run in zip(logs, runs, strict=True)]
-    )
+    store.commit([(log, WriteBatch(entries=run)) for log, run in zip(logs, runs, strict=True)])
     for log, run in zip(logs, runs, strict=True):
         require(log, run, "after a commit of three logs")
     before = [shown(log) for log in logs]
     gap = entries(2, end_of(runs[2]))[1:]
     with must_raise(InvalidBatch, "a commit of two good batches and one with a gap"):
-        environment.commit(
+        store.commit(
             [
                 (logs[0], WriteBatch(entries=entries(1, end_of(runs[0])))),
                 (logs[1], WriteBatch(truncate_from=2)),
@@ -73,14 +71,14 @@ def together(ground: Ground) -> None:
 
 @rule("BATCH-03", "A commit takes one batch of a log, and only logs of its own store.")
 def own_logs_once(ground: Ground) -> None:
-    environment = ground.open()
-    log, run = environment.log(identity()), entries(2)
+    store = ground.open()
+    log, run = store.log(identity()), entries(2)
     with must_raise(InvalidBatch, "a commit of two batches of one log"):
-        environment.commit([(log, WriteBatch(entries=run[:1])), (log, WriteBatch(entries=run[1:]))])
+        store.commit([(log, WriteBatch(entries=run[:1])), (log, WriteBatch(entries=run[1:]))])
     elsewhere = ground.open(ground.another("elsewhere"))
     other: GroupLog[Any] = elsewhere.log(identity("other"))
     with must_raise(InvalidBatch, "a commit of another store's log"):
-        environment.commit([(log, WriteBatch(entries=run)), (other, WriteBatch(entries=run))])
+        store.commit([(log, WriteBatch(entries=run)), (other, WriteBatch(entries=run))])
     require(log, [], "after refusals")
     require(other, [], "after a refusal of its neighbour")
 
@@ -91,7 +89,7 @@ def nothing_to_do(ground: Ground) -> None:
     log.append(held)
     log.append([])
     log.write(WriteBatch())
-    log.environment.commit([])
+    log.store.commit([])
     require(log, held, "after batches of nothing")
 
 

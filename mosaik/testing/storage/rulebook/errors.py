@@ -206,25 +206,25 @@ def no_permission(ground: Ground) -> None:
 def map_full(ground: Ground) -> None:
     small = "map_size=1MiB&max_map_size=1MiB"
     try:
-        environment = ground.subject.open(ground.place, query=small)
+        store = ground.subject.open(ground.place, query=small)
     except ConfigError as error:
         raise NotApplicable(f"the store has no map: {error}") from error
     try:
-        log = environment.log(identity())
+        log = store.log(identity())
         try:
             for _ in range(64):
-                log.append(entries(1, log.tail, size=50_000))
+                log.append(entries(1, log.last_id, size=50_000))
         except StorageFull:
             pass
         else:
             raise Broken("64 entries of 50,000 bytes fit into a map of one MiB")
-        kept = log.get_range(1, log.tail.index)
+        kept = log.get_range(1, log.last_id.index)
     finally:
-        environment.close()
+        store.close()
     log = ground.log()
-    if not kept or log.get_range(1, log.tail.index) != kept:
+    if not kept or log.get_range(1, log.last_id.index) != kept:
         raise Broken(f"{len(kept)} entries were acknowledged, and the log ends at {log.last()}")
-    log.append(entries(1, log.tail, size=50_000))
+    log.append(entries(1, log.last_id, size=50_000))
 
 
 @rule(

@@ -13,8 +13,8 @@ __all__: list[str] = []
 
 @rule("GROUP-01", "What one log appends, cuts, prunes or resets does not change another.")
 def apart(ground: Ground) -> None:
-    environment = ground.open()
-    a, b, c = (environment.log(identity(name)) for name in "abc")
+    store = ground.open()
+    a, b, c = (store.log(identity(name)) for name in "abc")
     held = entries(60, size=3_000)
     for log in (a, b, c):
         log.append(held)
@@ -34,30 +34,30 @@ def apart(ground: Ground) -> None:
 
 @rule("GROUP-02", "A store names the logs that it holds, each with the identity it was made with.")
 def named(ground: Ground) -> None:
-    environment = ground.open()
+    store = ground.open()
     made = [identity(name, machine="counter", term=name) for name in "abc"]
     for each in made:
-        environment.log(each)
-    if sorted(environment.logs(), key=lambda each: each.group) != made:
-        raise Broken(f"three logs were made, and it names {environment.logs()}")
+        store.log(each)
+    if sorted(store.logs(), key=lambda each: each.group) != made:
+        raise Broken(f"three logs were made, and it names {store.logs()}")
 
 
 @rule(
     "GROUP-03", "A retired log is forgotten, alone; opened again it is new, with another store id."
 )
 def retired(ground: Ground) -> None:
-    environment = ground.open()
-    log, other = environment.log(identity("a")), environment.log(identity("b"))
+    handle = ground.open()
+    log, other = handle.log(identity("a")), handle.log(identity("b"))
     held = entries(30, size=3_000)
     log.append(held)
     other.append(held)
     store = log.hard_state.store
-    log.retire()
+    log.delete()
     with must_raise(StorageClosed, "an append to a retired log"):
-        log.append(entries(1, log.tail))
-    if environment.logs() != [identity("b")]:
-        raise Broken(f"a log was retired, and the store names {environment.logs()}")
-    log = environment.log(identity("a"))
+        log.append(entries(1, log.last_id))
+    if handle.logs() != [identity("b")]:
+        raise Broken(f"a log was retired, and the store names {handle.logs()}")
+    log = handle.log(identity("a"))
     require(log, [], "retired and made anew,")
     if log.hard_state.store == store:
         raise Broken(
@@ -72,20 +72,18 @@ def retired(ground: Ground) -> None:
     Mark.KILL_SAFE,
 )
 def reopened(ground: Ground) -> None:
-    environment = ground.open()
+    handle = ground.open()
     runs = {name: entries(20, size=2_000, tag=name) for name in "abcd"}
     made = {name: identity(name, machine="counter", term=name) for name in runs}
-    environment.commit(
-        [(environment.log(made[name]), WriteBatch(entries=run)) for name, run in runs.items()]
-    )
-    environment.log(made.pop("d")).retire()
-    stores = {name: environment.log(each).hard_state.store for name, each in made.items()}
+    handle.commit([(handle.log(made[name]), WriteBatch(entries=run)) for name, run in runs.items()])
+    handle.log(made.pop("d")).delete()
+    stores = {name: handle.log(each).hard_state.store for name, each in made.items()}
     ground.close()
-    environment = ground.open()
-    if sorted(environment.logs(), key=lambda each: each.group) != [*made.values()]:
-        raise Broken(f"opened again, the store names {environment.logs()}")
+    handle = ground.open()
+    if sorted(handle.logs(), key=lambda each: each.group) != [*made.values()]:
+        raise Broken(f"opened again, the store names {handle.logs()}")
     for name, store in stores.items():
-        log = environment.log(made[name])
+        log = handle.log(made[name])
         require(log, runs[name], f"opened again, log {name}:")
         if log.hard_state.store != store:
             raise Broken(f"opened again, log {name} has another store id, as if it were new")

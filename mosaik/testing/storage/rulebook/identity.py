@@ -20,8 +20,8 @@ from mosaik.errors import (
 from mosaik.storage import Store
 from mosaik.storage.store import ownership as boots
 from mosaik.storage.store.format import metadata
-from mosaik.storage.store.pool import SharedEnvironment
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.pool import SharedStore
+from mosaik.storage.store.store import EngineStore
 from mosaik.testing.storage.context import Ground, entries, identity
 from mosaik.testing.storage.rule import Broken, Mark, NotApplicable, rule
 from mosaik.testing.storage.rulebook.assertions import must_raise, require, shown
@@ -50,7 +50,7 @@ def one_opener(ground: Ground) -> None:
     answer = ground.fork().ask("open", url, place)
     if not answer.startswith("refused StorageLocked"):
         raise Broken(f"a process has the store open, and another one was told: {answer}")
-    more = entries(2, log.tail)
+    more = entries(2, log.last_id)
     log.append(more)
     require(log, [*held, *more], "after another process asked for it")
     ground.close()
@@ -74,11 +74,11 @@ def one_owner(ground: Ground) -> None:
 
 @rule("IDENT-03", "A log is not opened for another node than the one that opened the store.")
 def own_logs(ground: Ground) -> None:
-    environment = ground.open()
+    store = ground.open()
     with must_raise(StorageMismatch, "opening a log for another node"):
-        environment.log(identity(peer=_STRANGER))
-    if environment.logs():
-        raise Broken(f"a log was refused, and yet made: {environment.logs()}")
+        store.log(identity(peer=_STRANGER))
+    if store.logs():
+        raise Broken(f"a log was refused, and yet made: {store.logs()}")
 
 
 @rule(
@@ -86,30 +86,30 @@ def own_logs(ground: Ground) -> None:
     "The log of a key is not opened under other parameters; the error names the one that differs.",
 )
 def same_parameters(ground: Ground) -> None:
-    environment = ground.open()
+    store = ground.open()
     made = identity("a", machine="counter", pace="0.5")
-    environment.log(made).append(entries(3))
+    store.log(made).append(entries(3))
     changed = msgspec.structs.replace(
         made, group=b"n" * 32, parts={"machine": "counter", "pace": "0.25"}
     )
     with must_raise(StorageMismatch, "opening a key's log under other parameters"):
-        environment.log(changed)
+        store.log(changed)
     try:
-        environment.log(changed)
+        store.log(changed)
     except StorageMismatch as error:
         if error.part != "pace" or "0.5" not in str(error) or "0.25" not in str(error):
             raise Broken(f"pace was 0.5 and is 0.25, and the error says: {error}") from error
-    if environment.logs() != [made]:
-        raise Broken(f"a log was refused, and the store now names {environment.logs()}")
+    if store.logs() != [made]:
+        raise Broken(f"a log was refused, and the store now names {store.logs()}")
 
 
 @rule("IDENT-05", "The log of a group is not opened under another key.")
 def same_key(ground: Ground) -> None:
-    environment = ground.open()
+    store = ground.open()
     made = identity("a")
-    environment.log(made).append(entries(3))
+    store.log(made).append(entries(3))
     with must_raise(StorageMismatch, "opening a group's log under another key"):
-        environment.log(msgspec.structs.replace(made, key=b"x" * 32))
+        store.log(msgspec.structs.replace(made, key=b"x" * 32))
 
 
 @rule(
@@ -122,8 +122,8 @@ def swapped(ground: Ground) -> None:
     ground.close()
     _require_files(ground, ground.place, "exchanged")
     foreign = ground.another("foreign")
-    environment = ground.open(foreign, peer=_STRANGER)
-    environment.log(identity(peer=_STRANGER)).append(entries(10, tag="foreign"))
+    store = ground.open(foreign, peer=_STRANGER)
+    store.log(identity(peer=_STRANGER)).append(entries(10, tag="foreign"))
     ground.close()
     shutil.rmtree(ground.place)
     foreign.rename(ground.place)
@@ -147,7 +147,7 @@ def restored(ground: Ground) -> None:
     shutil.copytree(ground.place, kept, dirs_exist_ok=True)
     log = ground.log()
     for _ in range(3):
-        log.append(entries(10, log.tail))
+        log.append(entries(10, log.last_id))
     held = [*shown(log).entries]
     ground.close()
     marks = [path for path in ground.subject.files(ground.place) if "watermark" in path.name]
@@ -174,10 +174,10 @@ def restored(ground: Ground) -> None:
 )
 def newer_format(ground: Ground) -> None:
     with _patched(metadata, "FORMAT", metadata.FORMAT + 1):
-        environment = ground.open()
-        if not isinstance(_innermost(environment), EngineEnvironment):
+        store = ground.open()
+        if not isinstance(_innermost(store), EngineStore):
             raise NotApplicable("the store keeps its records in a way of its own")
-        environment.log(identity()).append(entries(3))
+        store.log(identity()).append(entries(3))
         ground.close()
     with must_raise(StorageFormatTooNew, "opening a store of a newer format"):
         ground.log()
@@ -205,13 +205,13 @@ def restarted(ground: Ground) -> None:
     found = worker.read(ground.seed, 6, url, place)
     worker.kill()
     with _patched(boots, "boot_id", lambda: b"another boot ..."):
-        environment = ground.subject.open(place, query="sync=os")
-        logs = [environment.log(identity(name)) for name in LOGS]
+        handle = ground.subject.open(place, query="sync=os")
+        logs = [handle.log(identity(name)) for name in LOGS]
         for log, store in zip(logs, found.stores, strict=True):
             require(log, [], "after the machine restarted")
             if log.hard_state.store.hex() == store:
                 raise Broken("after the machine restarted an unsynced log has kept its store id")
-        environment.close()
+        handle.close()
 
 
 @contextmanager
@@ -224,5 +224,5 @@ def _patched(where: object, name: str, value: object) -> Generator[None]:
         setattr(where, name, before)
 
 
-def _innermost(environment: Store) -> Store:
-    return environment.shared if isinstance(environment, SharedEnvironment) else environment
+def _innermost(store: Store) -> Store:
+    return store.shared if isinstance(store, SharedStore) else store

@@ -28,7 +28,7 @@ def empty(ground: Ground) -> None:
         raise Broken(f"a new log: last {log.last()}, {log.snapshot}, suspect {log.suspect}")
     if len(log.hard_state.store) != 16 or not any(log.hard_state.store):
         raise Broken(f"a new log has the store id {log.hard_state.store!r}, not 16 random bytes")
-    if log.environment.log(identity("other")).hard_state.store == log.hard_state.store:
+    if log.store.log(identity("other")).hard_state.store == log.hard_state.store:
         raise Broken("two new logs have the same store id")
 
 
@@ -191,7 +191,7 @@ def pruned(ground: Ground) -> None:
 def reset(ground: Ground) -> None:
     log = ground.log()
     for anchor in (LogId(7, 100, 1234), LogId(9, _FAR, (1 << 32) - 1), LogId(3, 5, 0), LogId()):
-        log.append(entries(20, log.tail, term=max(1, log.tail.term), size=5_000))
+        log.append(entries(20, log.last_id, term=max(1, log.last_id.term), size=5_000))
         log.reset_to(anchor)
         require(log, [], f"after reset_to({anchor.index})", anchor)
         run = entries(4, anchor, term=max(1, anchor.term))
@@ -205,7 +205,7 @@ def reset(ground: Ground) -> None:
 def continuity(ground: Ground) -> None:
     log = ground.log()
     log.append(entries(4, term=3))
-    tail = log.tail
+    tail = log.last_id
     good = entries(3, tail, term=3)
     torn = LogId(tail.term, tail.index, tail.checksum ^ 1)
     past: Entry[Any] = seal(EntryKind.COMMAND, tail.index + 1, 3, 0, b"", tail.checksum)
@@ -263,11 +263,11 @@ def reopened(ground: Ground) -> None:
             snapshot=ref,
         )
     )
-    before = (shown(log), log.hard_state, log.snapshot, log.tail, log.last_pruned)
+    before = (shown(log), log.hard_state, log.snapshot, log.last_id, log.last_pruned)
     for time in ("once", "twice"):
         log = ground.reopened()
         require(log, held[20:], f"opened again {time}", end_of(held[:20]))
-        if (shown(log), log.hard_state, log.snapshot, log.tail, log.last_pruned) != before:
+        if (shown(log), log.hard_state, log.snapshot, log.last_id, log.last_pruned) != before:
             raise Broken(f"opened again {time}: {log.hard_state}, {log.snapshot}")
     run = entries(2, LogId(8, _FAR, 7), term=8)
     log.write(WriteBatch(reset_to=LogId(8, _FAR, 7), entries=run))

@@ -30,7 +30,7 @@ async def _read_while_written(ground: Ground) -> None:
     total = _BATCHES * _EACH
     writer = await Writer.open(ground.open)
     try:
-        log = await writer.call(lambda: writer.environment.log(identity()))
+        log = await writer.call(lambda: writer.store.log(identity()))
         outcomes: list[StorageError | None] = []
         written = entries(total, size=300)
         for at in range(0, total, _EACH):
@@ -49,17 +49,17 @@ async def _read_while_written(ground: Ground) -> None:
 
 @rule("READ-02", "A closed store says so, to every call; closing it twice is no mistake.")
 def closed(ground: Ground) -> None:
-    environment = ground.open()
-    log = environment.log(identity())
+    store = ground.open()
+    log = store.log(identity())
     log.append(entries(3))
-    environment.close()
-    environment.close()
+    store.close()
+    store.close()
     calls: dict[str, Any] = {
         "get": lambda: log.get(1),
         "get_range": lambda: log.get_range(1, 3),
-        "append": lambda: log.append(entries(1, log.tail)),
-        "commit": lambda: environment.commit([(log, WriteBatch(truncate_from=1))]),
-        "log": lambda: environment.log(identity("other")),
+        "append": lambda: log.append(entries(1, log.last_id)),
+        "commit": lambda: store.commit([(log, WriteBatch(truncate_from=1))]),
+        "log": lambda: store.log(identity("other")),
     }
     for name, call in calls.items():
         with must_raise(StorageClosed, f"{name} of a closed store"):
@@ -68,13 +68,13 @@ def closed(ground: Ground) -> None:
 
 @rule("READ-03", "verify reads a whole log, and tells on the way how far it is.")
 def verified(ground: Ground) -> None:
-    environment = ground.open()
-    log = environment.log(identity())
-    environment.verify(log)
+    store = ground.open()
+    log = store.log(identity())
+    store.verify(log)
     log.append(entries(3_000, size=500))
     log.prune_prefix(10)
     told: list[int] = []
-    environment.verify(log, told.append)
+    store.verify(log, told.append)
     if told != sorted(told) or told[-1:] != [3_000]:
         raise Broken(f"verifying entries 11 to 3000 it told of {told}")
 
@@ -83,17 +83,17 @@ def verified(ground: Ground) -> None:
     "READ-04", "A store describes itself: where it is, without a password, its engine, its promise."
 )
 def described(ground: Ground) -> None:
-    environment = ground.open()
-    before = environment.describe()
+    store = ground.open()
+    before = store.describe()
     if not (before.url and before.engine):
         raise Broken(f"the store describes itself as {before}")
     password = StorageURL.parse(ground.subject.url(ground.place)).password
     if password and password in repr(before):
         raise Broken("the password of its URL can be read in what the store says of itself")
-    environment.log(identity()).append(entries(1))
-    environment.idle()
-    if environment.describe() != before:
-        raise Broken(f"{before} has become {environment.describe()}")
+    store.log(identity()).append(entries(1))
+    store.idle()
+    if store.describe() != before:
+        raise Broken(f"{before} has become {store.describe()}")
 
 
 @rule("READ-05", "Two openings of a store in one process show one store, or the second is refused.")
@@ -108,14 +108,14 @@ def shared(ground: Ground) -> None:
     if second.key != first.key:
         return  # another store, as each opening of one in memory is
     twin = second.log(identity())
-    more = entries(2, log.tail)
+    more = entries(2, log.last_id)
     twin.append(more)
     second.close()
     if shown(log).entries != (*held, *more):
         raise Broken(
             f"an entry appended through one opening is not seen by the other: {shown(log)}"
         )
-    log.append(entries(1, log.tail))  # the first is still open
+    log.append(entries(1, log.last_id))  # the first is still open
 
 
 @rule(

@@ -12,8 +12,8 @@ import pytest
 from mosaik.errors import StorageFull
 from mosaik.storage import GroupLog, Store, open_storage
 from mosaik.storage.backends.lmdb.engine import LmdbEngine
-from mosaik.storage.store.pool import SharedEnvironment
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.pool import SharedStore
+from mosaik.storage.store.store import EngineStore
 from tests.storage.stores import require, url_of
 from tests.storage.support import PEER, entries, identity
 
@@ -31,28 +31,28 @@ def open_map(directory: Path, query: str) -> Store:
 
 @pytest.fixture
 def growing(tmp_path: Path) -> Generator[Store]:
-    with closing(open_map(tmp_path, f"map_size={SMALL}")) as environment:
-        yield environment
+    with closing(open_map(tmp_path, f"map_size={SMALL}")) as store:
+        yield store
 
 
-def map_size(environment: Store) -> int:
+def map_size(store: Store) -> int:
     """As the engine says it now."""
-    assert isinstance(environment, SharedEnvironment)
-    assert isinstance(environment.shared, EngineEnvironment)
-    engine = environment.shared._engine
+    assert isinstance(store, SharedStore)
+    assert isinstance(store.shared, EngineStore)
+    engine = store.shared._engine
     assert engine is not None
     return int(engine.describe().settings["map_size"])
 
 
-def it_grows(environment: Store) -> None:
+def it_grows(store: Store) -> None:
     """Two logs become much larger than the map was, and all of them is read back after each growth."""
-    a, b = environment.log(identity("a")), environment.log(identity("b"))
-    sizes = {map_size(environment)}
+    a, b = store.log(identity("a")), store.log(identity("b"))
+    sizes = {map_size(store)}
     for _ in range(12):
         for log in (a, b):
-            log.append(entries(50, log.tail, size=4_000))
-            assert log.get_range(0, log.tail.index) == entries(log.tail.index, size=4_000)
-        sizes.add(map_size(environment))
+            log.append(entries(50, log.last_id, size=4_000))
+            assert log.get_range(0, log.last_id.index) == entries(log.last_id.index, size=4_000)
+        sizes.add(map_size(store))
     assert len(sizes) >= 4
     assert max(sizes) >= 12 * 2 * 50 * 4_000
 
@@ -82,34 +82,34 @@ def test_one_commit_may_take_several_growths(growing: Store) -> None:
 
 def test_a_grown_map_opens_with_a_smaller_size(tmp_path: Path) -> None:
     query = f"map_size={SMALL}"
-    with closing(open_map(tmp_path, query)) as environment:
-        environment.log(identity()).append(entries(300, size=4_000))
-    with closing(open_map(tmp_path, query)) as environment:
-        log = environment.log(identity())
+    with closing(open_map(tmp_path, query)) as store:
+        store.log(identity()).append(entries(300, size=4_000))
+    with closing(open_map(tmp_path, query)) as store:
+        log = store.log(identity())
         assert log.get_range(0, 999) == entries(300, size=4_000)
-        log.append(entries(10, log.tail, size=4_000))
-        assert log.tail.index == 310
+        log.append(entries(10, log.last_id, size=4_000))
+        assert log.last_id.index == 310
 
 
 def fill(log: GroupLog[Any]) -> None:
     for _ in range(100):
-        log.append(entries(10, log.tail, size=4_000))
+        log.append(entries(10, log.last_id, size=4_000))
 
 
 def test_a_full_map_is_refused_and_a_larger_one_goes_on(tmp_path: Path) -> None:
-    with closing(open_map(tmp_path, f"map_size={SMALL}&max_map_size={4 * SMALL}")) as environment:
-        log = environment.log(identity())
+    with closing(open_map(tmp_path, f"map_size={SMALL}&max_map_size={4 * SMALL}")) as store:
+        log = store.log(identity())
         with pytest.raises(StorageFull, match="raise max_map_size"):
             fill(log)
-        written = entries(log.tail.index, size=4_000)
+        written = entries(log.last_id.index, size=4_000)
         assert len(written) > 100
-        assert environment.poisoned is None
+        assert store.poisoned is None
         # The last state stands, is served, and can be made smaller to go on.
         assert log.get_range(0, 999) == written
         log.prune_prefix(50)
-        log.append(entries(1, log.tail))
+        log.append(entries(1, log.last_id))
         log.truncate(len(written) + 1)
-    with closing(open_map(tmp_path, f"map_size={SMALL}&max_map_size={64 * SMALL}")) as environment:
-        log = environment.log(identity())
+    with closing(open_map(tmp_path, f"map_size={SMALL}&max_map_size={64 * SMALL}")) as store:
+        log = store.log(identity())
         assert log.get_range(51, 999) == written[50:]
-        log.append(entries(50, log.tail, size=4_000))
+        log.append(entries(50, log.last_id, size=4_000))

@@ -23,16 +23,16 @@ PAGE_SIZE, ROOT, LAST_PAGE, TRANSACTION = (40, 4), (128, 8), (136, 8), (144, 8)
 def data(tmp_path: Path) -> Path:
     """The file of a store of `COUNT` entries that was closed."""
     require("lmdb")
-    with closing(open_storage(url_of("lmdb", tmp_path), peer=PEER)) as environment:
-        log = environment.log(identity())
+    with closing(open_storage(url_of("lmdb", tmp_path), peer=PEER)) as store:
+        log = store.log(identity())
         for _ in range(20):
-            log.append(entries(COUNT // 20, log.tail, size=400))
+            log.append(entries(COUNT // 20, log.last_id, size=400))
     return place_of("lmdb", tmp_path) / "data.mdb"
 
 
 def opens(data: Path) -> int:
-    with closing(open_storage(f"lmdb://{data.parent}", peer=PEER)) as environment:
-        return environment.log(identity()).tail.index
+    with closing(open_storage(f"lmdb://{data.parent}", peer=PEER)) as store:
+        return store.log(identity()).last_id.index
 
 
 def field(content: bytes, page: int, place: tuple[int, int]) -> int:

@@ -43,7 +43,7 @@ def killed(place: Path, batches: int = 1, *, marked: bool = True) -> Path:
         "from mosaik.testing.storage import PEER, entries, identity\n"
         "store = open_storage(sys.argv[1], peer=PEER)\n"
         "log = store.log(identity())\n"
-        f"for _ in range({batches}): log.append(entries({200 // batches}, log.tail, size=500))\n"
+        f"for _ in range({batches}): log.append(entries({200 // batches}, log.last_id, size=500))\n"
         f"if {marked}: store.idle()\n"
         "os._exit(0)\n"
     )
@@ -164,9 +164,9 @@ def test_a_refused_opening_leaves_what_is_behind_a_damaged_length(tmp_path: Path
         for _ in range(2):
             with (
                 suppress(CorruptEntry),
-                closing(open_storage(f"rocksdb://{place}", peer=PEER)) as environment,
+                closing(open_storage(f"rocksdb://{place}", peer=PEER)) as store,
             ):
-                assert environment.log(identity()).last().index == 200
+                assert store.log(identity()).last().index == 200
                 return  # nothing depended on it
             assert path.read_bytes() == damaged
     path.write_bytes(content)
@@ -243,7 +243,7 @@ def test_a_damaged_file_of_settings_does_not_end_the_process(tmp_path: Path, rem
         "from mosaik.testing.storage import PEER, identity\n"
         f"if not {remedy}: rocksdb.forget_settings = lambda path: None\n"
         "store = open_storage(sys.argv[1], peer=PEER)\n"
-        "assert store.log(identity()).tail.index == 200\n"
+        "assert store.log(identity()).last_id.index == 200\n"
         "store.close()\n"
     )
     command = [sys.executable, "-c", script, f"rocksdb://{place}"]
@@ -269,8 +269,8 @@ def test_a_rocksdb_store_without_its_first_file_is_not_taken_for_an_empty_one(
 ) -> None:
     """RocksDB makes a new database there, and at the opening after that removes what was in the old one."""
     url = f"rocksdb://{tmp_path / 'store'}"
-    with closing(open_storage(url, peer=PEER)) as environment:
-        environment.log(identity()).append(entries(100))
+    with closing(open_storage(url, peer=PEER)) as store:
+        store.log(identity()).append(entries(100))
     current = tmp_path / "store" / "CURRENT"
     content = current.read_bytes()
     current.unlink()
@@ -278,8 +278,8 @@ def test_a_rocksdb_store_without_its_first_file_is_not_taken_for_an_empty_one(
         with pytest.raises(CorruptEntry, match="CURRENT is gone"):
             open_storage(url, peer=PEER)
     current.write_bytes(content)
-    with closing(open_storage(url, peer=PEER)) as environment:
-        assert environment.log(identity()).tail.index == 100
+    with closing(open_storage(url, peer=PEER)) as store:
+        assert store.log(identity()).last_id.index == 100
 
 
 def test_what_a_command_holds_is_no_batch(tmp_path: Path) -> None:

@@ -30,10 +30,10 @@ from mosaik.testing.storage import PEER, entries, identity
 store = open_storage(sys.argv[1], peer=PEER)
 log = store.log(identity())
 for _ in range(6):
-    log.append(entries(5, log.tail, size=1000))
+    log.append(entries(5, log.last_id, size=1000))
 store.idle()
 if int(sys.argv[2]):
-    log.append(entries(int(sys.argv[2]), log.tail, size=1000))
+    log.append(entries(int(sys.argv[2]), log.last_id, size=1000))
 os._exit(0)
 """
 
@@ -76,7 +76,7 @@ def test_a_last_write_with_gaps_is_cut_off(tmp_path: Path, writing: int, missing
     for _ in range(2):
         store = open_storage(f"rocksdb://{tmp_path / 'store'}", peer=PEER)
         held = store.log(identity())
-        assert (held.tail.index, held.suspect) == (30, None)
+        assert (held.last_id.index, held.suspect) == (30, None)
         store.close()
     assert not list((tmp_path / "store").glob("set-aside*")), "all that was acknowledged is there"
 
@@ -87,7 +87,7 @@ def test_an_empty_log_behind_the_torn_one_hides_nothing(tmp_path: Path) -> None:
     erase(log, before, log.stat().st_size)
     log.with_name(f"{int(log.stem) + 4:06}.log").touch()
     store = open_storage(f"rocksdb://{tmp_path / 'store'}", peer=PEER)
-    assert store.log(identity()).tail.index == 30
+    assert store.log(identity()).last_id.index == 30
     store.close()
 
 

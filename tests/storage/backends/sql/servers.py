@@ -35,7 +35,7 @@ __all__ = [
     "NoServer",
     "Own",
     "ServerSubject",
-    "engine_of",
+    "as_engine_store",
     "find",
     "find_or_skip",
     "start_own",
@@ -327,9 +327,9 @@ def find_or_skip(kind: Kind) -> tuple[str, Own | None]:
         pytest.skip(f"{kind.name}: {why}")
 
 
-def engine_of(environment: Any) -> Any:
+def as_engine_store(store: Any) -> Any:
     """The engine of an opened store."""
-    return environment.shared._engine
+    return store.shared._engine
 
 
 class ServerSubject(Subject):

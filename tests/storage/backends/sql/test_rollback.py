@@ -15,7 +15,7 @@ from mosaik.primitives.ids import short
 from mosaik.storage import Store, open_storage
 from mosaik.storage.backends.sql.mariadb import mariadb
 from mosaik.storage.contract import SyncMode
-from mosaik.storage.offline import engine_of, opened_closed
+from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.store import rollback
 from mosaik.storage.store.format.watermark import Header, Watermark
 from mosaik.storage.url import StorageURL
@@ -49,18 +49,18 @@ class Node:
 
     def writes(self, *, remembers: bool = True) -> int:
         """Appends an entry as large as a row; answers how many there are."""
-        environment = self.open(remembers=remembers)
-        log = environment.log(identity(peer=PEER))
-        log.append(entries(1, log.tail, size=70_000))
-        environment.close()
-        return log.tail.index
+        store = self.open(remembers=remembers)
+        log = store.log(identity(peer=PEER))
+        log.append(entries(1, log.last_id, size=70_000))
+        store.close()
+        return log.last_id.index
 
     def last(self, *, remembers: bool = True) -> int:
-        environment = self.open(remembers=remembers)
+        store = self.open(remembers=remembers)
         try:
-            return environment.log(identity(peer=PEER)).last().index
+            return store.log(identity(peer=PEER)).last().index
         finally:
-            environment.close()
+            store.close()
 
     def say(self, statement: str, **values: Any) -> Any:
         """To the rows of this node's store alone."""
@@ -100,8 +100,8 @@ class Node:
 
     def looks(self, *, remembers: bool) -> None:
         """As a tool, which need not see anything wrong."""
-        with opened_closed(self.url, data_dir=self.place if remembers else None) as environment:
-            environment.logs()
+        with open_offline(self.url, data_dir=self.place if remembers else None) as store:
+            store.logs()
 
 
 @pytest.fixture
@@ -166,12 +166,12 @@ def test_the_newest_server_is_welcome_after_an_older_one(node: Node, meanwhile: 
 def test_a_vote_that_the_server_lost_is_missed(node: Node) -> None:
     """Within one opening, so that neither the last writer tells nor the log's length."""
     node.writes()
-    environment = node.open()
-    log = environment.log(identity(peer=PEER))
-    log.append(entries(1, log.tail))
+    store = node.open()
+    log = store.log(identity(peer=PEER))
+    log.append(entries(1, log.last_id))
     node.backs_up()
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=7)))
-    environment.close()
+    store.close()
     node.restores()
     with pytest.raises(CorruptEntry, match="lacks the last vote"):
         node.last()
@@ -199,9 +199,9 @@ def test_whoever_else_opened_it_is_believed(node: Node) -> None:
     """A tool, or the node itself on another machine: what it left is no loss."""
     for _ in range(3):
         node.writes()
-    environment = node.open(remembers=False)
-    environment.log(identity(peer=PEER)).truncate(2)
-    environment.close()
+    store = node.open(remembers=False)
+    store.log(identity(peer=PEER)).truncate(2)
+    store.close()
     assert node.last() == 1
     assert node.writes() == 2
     node.loses(2)
@@ -272,9 +272,9 @@ def test_a_node_that_died_before_it_noted_that_it_wrote_remembers_what_it_noted(
 def test_a_truncation_is_no_loss(node: Node) -> None:
     for _ in range(3):
         node.writes()
-    environment = node.open()
-    environment.log(identity(peer=PEER)).truncate(2)
-    environment.close()
+    store = node.open()
+    store.log(identity(peer=PEER)).truncate(2)
+    store.close()
     assert node.last() == 1
 
 
@@ -322,9 +322,9 @@ def test_an_old_store_is_welcome_once_each_of_its_logs_was_begun_anew(node: Node
     """By a tool that does not see what the node remembers. That is kept, for the old store may come back."""
     groups = [identity(name, peer=PEER) for name in ("one", "two")]
     node.writes()
-    with closing(node.open()) as environment:
+    with closing(node.open()) as store:
         for each in groups:
-            environment.log(each).append(entries(3))
+            store.log(each).append(entries(3))
     node.backs_up()
     node.backs_up("again")
     node.writes()
@@ -332,8 +332,8 @@ def test_an_old_store_is_welcome_once_each_of_its_logs_was_begun_anew(node: Node
     for each in (identity(peer=PEER), *groups):
         with pytest.raises(CorruptEntry, match=f"of an earlier time.*{short(each.group)}"):
             node.last()
-        with opened_closed(node.url) as environment:
-            engine_of(environment).empty(each.group)
+        with open_offline(node.url) as store:
+            as_engine_store(store).empty(each.group)
     assert node.last() == 0
     assert node.writes() == 1
     node.loses(1)

@@ -64,16 +64,16 @@ def open_here(directory: Path) -> Store:
 
 
 def fill(directory: Path) -> None:
-    with closing(open_here(directory)) as environment:
-        environment.log(identity()).append(entries(50))
+    with closing(open_here(directory)) as store:
+        store.log(identity()).append(entries(50))
 
 
 def holds_what_was_written(directory: Path) -> None:
-    with closing(open_here(directory)) as environment:
-        log = environment.log(identity())
-        assert log.get_range(0, 999) == entries(log.tail.index)
-        assert log.tail.index >= 50
-        log.append(entries(1, log.tail))
+    with closing(open_here(directory)) as store:
+        log = store.log(identity())
+        assert log.get_range(0, 999) == entries(log.last_id.index)
+        assert log.last_id.index >= 50
+        log.append(entries(1, log.last_id))
 
 
 def query(directory: Path, statement: str) -> list[Any]:

@@ -38,8 +38,8 @@ from mosaik.storage.backends.sql.mariadb import MariaDBDialect
 from mosaik.storage.backends.sql.postgres import PostgresDialect
 from mosaik.storage.backends.sql.server import ServerEngine
 from mosaik.storage.store import pool
-from mosaik.storage.store.store import EngineEnvironment
-from tests.storage.backends.sql.servers import ServerSubject, engine_of
+from mosaik.storage.store.store import EngineStore
+from tests.storage.backends.sql.servers import ServerSubject, as_engine_store
 
 
 @pytest.mark.slow
@@ -56,27 +56,27 @@ def test_every_rule_is_kept(rule: Rule, subject: ServerSubject) -> None:
 
 def test_whoever_was_superseded_writes_nothing(subject: ServerSubject, url: str) -> None:
     """As when the server took the session for dead and let somebody else in."""
-    environment = open_storage(url, peer=PEER)
-    log = environment.log(identity(peer=PEER))
+    store = open_storage(url, peer=PEER)
+    log = store.log(identity(peer=PEER))
     log.append(entries(3))
     subject.say("UPDATE mosaik_stores SET epoch = epoch + 1")
     with pytest.raises(
         StorageLocked, match=r"somebody else has opened store .* nothing was written"
     ):
-        log.append(entries(1, log.tail))
+        log.append(entries(1, log.last_id))
     with pytest.raises(StoragePoisoned):
-        log.append(entries(1, log.tail))
-    environment.close()
-    environment = open_storage(url, peer=PEER)
-    assert environment.log(identity(peer=PEER)).last().index == 3
-    environment.close()
+        log.append(entries(1, log.last_id))
+    store.close()
+    store = open_storage(url, peer=PEER)
+    assert store.log(identity(peer=PEER)).last().index == 3
+    store.close()
 
 
 def test_the_planted_bug_that_does_not_look_at_its_epoch_writes_all_the_same(
     subject: ServerSubject, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    environment = open_storage(url, peer=PEER)
-    log = environment.log(identity(peer=PEER))
+    store = open_storage(url, peer=PEER)
+    log = store.log(identity(peer=PEER))
 
     def blind(self: ServerEngine, changes: Any) -> None:
         with self._transaction():
@@ -86,7 +86,7 @@ def test_the_planted_bug_that_does_not_look_at_its_epoch_writes_all_the_same(
     monkeypatch.setattr(ServerEngine, "commit", blind)
     subject.say("UPDATE mosaik_stores SET epoch = epoch + 1")
     log.append(entries(1))
-    environment.close()
+    store.close()
 
 
 def test_without_the_lock_two_would_open_it(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -131,14 +131,14 @@ def test_tools_have_to_name_the_store(subject: ServerSubject, url: str) -> None:
 # -- connections that are lost -----------------------------------------------------------------------------
 
 
-def session_of(environment: Any) -> Any:
+def session_of(store: Any) -> Any:
     """The one connection of an opening."""
-    return engine_of(environment)._connection
+    return as_engine_store(store)._connection
 
 
-def cut(subject: ServerSubject, environment: Any) -> None:
+def cut(subject: ServerSubject, store: Any) -> None:
     """Ends the session of an opening, as a server or a network does."""
-    session = session_of(environment)
+    session = session_of(store)
     if subject.kind.name == "postgres":
         pid = session.exec_driver_sql("SELECT pg_backend_pid()").scalar()
         subject.say("SELECT pg_terminate_backend(:pid, 5000)", pid=pid)
@@ -150,30 +150,30 @@ def cut(subject: ServerSubject, environment: Any) -> None:
 def test_a_session_that_is_gone_poisons_and_nothing_was_written(
     subject: ServerSubject, url: str
 ) -> None:
-    environment = open_storage(url, peer=PEER)
-    log = environment.log(identity(peer=PEER))
+    store = open_storage(url, peer=PEER)
+    log = store.log(identity(peer=PEER))
     log.append(entries(3))
-    cut(subject, environment)
+    cut(subject, store)
     with pytest.raises(StoragePoisoned, match="open the store again"):
-        log.append(entries(1, log.tail))
+        log.append(entries(1, log.last_id))
     again = open_storage(url, peer=PEER)
     assert again.log(identity(peer=PEER)).last().index == 3
     again.close()
-    environment.close()
+    store.close()
 
 
 def test_an_answer_to_commit_that_is_lost_is_an_unknown_outcome(
     subject: ServerSubject, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    environment = open_storage(url, peer=PEER)
-    log = environment.log(identity(peer=PEER))
-    connection = session_of(environment)
+    store = open_storage(url, peer=PEER)
+    log = store.log(identity(peer=PEER))
+    connection = session_of(store)
     say: Callable[[str], Any] = connection.exec_driver_sql
 
     def deaf(statement: str) -> Any:
         answer = say(statement)
         if statement == "COMMIT":
-            cut(subject, environment)
+            cut(subject, store)
             raise DBAPIError(
                 statement, None, OSError("connection reset"), connection_invalidated=True
             )
@@ -185,15 +185,15 @@ def test_an_answer_to_commit_that_is_lost_is_an_unknown_outcome(
     again = open_storage(url, peer=PEER)
     assert again.log(identity(peer=PEER)).last().index == 3  # it was done
     again.close()
-    environment.close()
+    store.close()
 
 
 def test_what_is_written_is_not_logged(
     subject: ServerSubject, url: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A driver's error quotes the statement and its values; here, other people's commands."""
-    environment = open_storage(url, peer=PEER)
-    log = environment.log(identity(peer=PEER))
+    store = open_storage(url, peer=PEER)
+    log = store.log(identity(peer=PEER))
     subject.say("ALTER TABLE mosaik_rows RENAME TO mosaik_hidden")
     try:
         secret = seal(EntryKind.COMMAND, 1, 1, 0, b"kit-secret", 0)
@@ -201,7 +201,7 @@ def test_what_is_written_is_not_logged(
             log.append([secret])
     finally:
         subject.say("ALTER TABLE mosaik_hidden RENAME TO mosaik_rows")
-    environment.close()
+    store.close()
     trace = "".join(traceback.format_exception(raised.value))
     assert "mosaik_rows" in caplog.text
     assert "INSERT" not in caplog.text
@@ -213,8 +213,8 @@ def test_what_is_written_is_not_logged(
 def test_a_full_disk_refuses_unless_nobody_can_tell(
     subject: ServerSubject, url: str, monkeypatch: pytest.MonkeyPatch, gone: bool
 ) -> None:
-    environment = open_storage(url, peer=PEER)
-    log = environment.log(identity(peer=PEER))
+    store = open_storage(url, peer=PEER)
+    log = store.log(identity(peer=PEER))
     log.append(entries(3))
 
     class NoRoom(Exception):
@@ -226,20 +226,20 @@ def test_a_full_disk_refuses_unless_nobody_can_tell(
     with monkeypatch.context() as patch:
         patch.setattr(ServerEngine, "_apply", full)
         with pytest.raises(StoragePoisoned if gone else StorageFull):
-            log.append(entries(1, log.tail))
+            log.append(entries(1, log.last_id))
     if not gone:
-        log.append(entries(1, log.tail))  # there is room again
+        log.append(entries(1, log.last_id))  # there is room again
         assert log.last().index == 4
-    environment.close()
+    store.close()
 
 
 # -- what is said -----------------------------------------------------------------------------------------
 
 
 def test_the_settings_are_read_back(subject: ServerSubject, url: str) -> None:
-    environment = open_storage(url, peer=PEER)
-    described = environment.describe()
-    environment.close()
+    store = open_storage(url, peer=PEER)
+    described = store.describe()
+    store.close()
     if subject.kind.name == "postgres":
         assert described.settings["synchronous_commit"] == "on"
         assert {"fsync", "full_page_writes"} < described.settings.keys()
@@ -295,14 +295,14 @@ def test_an_older_schema_is_migrated(subject: ServerSubject, tmp_path: Path) -> 
 def test_a_session_that_is_lost_is_not_replaced_by_one_without_the_lock(
     subject: ServerSubject, url: str
 ) -> None:
-    environment = open_storage(url, peer=PEER)
-    log = environment.log(identity(peer=PEER))
+    store = open_storage(url, peer=PEER)
+    log = store.log(identity(peer=PEER))
     log.append(entries(3))
-    cut(subject, environment)
+    cut(subject, store)
     for _ in range(2):
         with pytest.raises(StoragePoisoned, match="the connection to the server was lost"):
             log.get_range(1, 3)
-    environment.close()
+    store.close()
 
 
 def test_a_session_that_ended_in_silence_is_not_handed_on(subject: ServerSubject, url: str) -> None:
@@ -321,26 +321,26 @@ def test_a_session_that_ended_in_silence_is_not_handed_on(subject: ServerSubject
 def test_whoever_looks_learns_that_the_store_is_somebody_elses(
     subject: ServerSubject, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    environment = open_storage(url, peer=PEER)
-    store = getattr(environment, "shared", environment)
-    assert isinstance(store, EngineEnvironment)
+    handle = open_storage(url, peer=PEER)
+    store = getattr(handle, "shared", handle)
+    assert isinstance(store, EngineStore)
     store.check()
     subject.say("UPDATE mosaik_stores SET epoch = epoch + 1")
     with pytest.raises(StorageLocked, match="somebody else has opened"):
         store.check()
     assert store.poisoned
-    environment.close()
+    handle.close()
 
 
 def test_rows_are_fetched_in_bounded_pages(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A range is never fetched whole: lengths are asked for first."""
     monkeypatch.setattr(sql_server, "_PAGE", 4)
-    environment = open_storage(url, peer=PEER)
-    log = environment.log(identity(peer=PEER))
+    store = open_storage(url, peer=PEER)
+    log = store.log(identity(peer=PEER))
     written = entries(64, size=30_000)
     log.append(written)
     assert log.get_range(1, 64) == written
-    environment.close()
+    store.close()
 
 
 def test_the_version_of_the_tables_is_told_without_changing_it(
@@ -365,15 +365,15 @@ def test_a_store_moves_to_a_server_and_back(subject: ServerSubject, tmp_path: Pa
     """The server's URL need not name the store: it is found by the node that the source belongs to."""
     node = b"m" * 32  # whose store no other test has written to
     source, target = f"sqlite://{tmp_path}/a.db", f"sqlite://{tmp_path}/b.db"
-    environment = open_storage(source, peer=node)
-    environment.log(identity(peer=node)).append(entries(300))
-    environment.close()
+    store = open_storage(source, peer=node)
+    store.log(identity(peer=node)).append(entries(300))
+    store.close()
     assert main(["log", "copy", source, subject.base]) == 0
     named = f"{subject.base}&store={node[:5].hex()}"
     assert main(["log", "verify", named]) == 0
     assert main(["log", "copy", named, target]) == 1, "it may be of an earlier time"
     assert main(["log", "copy", named, target, "--data-dir", str(tmp_path)]) == 0
     for url in (source, target):
-        environment = open_storage(url, peer=node)
-        assert environment.log(identity(peer=node)).get_range(0, 999) == entries(300)
-        environment.close()
+        store = open_storage(url, peer=node)
+        assert store.log(identity(peer=node)).get_range(0, 999) == entries(300)
+        store.close()

@@ -35,8 +35,8 @@ class Voter(Node):
 
     def starts(self, *, appends: int = 0) -> int:
         """How many entries it starts with."""
-        with closing(open_storage(self.url, peer=self.peer, data_dir=self.place)) as environment:
-            log = environment.log(identity(peer=self.peer))
+        with closing(open_storage(self.url, peer=self.peer, data_dir=self.place)) as store:
+            log = store.log(identity(peer=self.peer))
             found = recover(log, self.peer).last_id
             log.append(entries(appends, found, term=2, time_ms=9))
             return found.index
@@ -92,6 +92,6 @@ def test_a_node_without_which_the_group_goes_on_joins_anew(
     where = ["--data-dir", str(one.place)] if remembers else []
     assert main(["log", "reset", one.url, "--yes", *where]) == 0
     assert "empty, with the new store id" in capsys.readouterr().out
-    with closing(open_storage(one.url, peer=one.peer, data_dir=one.place)) as environment:
-        hard = environment.log(identity(peer=one.peer)).hard_state
+    with closing(open_storage(one.url, peer=one.peer, data_dir=one.place)) as store:
+        hard = store.log(identity(peer=one.peer)).hard_state
     assert Replica(one.peer, hard.store, 0) != replica(1)

@@ -22,7 +22,7 @@ from tests.storage.support import OTHER, entries, identity
 
 pytest.importorskip("sqlalchemy")
 
-from tests.storage.backends.sql.servers import ServerSubject, engine_of
+from tests.storage.backends.sql.servers import ServerSubject, as_engine_store
 
 
 def test_a_store_is_the_same_however_its_url_is_spelt(
@@ -54,7 +54,7 @@ if os.fork() == 0:
     os.write(1, b"forked\\n")
     sys.stdin.read()
     os._exit(0)
-log.append(entries(2, log.tail))
+log.append(entries(2, log.last_id))
 os.write(1, b"appended\\n")
 os.waitpid(-1, 0)
 """
@@ -75,11 +75,11 @@ def test_a_child_does_not_keep_the_store_of_a_node_that_was_killed(url: str) -> 
         assert {process.stdout.readline(), process.stdout.readline()} == {"forked\n", "appended\n"}
         process.kill()
         assert process.wait() == -signal.SIGKILL
-        environment = open_storage(url, peer=OTHER)
-        log = environment.log(identity(peer=OTHER))
-        log.append(entries(1, log.tail))
-        assert log.tail.index == 6
-        environment.close()
+        store = open_storage(url, peer=OTHER)
+        log = store.log(identity(peer=OTHER))
+        log.append(entries(1, log.last_id))
+        assert log.last_id.index == 6
+        store.close()
 
 
 def test_child_forked_while_connecting_has_no_copy_of_the_session(
@@ -104,17 +104,17 @@ def test_child_forked_while_connecting_has_no_copy_of_the_session(
         return child
 
     monkeypatch.setattr(Engine, "connect", connect_and_fork)
-    environment = open_storage(url, peer=PEER, data_dir=tmp_path)
+    store = open_storage(url, peer=PEER, data_dir=tmp_path)
     children.append(stopped_child())
     try:
-        engine = engine_of(environment)
+        engine = as_engine_store(store)
         session = descriptors()[engine._server.descriptor(engine._driver)]
         files = {name for name in descriptors().values() if name.startswith(str(tmp_path))}
         assert files, "the watermark is open"
         for child in children:
             assert not {session, *files} & set(descriptors(child).values())
     finally:
-        environment.close()
+        store.close()
         for child in children:
             os.kill(child, signal.SIGKILL)
             os.waitpid(child, 0)
@@ -125,13 +125,13 @@ def test_the_stores_of_one_database_do_not_wait_for_each_other(subject: ServerSu
     urls = [f"{subject.base}&timeout=1s&store=neighbour-{n}" for n in range(2)]
     peers = [PEER, OTHER]
     both = [open_storage(url, peer=peer) for url, peer in zip(urls, peers, strict=True)]
-    engines = [engine_of(each) for each in both]
+    engines = [as_engine_store(each) for each in both]
     log = bytes([7]) * 32
     with engines[0]._transaction(), engines[1]._transaction():
         for engine in engines:
             engine._apply(engine._connection, Change(log=log, drop=True))
         for engine in engines:
-            engine._apply(engine._connection, Change(log=log, rows=[(1, b"row")]))
+            engine._apply(engine._connection, Change(log=log, segments=[(1, b"row")]))
     for each in both:
         each.close()
 

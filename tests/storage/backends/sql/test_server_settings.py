@@ -28,7 +28,7 @@ from tests.storage.backends.sql.servers import (
     NoServer,
     Own,
     ServerSubject,
-    engine_of,
+    as_engine_store,
     start_own,
 )
 
@@ -63,25 +63,25 @@ def only(own: Own, name: str) -> None:
         pytest.skip(f"only {name} has this")
 
 
-def ask(environment: Any, statement: str) -> Any:
+def ask(store: Any, statement: str) -> Any:
     """What the store's own session is told."""
-    return engine_of(environment)._connection.exec_driver_sql(statement).scalar()
+    return as_engine_store(store)._connection.exec_driver_sql(statement).scalar()
 
 
 @pytest.mark.slow
 def test_what_is_set_for_everybody_is_overruled(mine: ServerSubject, tmp_path: Path) -> None:
-    environment = open_storage(mine.url(tmp_path), peer=PEER)
+    store = open_storage(mine.url(tmp_path), peer=PEER)
     if mine.kind.name == "postgres":
-        assert ask(environment, "SHOW idle_session_timeout") == "0"
-        assert ask(environment, "SHOW transaction_isolation") == "read committed"
+        assert ask(store, "SHOW idle_session_timeout") == "0"
+        assert ask(store, "SHOW transaction_isolation") == "read committed"
     else:
-        assert ask(environment, "SELECT @@wait_timeout") == 31_536_000
-        assert ask(environment, "SELECT @@tx_isolation") == "READ-COMMITTED"
+        assert ask(store, "SELECT @@wait_timeout") == 31_536_000
+        assert ask(store, "SELECT @@tx_isolation") == "READ-COMMITTED"
         engines = mine.say(
             "SELECT DISTINCT engine FROM information_schema.tables WHERE table_schema = DATABASE()"
         )
         assert engines == [("InnoDB",)]
-    environment.close()
+    store.close()
 
 
 @pytest.mark.slow
@@ -100,11 +100,11 @@ def tasks(pid: int) -> Iterator[Path]:
 
 
 @contextmanager
-def stopped(own: Own, environment: Any) -> Generator[None]:
+def stopped(own: Own, store: Any) -> Generator[None]:
     """Within it the server takes what it is sent, and does nothing."""
     pid = own.pid
     if own.kind.name == "postgres":
-        pid = ask(environment, "SELECT pg_backend_pid()")
+        pid = ask(store, "SELECT pg_backend_pid()")
     os.kill(pid, signal.SIGSTOP)
     try:
         while not all(each.read_text().rpartition(")")[2].split()[0] == "T" for each in tasks(pid)):
@@ -120,18 +120,18 @@ def test_a_server_that_does_not_answer_is_given_up(
     own: Own, mine: ServerSubject, tmp_path: Path
 ) -> None:
     url = mine.url(tmp_path)
-    environment = open_storage(f"{url}&timeout=2s", peer=PEER)
-    log = environment.log(identity(peer=PEER))
+    store = open_storage(f"{url}&timeout=2s", peer=PEER)
+    log = store.log(identity(peer=PEER))
     log.append(entries(3))
-    with stopped(own, environment):
+    with stopped(own, store):
         for _ in range(2):
             with pytest.raises(StoragePoisoned):
-                log.append(entries(1, log.tail))
-    environment.close()
+                log.append(entries(1, log.last_id))
+    store.close()
     # It has yet to find out that the session is over.
-    environment = open_storage(url.replace("lock_timeout=1s", "lock_timeout=20s"), peer=PEER)
-    assert environment.log(identity(peer=PEER)).last().index == 3
-    environment.close()
+    store = open_storage(url.replace("lock_timeout=1s", "lock_timeout=20s"), peer=PEER)
+    assert store.log(identity(peer=PEER)).last().index == 3
+    store.close()
 
 
 # -- what survives -------------------------------------------------------------------------------------------
@@ -186,9 +186,9 @@ def test_a_server_that_does_not_sync_is_believed(
     if mine.kind.name != kind:
         pytest.skip(f"a setting of {kind}'s")
     with set_to(mine, name, value), caplog.at_level(logging.WARNING):
-        environment = open_storage(mine.url(tmp_path), peer=PEER)
-        assert environment.describe().capabilities == frozenset(Capability) - lost
-        environment.close()
+        store = open_storage(mine.url(tmp_path), peer=PEER)
+        assert store.describe().capabilities == frozenset(Capability) - lost
+        store.close()
     assert "does not survive a power failure" in caplog.text
     assert f"{name}={value}" in caplog.text
 

@@ -29,13 +29,13 @@ def fresh(subject: ServerSubject) -> Iterator[ServerSubject]:
 
 
 def survives_an_opening(where: ServerSubject, place: Path) -> None:
-    environment = open_storage(where.url(place), peer=PEER)
-    log = environment.log(identity(peer=PEER))
+    store = open_storage(where.url(place), peer=PEER)
+    log = store.log(identity(peer=PEER))
     log.append(entries(3))
-    environment.close()
-    environment = open_storage(where.url(place), peer=PEER)
-    assert environment.log(identity(peer=PEER)).last().index == 3
-    environment.close()
+    store.close()
+    store = open_storage(where.url(place), peer=PEER)
+    assert store.log(identity(peer=PEER)).last().index == 3
+    store.close()
 
 
 def test_an_application_that_uses_alembic_keeps_its_table(

@@ -37,7 +37,7 @@ from mosaik.storage import (
     open_storage,
 )
 from mosaik.storage.backends.user import adapter
-from mosaik.storage.offline import engine_of
+from mosaik.storage.offline import as_engine_store
 from mosaik.testing.storage import Outcome, Rule, Subject, rules, try_rule
 from tests.storage.backends.example_plugin import ROOT
 from tests.storage.backends.user.stores import DictStore, NeverSyncs
@@ -49,9 +49,9 @@ def opened(store: Any, data_dir: Path | None = None) -> closing[Store]:
 
 
 def fill(store: Any, count: int, data_dir: Path | None = None) -> None:
-    with opened(store, data_dir) as environment:
-        log = environment.log(identity())
-        log.append(entries(count, log.tail))
+    with opened(store, data_dir) as handle:
+        log = handle.log(identity())
+        log.append(entries(count, log.last_id))
 
 
 # -- mistakes in the class --------------------------------------------------------------------------
@@ -177,20 +177,20 @@ def test_exception_in_a_store_names_class_method_and_line(method: str) -> None:
 
 def test_write_that_raises_poisons_and_closes_the_store() -> None:
     store = DictStore()
-    with opened(store) as environment:
-        log = environment.log(identity())
+    with opened(store) as handle:
+        log = handle.log(identity())
         store.failures.append(OSError("lost"))
         with pytest.raises(StoragePoisoned):
             log.append(entries(2))
         assert store.calls[-1] == "close"
         with opened(store) as again:
-            assert again.log(identity()).tail.index == 0
+            assert again.log(identity()).last_id.index == 0
 
 
 def test_write_that_raises_storage_full_can_be_retried() -> None:
     store = DictStore()
-    with opened(store) as environment:
-        log = environment.log(identity())
+    with opened(store) as handle:
+        log = handle.log(identity())
         store.failures.append(StorageFull("quota"))
         with pytest.raises(StorageFull):
             log.append(entries(2))
@@ -205,13 +205,13 @@ def test_corrupt_entry_is_reported_and_can_be_repaired(lost: bool, tmp_path: Pat
     store.entries[4] = store.entries[4][:-1] + b"!"
     if lost:
         del store.entries[4]
-    with opened(store, tmp_path) as environment:
-        log = environment.log(identity())
+    with opened(store, tmp_path) as handle:
+        log = handle.log(identity())
         with pytest.raises(CorruptEntry) as caught:
             log.get_range(1, 9)
         assert caught.value.index == 4
-        assert isinstance(environment, Repairable)
-        assert environment.repair(identity(), entries(9)[3:6])
+        assert isinstance(handle, Repairable)
+        assert handle.repair(identity(), entries(9)[3:6])
         assert log.get_range(1, 9) == entries(9)
 
 
@@ -219,8 +219,8 @@ def test_lost_last_entries_are_refused(tmp_path: Path) -> None:
     store = DictStore()
     fill(store, 9, tmp_path)
     del store.entries[8], store.entries[9]
-    with opened(store, tmp_path) as environment, pytest.raises(CorruptEntry) as caught:
-        environment.log(identity())
+    with opened(store, tmp_path) as handle, pytest.raises(CorruptEntry) as caught:
+        handle.log(identity())
     assert caught.value.index == 8
 
 
@@ -228,8 +228,8 @@ def test_lost_last_entry_is_suspect_without_a_watermark() -> None:
     store = DictStore()
     fill(store, 9)
     del store.entries[9]
-    with opened(store) as environment:
-        suspect = environment.log(identity()).suspect
+    with opened(store) as handle:
+        suspect = handle.log(identity()).suspect
     assert suspect is not None
     assert (suspect.start, suspect.end) == (9, 9)
 
@@ -275,24 +275,24 @@ def test_check_notices_a_second_writer_of_a_store_without_a_path() -> None:
     store, other = DictStore(), DictStore()
     fill(store, 3)
     other.record, other.entries = store.record, store.entries
-    with opened(store) as environment:
-        engine_of(environment).check()
+    with opened(store) as handle:
+        as_engine_store(handle).check()
         fill(other, 1)
         store.record = other.record
         with pytest.raises(StorageLocked, match="another process"):
-            engine_of(environment).check()
+            as_engine_store(handle).check()
 
 
 def test_commit_does_not_overwrite_a_second_writer_of_a_store_without_a_path() -> None:
     store, other = DictStore(), DictStore()
     fill(store, 3)
     other.record, other.entries = store.record, store.entries
-    with opened(store) as environment:
-        log = environment.log(identity())
+    with opened(store) as handle:
+        log = handle.log(identity())
         fill(other, 1)
         store.record, written = other.record, dict(other.entries)
         with pytest.raises(StorageError, match="another process"):
-            log.append(entries(2, log.tail))
+            log.append(entries(2, log.last_id))
     assert (store.record, store.entries) == (other.record, written)
 
 
@@ -340,15 +340,15 @@ def test_second_instance_with_the_same_path_is_locked_out(tmp_path: Path) -> Non
 
 def test_store_holds_exactly_the_live_entries_under_their_log_indexes() -> None:
     store = DictStore()
-    with opened(store) as environment:
-        log = environment.log(identity())
+    with opened(store) as handle:
+        log = handle.log(identity())
         log.append(entries(20))
         log.write(WriteBatch(truncate_from=16, prune_to=5))
         assert store.entries == {each.index: each.sealed for each in entries(20)[5:15]}
         log.reset_to(LogId(1, 1 << 60, 0))
-        log.append(entries(1, log.tail, time_ms=0))
+        log.append(entries(1, log.last_id, time_ms=0))
         assert [0 <= index < adapter.WINDOW for index in store.entries] == [True]
-        log.retire()
+        log.delete()
     assert store.entries == {}
 
 
@@ -360,8 +360,8 @@ def test_read_with_a_limit_fetches_little_more_than_the_limit() -> None:
             fetched.append(last - first + 1)
             return super().read(first, last)
 
-    with opened(Watched()) as environment:
-        log = environment.log(identity())
+    with opened(Watched()) as store:
+        log = store.log(identity())
         log.append(entries(100, size=100_000))
         fetched.clear()
         assert len(log.get_range(1, 100, limit=250_000)) == 3
@@ -370,10 +370,10 @@ def test_read_with_a_limit_fetches_little_more_than_the_limit() -> None:
 
 def test_log_beyond_the_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(adapter, "MAX_GROUPS", 2)
-    with opened(DictStore()) as environment:
-        first, _ = environment.log(identity("a")), environment.log(identity("b"))
+    with opened(DictStore()) as store:
+        first, _ = store.log(identity("a")), store.log(identity("b"))
         with pytest.raises(StorageFull, match="at most 2 logs"):
-            environment.log(identity("c"))
+            store.log(identity("c"))
         first.append(entries(1))
 
 
@@ -404,22 +404,22 @@ def entry_points(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("entry_points")
 def test_instance_and_urls_open_the_same_store(tmp_path: Path) -> None:
     store = Journal(str(tmp_path / "journal"))
-    with opened(store) as environment:
-        described = environment.describe().url
+    with opened(store) as handle:
+        described = handle.describe().url
     assert described == f"python://{tmp_path}/journal?class=examples.journal:Journal"
     for where in (store, described, f"journal://{tmp_path}/journal", "journal"):
         fill(where, 2, tmp_path)
-    with closing(open_existing(described)) as environment:
-        assert environment.log(identity()).get_range(1, 99) == entries(8)
+    with closing(open_existing(described)) as handle:
+        assert handle.log(identity()).get_range(1, 99) == entries(8)
 
 
 @pytest.mark.usefixtures("entry_points")
 def test_url_options_are_constructor_arguments(tmp_path: Path) -> None:
     with opened(f"configured://{tmp_path}/j?timeout=2.5"):
         assert Configured.made[-1] == (f"{tmp_path}/j", 2.5, "")
-    with opened("configured://ann:secret@host/db?token=t") as environment:
+    with opened("configured://ann:secret@host/db?token=t") as store:
         assert Configured.made[-1] == ("configured://ann:secret@host/db", 1.0, "t")
-        assert "secret" not in environment.describe().url + environment.key
+        assert "secret" not in store.describe().url + store.key
     with pytest.raises(ConfigError, match="did you mean timeout"):
         opened(f"configured://{tmp_path}/j?timout=2")
 

@@ -41,11 +41,11 @@ def make(scheme: str, path: Path) -> Storage[Any]:
 
 
 def append(where: str | Storage[Any], count: int) -> int:
-    with closing(open_storage(where, peer=PEER)) as environment:
-        log = environment.log(identity())
-        log.append(entries(count, log.tail))
-        assert log.get_range(1, 99) == entries(log.tail.index)
-        return log.tail.index
+    with closing(open_storage(where, peer=PEER)) as store:
+        log = store.log(identity())
+        log.append(entries(count, log.last_id))
+        assert log.get_range(1, 99) == entries(log.last_id.index)
+        return log.last_id.index
 
 
 @pytest.mark.parametrize("scheme", ["sqlite", "lmdb", "rocksdb"])

@@ -15,7 +15,7 @@ from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
 from mosaik.storage.store import catalog, crash_recovery
-from mosaik.storage.store import store as environment
+from mosaik.storage.store import store as store_module
 from mosaik.storage.store.format import segments
 from mosaik.storage.store.format.metadata import LogRecord, log_record
 from mosaik.storage.store.log import LogSlot
@@ -77,11 +77,11 @@ def every_disk_is_empty_when_the_faults_end(patch: pytest.MonkeyPatch) -> None:
 def a_wiped_disk_votes_under_its_old_name(patch: pytest.MonkeyPatch) -> None:
     """A new store is given the id of the one that was lost."""
 
-    def fresh_record(identity: LogIdentity, store: bytes) -> LogRecord:
+    def new_log_record(identity: LogIdentity, store: bytes) -> LogRecord:
         hard_state = HardState(store=identity.peer[:16])
         return LogRecord(store=store, identity=identity, hard_state=hard_state)
 
-    patch.setattr(environment, "fresh_record", fresh_record)
+    patch.setattr(store_module, "new_log_record", new_log_record)
 
 
 @bug(
@@ -96,7 +96,7 @@ def a_shorter_log_is_believed(patch: pytest.MonkeyPatch) -> None:
 
     def recovered(*arguments: Any, url: str) -> LogState:
         state = found(*arguments, url=url)
-        return msgspec.structs.replace(state, suspect=None, damaged=False)
+        return msgspec.structs.replace(state, suspect=None, has_corrupt_tail=False)
 
     def unchecked(*_: Any) -> None:
         """As if there were no watermark."""
@@ -123,7 +123,7 @@ def a_vote_that_an_engine_lost_is_not_missed(patch: pytest.MonkeyPatch) -> None:
     def forgotten(*_: Any) -> str:
         return ""
 
-    patch.setattr(crash_recovery, "forgotten", forgotten)
+    patch.setattr(crash_recovery, "describe_stale_record", forgotten)
 
 
 @bug(Property.STORE_CONTRACT, seeds=5)
@@ -161,13 +161,13 @@ def a_damaged_end_is_cut_at_once(patch: pytest.MonkeyPatch) -> None:
     def open_log(store: Any, engine: SimEngine, identity: LogIdentity) -> LogSlot:
         slot: LogSlot = before(store, engine, identity)
         if slot.state.suspect is not None:
-            record = store._records.get(identity.group)
-            meta = log_record.encode(msgspec.structs.replace(record, suspect=0, distrusted=0))
-            end = slot.state.tail.index
+            record = store.catalog.get(identity.group)
+            meta = log_record.encode(msgspec.structs.replace(record, suspect=0, faulty_index=0))
+            end = slot.state.last_id.index
             engine.commit([Change(log=identity.group, delete_from=end + 1, meta=meta)])
         return slot
 
-    shipped: Any = environment.EngineEnvironment
+    shipped: Any = store_module.EngineStore
     before = shipped._open
     patch.setattr(shipped, "_open", open_log)
 

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from mosaik.storage.store.batch import _Misfit
+from mosaik.storage.store.batch import _BatchError
 
 __all__ = ["BUGS", "Bug", "Original", "forgiven", "found_by"]
 
@@ -67,7 +67,7 @@ def forgiven(
     def check(original: Original, *given: Any, **named: Any) -> Any:
         try:
             return original(*given, **named)
-        except _Misfit as misfit:
+        except _BatchError as misfit:
             if reason not in str(misfit):
                 raise
             return instead(*given)

@@ -12,7 +12,7 @@ from mosaik.storage import Change
 from mosaik.storage.store import batch as planning
 from mosaik.storage.store.batch import _Draft
 from mosaik.storage.store.format.metadata import LogRecord, RecordCodec
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.store import EngineStore
 
 from .bug import Original, forgiven, found_by
 
@@ -57,7 +57,7 @@ def the_same_vote_again_is_refused(
 ) -> None:
     old = draft.hard_state
     if old.voted_for is not None and (new.term, new.voted_for) == (old.term, old.voted_for):
-        raise planning._Misfit("it has voted already")
+        raise planning._BatchError("it has voted already")
     of(draft, new, **named)
 
 
@@ -65,7 +65,7 @@ def the_same_vote_again_is_refused(
 def terms_go_on_in_a_new_life(of: Original, old: HardState, new: HardState) -> None:
     of(old, new)
     if new.term < old.term:
-        raise planning._Misfit("the term goes back")
+        raise planning._BatchError("the term goes back")
 
 
 @found_by("HARD-06", "opened again the log says", (RecordCodec, "encode"))
@@ -75,9 +75,9 @@ def floors_are_not_kept(of: Original, codec: Any, record: Any) -> Any:
     return of(codec, record)
 
 
-@found_by("HARD-06", "has another store id", (EngineEnvironment, "_transact"))
+@found_by("HARD-06", "has another store id", (EngineStore, "transact"))
 def a_log_is_made_with_its_first_batch(
-    of: Original, store: EngineEnvironment, engine: Any, changes: Sequence[Change]
+    of: Original, store: EngineStore, engine: Any, changes: Sequence[Change]
 ) -> None:
-    if changes[0].rows or not changes[0].meta:
+    if changes[0].segments or not changes[0].meta:
         of(store, engine, changes)

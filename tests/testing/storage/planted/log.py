@@ -12,12 +12,12 @@ from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.storage import LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.store import batch as planning
-from mosaik.storage.store import store as environment
+from mosaik.storage.store import store as store_module
 from mosaik.storage.store.batch import _Draft
 from mosaik.storage.store.format.metadata import LogRecord, RecordCodec
-from mosaik.storage.store.format.segments import Row
+from mosaik.storage.store.format.segments import Segment
 from mosaik.storage.store.log import EngineLog
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.store import EngineStore
 
 from .bug import Original, forgiven, found_by
 
@@ -28,12 +28,12 @@ FOLLOW = (_Draft, "_follow")
 RECORDS = (RecordCodec, "encode")
 
 
-@found_by("LOG-01", "not 16 random bytes", (environment, "fresh_record"))
+@found_by("LOG-01", "not 16 random bytes", (store_module, "new_log_record"))
 def store_ids_are_zeros(of: Original, *given: Any) -> Any:
     return replace(of(*given), hard_state=HardState(store=bytes(16)))
 
 
-@found_by("LOG-01", "the same store id", (environment, "fresh_record"))
+@found_by("LOG-01", "the same store id", (store_module, "new_log_record"))
 def logs_have_one_store_id(of: Original, _: LogIdentity, store: bytes) -> Any:
     return replace(of(_, store), hard_state=HardState(store=store))
 
@@ -47,7 +47,7 @@ def the_last_entry_is_seen_late(of: Original, *given: Any, **named: Any) -> Any:
 def ends_are_exclusive(
     of: Original, log: EngineLog[Any], first: int, last: int, **named: Any
 ) -> Any:
-    return of(log, first, last - (last < log.tail.index), **named)
+    return of(log, first, last - (last < log.last_id.index), **named)
 
 
 @found_by("LOG-03", "get_range(0, 99)", GET_RANGE)
@@ -68,7 +68,7 @@ def a_page_is_one_entry(of: Original, *given: Any, limit: int | None = None) -> 
 
 
 @found_by("LOG-05", "it is missing", (planning, "pack"))
-def large_rows_are_dropped(of: Original, *run: Any) -> list[Row]:
+def large_rows_are_dropped(of: Original, *run: Any) -> list[Segment]:
     return [row for row in of(*run) if len(row.blob) <= SEGMENT_SIZE + 200]
 
 
@@ -77,7 +77,7 @@ def the_largest_entry_is_too_large(
     of: Original, entries: Sequence[Any], sealed: Sequence[bytes]
 ) -> Any:
     if max(map(len, sealed)) > 1 << 20:
-        raise planning._Misfit("it is too large")
+        raise planning._BatchError("it is too large")
     return of(entries, sealed)
 
 
@@ -93,13 +93,13 @@ def pruned_terms_stay_in_the_table(_: Original, starts: Any, _index: int) -> Any
 
 @found_by("LOG-07", "after truncate(200)", (_Draft, "truncate"))
 def the_entry_at_the_cut_stays(of: Original, draft: _Draft, at: int) -> None:
-    of(draft, at + (at == draft.tail.index))
+    of(draft, at + (at == draft.last_id.index))
 
 
 @found_by("LOG-08", "in a batch that cuts", (_Draft, "append"))
 def nothing_follows_a_cut(of: Original, draft: _Draft, entries: Sequence[Any]) -> None:
     if draft.cut is not None:
-        raise planning._Misfit("entries in a batch that cuts")
+        raise planning._BatchError("entries in a batch that cuts")
     of(draft, entries)
 
 
@@ -111,8 +111,8 @@ def one_more_is_pruned(of: Original, draft: _Draft, up_to: int) -> None:
 @found_by("LOG-09", "after all was pruned", (_Draft, "prune"))
 def pruning_all_forgets_the_end(of: Original, draft: _Draft, up_to: int) -> None:
     of(draft, up_to)
-    if draft.last_pruned == draft.tail:
-        draft.last_pruned = draft.tail = LogId()
+    if draft.last_pruned == draft.last_id:
+        draft.last_pruned = draft.last_id = LogId()
 
 
 @found_by("LOG-10", "after reset_to(1099511627776)", (_Draft, "reset"))
@@ -149,9 +149,9 @@ def only_the_first_entry_is_checked(of: Original, draft: _Draft, entries: Sequen
     return _anyway(draft, entries)
 
 
-@found_by("LOG-11", "and yet changed the log", (EngineEnvironment, "commit"))
+@found_by("LOG-11", "and yet changed the log", (EngineStore, "commit"))
 def the_good_part_of_a_bad_batch_is_written(
-    of: Original, store: EngineEnvironment, batches: Sequence[tuple[Any, WriteBatch[Any]]]
+    of: Original, store: EngineStore, batches: Sequence[tuple[Any, WriteBatch[Any]]]
 ) -> None:
     try:
         of(store, batches)
@@ -160,7 +160,7 @@ def the_good_part_of_a_bad_batch_is_written(
         raise
 
 
-@found_by("LOG-12", "snapshot-7", (environment, "plan"))
+@found_by("LOG-12", "snapshot-7", (store_module, "plan"))
 def the_first_snapshot_stays(
     of: Original, batch: WriteBatch[Any], state: Any, *given: Any, **named: Any
 ) -> Any:

@@ -13,24 +13,24 @@ from mosaik.primitives.hard_state import HardState
 from mosaik.storage import LogIdentity
 from mosaik.storage.backends.lmdb.engine import LmdbEngine
 from mosaik.storage.store import catalog, open, ownership
-from mosaik.storage.store import store as environment
+from mosaik.storage.store import store as store_module
 from mosaik.storage.store.format import metadata
 from mosaik.storage.store.format.metadata import RecordCodec, log_record
 from mosaik.storage.store.format.watermark import Mark, Watermark
-from mosaik.storage.store.pool import SharedEnvironment
-from mosaik.storage.store.store import EngineEnvironment
+from mosaik.storage.store.pool import SharedStore
+from mosaik.storage.store.store import EngineStore
 
 from .bug import Original, found_by
 
 __all__: list[str] = []
 
 
-@found_by("READ-02", "get of a closed store should", (SharedEnvironment, "close"))
+@found_by("READ-02", "get of a closed store should", (SharedStore, "close"))
 def a_closed_store_stays_open(*_: object) -> None:
     """Nothing is closed."""
 
 
-@found_by("READ-02", "should raise StorageClosed, and raised", (EngineEnvironment, "_usable"))
+@found_by("READ-02", "should raise StorageClosed, and raised", (EngineStore, "_usable"))
 def a_closed_store_raises_what_happens(of: Original, *given: Any) -> Any:
     try:
         return of(*given)
@@ -38,20 +38,20 @@ def a_closed_store_raises_what_happens(of: Original, *given: Any) -> Any:
         raise AttributeError("'NoneType' object has no attribute 'rows'") from error
 
 
-@found_by("READ-02", "it is closed already", (SharedEnvironment, "close"))
-def closing_twice_is_a_mistake(of: Original, store: SharedEnvironment) -> None:
+@found_by("READ-02", "it is closed already", (SharedStore, "close"))
+def closing_twice_is_a_mistake(of: Original, store: SharedStore) -> None:
     if store._opened is None:
         raise StorageClosed("it is closed already")
     of(store)
 
 
-@found_by("READ-03", "it told of []", (environment, "verify"))
+@found_by("READ-03", "it told of []", (store_module, "verify"))
 def verify_tells_nothing(of: Original, log: Any, url: str, _: object) -> None:
     of(log, url)
 
 
-@found_by("READ-04", "has become", (EngineEnvironment, "describe"))
-def the_description_follows_the_content(of: Original, store: EngineEnvironment) -> Any:
+@found_by("READ-04", "has become", (EngineStore, "describe"))
+def the_description_follows_the_content(of: Original, store: EngineStore) -> Any:
     return replace(of(store), settings={"logs": str(len(store.logs()))})
 
 
@@ -68,9 +68,9 @@ def a_full_map_is_not_told(of: Original, *given: Any) -> None:
         of(*given)
 
 
-_IDENTITY = (environment, "check_identity")
-_PARTS = (environment, "check_parts")
-_PARTS_OF_OTHERS = (catalog, "check_parts")
+_IDENTITY = (store_module, "check_identity")
+_PARTS = (store_module, "check_components")
+_PARTS_OF_OTHERS = (catalog, "check_components")
 _STORE = (ownership, "_check_store")
 
 
@@ -87,7 +87,7 @@ def another_parameter_is_named(*_: object) -> tuple[str, str, str]:
     return "machine", "0.5", "0.25"
 
 
-@found_by("IDENT-05", "another key", (environment, "check_parts"))
+@found_by("IDENT-05", "another key", (store_module, "check_components"))
 def keys_are_not_compared(of: Original, asked: LogIdentity, stored: LogIdentity, url: str) -> None:
     if asked.group != stored.group:
         of(asked, stored, url)
@@ -105,14 +105,16 @@ def formats_are_not_compared(of: Original, codec: Any, blob: bytes, **named: Any
     return of(codec, old, **named)
 
 
-@found_by("IDENT-09", "after the machine restarted", (ownership, "_outlived"))
+@found_by("IDENT-09", "after the machine restarted", (ownership, "_was_unsynced_at_reboot"))
 def the_start_of_the_machine_is_not_compared(*_: object) -> bool:
     return False
 
 
-@found_by("IDENT-09", "has kept its store id", (open, "is_worthless"), (ownership, "_emptied"))
+@found_by(
+    "IDENT-09", "has kept its store id", (open, "is_invalidated_by_reboot"), (ownership, "_emptied")
+)
 def an_emptied_log_keeps_its_store_id(of: Original, *given: Any) -> Any:
-    if of.__name__ == "is_worthless":
+    if of.__name__ == "is_invalidated_by_reboot":
         return False  # as of a store whose watermark does not say whose it is: it is emptied, not removed
     engine, key, *_ = given
     old = log_record.decode(engine.meta(key), url="")

@@ -23,7 +23,7 @@ class AcksEarly(JournalEngine):
     """Syncs a commit when the next one comes."""
 
     def commit(self, changes: Sequence[Change]) -> None:
-        self.sync()
+        self.sync_commit()
         self.write(frame(changes))
         MemoryEngine.commit(self, changes)
 
@@ -44,7 +44,7 @@ class CutsLast(JournalEngine):
 
     def commit(self, changes: Sequence[Change]) -> None:
         self.write(frame(changes))
-        self.sync()
+        self.sync_commit()
         self.replay(changes)
 
     def replay(self, changes: Sequence[Change]) -> None:
@@ -73,7 +73,7 @@ class Buffers(JournalEngine):
     def commit(self, changes: Sequence[Change]) -> None:
         if self.waiting is not None:
             self.write(frame(self.waiting))
-            self.sync()
+            self.sync_commit()
         self.waiting = changes
         MemoryEngine.commit(self, changes)
 
@@ -108,7 +108,7 @@ class SplitsBatches(JournalEngine):
 
     def write(self, data: bytes) -> None:
         for change in self.writing:
-            removal = replace(change, rows=(), meta=None)
+            removal = replace(change, segments=(), meta=None)
             super().write(frame([removal]))
         super().write(data)
 
@@ -128,33 +128,37 @@ class ForgetsVote(JournalEngine):
 
 
 def _only_meta(change: Change) -> bool:
-    return not (change.rows or change.drop or change.delete_below) and change.delete_from is None
+    return (
+        not (change.segments or change.drop or change.delete_below) and change.delete_from is None
+    )
 
 
 class MixesGroups(JournalEngine):
     """Replays all rows of a commit into its first log."""
 
     def replay(self, changes: Sequence[Change]) -> None:
-        rows = [row for change in changes for row in change.rows]
-        super().replay([replace(each, rows=() if at else rows) for at, each in enumerate(changes)])
+        rows = [row for change in changes for row in change.segments]
+        super().replay(
+            [replace(each, segments=() if at else rows) for at, each in enumerate(changes)]
+        )
 
 
 class SharesRows(JournalEngine):
     """Looks up rows by their index alone."""
 
-    def rows(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
-        found = super().rows(log, first, last, limit)
+    def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
+        found = super().segments(log, first, last, limit)
         for other in self.logs():
-            found = found or super().rows(other, first, last, limit)
+            found = found or super().segments(other, first, last, limit)
         return found
 
 
 class SwallowsErrors(JournalEngine):
     """Takes no notice of a sync that fails."""
 
-    def sync(self) -> None:
+    def sync_commit(self) -> None:
         with suppress(OSError):
-            super().sync()
+            super().sync_commit()
 
 
 class TidiesQuietly(JournalEngine):
@@ -170,11 +174,11 @@ class TidiesQuietly(JournalEngine):
 class TriesAgain(JournalEngine):
     """Repeats a sync that failed; the second one finds nothing to do and succeeds."""
 
-    def sync(self) -> None:
+    def sync_commit(self) -> None:
         try:
-            super().sync()
+            super().sync_commit()
         except OSError:
-            super().sync()
+            super().sync_commit()
 
 
 class SwallowsWrites(JournalEngine):
@@ -203,9 +207,9 @@ class AcksFull(JournalEngine):
 class ServesUnsynced(JournalEngine):
     """Opens the journal as it lies there, in the kernel's cache or on the disk."""
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         if not self.path.exists():
-            super().settle()
+            super().sync()
             return
         self.file = os.open(self.path, os.O_RDWR | os.O_CLOEXEC)
         os.ftruncate(self.file, self.size)
@@ -214,8 +218,8 @@ class ServesUnsynced(JournalEngine):
 class SyncsAsItLies(ServesUnsynced):
     """Syncs what it opens; but no sync writes what an earlier one failed to write."""
 
-    def settle(self) -> None:
-        super().settle()
+    def sync(self) -> None:
+        super().sync()
         os.fsync(self.file)
         self.sync_directory()
 
@@ -231,7 +235,7 @@ class SettlesRegardless(JournalEngine):
 class RewritesInPlace(JournalEngine):
     """Empties the journal before it writes it anew."""
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         everything, self.size = frame(self.everything()), 0
         self.file = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         self.write(everything)

@@ -82,7 +82,7 @@ class JournalEngine(MemoryEngine):
 
     # -- opening anew -------------------------------------------------------------------------------
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         everything, self.size = frame(self.everything()), 0
         fresh = self.path.with_name("journal.new")
         self.file = os.open(fresh, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
@@ -96,7 +96,7 @@ class JournalEngine(MemoryEngine):
 
     def everything(self) -> list[Change]:
         return [
-            Change(log=log, rows=self.rows(log, 0, _LAST, 1 << 60), meta=self.meta(log))
+            Change(log=log, segments=self.segments(log, 0, _LAST, 1 << 60), meta=self.meta(log))
             for log in self.logs()
         ]
 
@@ -111,7 +111,7 @@ class JournalEngine(MemoryEngine):
 
     def commit(self, changes: Sequence[Change]) -> None:
         self.write(frame(changes))
-        self.sync()
+        self.sync_commit()
         super().commit(changes)
 
     def write(self, data: bytes) -> None:
@@ -131,7 +131,7 @@ class JournalEngine(MemoryEngine):
             done = os.pwrite(self.file, data, at)
             at, data = at + done, data[done:]
 
-    def sync(self) -> None:
+    def sync_commit(self) -> None:
         os.fdatasync(self.file)
 
     def describe(self) -> Description:

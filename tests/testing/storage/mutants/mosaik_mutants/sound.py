@@ -23,7 +23,7 @@ class NeedsDisk(JournalEngine):
 class SyncsAll(JournalEngine):
     """Syncs the whole file system."""
 
-    def sync(self) -> None:
+    def sync_commit(self) -> None:
         if _LIBC.syncfs(self.file):
             raise OSError(ctypes.get_errno(), "the file system cannot be synced")
 
@@ -31,7 +31,7 @@ class SyncsAll(JournalEngine):
 class SyncsTimes(JournalEngine):
     """Syncs a file with its times."""
 
-    def sync(self) -> None:
+    def sync_commit(self) -> None:
         os.fsync(self.file)
 
 
@@ -44,7 +44,7 @@ class WritesAtOnce(JournalEngine):
             done = os.pwritev(self.file, [data], at, os.RWF_DSYNC)
             at, data = at + done, data[done:]
 
-    def sync(self) -> None:
+    def sync_commit(self) -> None:
         """It has been done."""
 
 

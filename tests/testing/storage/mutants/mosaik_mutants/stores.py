@@ -24,11 +24,11 @@ from mosaik.storage import (
     Store,
     SyncMode,
 )
-from mosaik.storage.offline import engine_of
+from mosaik.storage.offline import as_engine_store
 from mosaik.storage.plugin import Location
-from mosaik.storage.store.format.segments import HEAD_SIZE, all_rows
+from mosaik.storage.store.format.segments import HEAD_SIZE, all_segments
 from mosaik.storage.store.log import EngineLog
-from mosaik.storage.store.open import Beside, engine_environment
+from mosaik.storage.store.open import SidecarFiles, open_engine_store
 
 from .engines import Buffers, DropsAfterDamage, FallsBack, Trusts
 from .journal import JournalEngine, Options
@@ -39,15 +39,15 @@ _HEADER = struct.Struct(">BBHIQQQII")
 class Log:
     """Stands for a log."""
 
-    def __init__(self, inner: EngineLog[Any], environment: Environment) -> None:
+    def __init__(self, inner: EngineLog[Any], store: Environment) -> None:
         self.inner = inner
-        self.environment = environment
+        self.store = store
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.inner, name)
 
     def write(self, batch: WriteBatch[Any]) -> None:
-        self.environment.commit([(self, batch)])
+        self.store.commit([(self, batch)])
 
     def append(self, entries: Sequence[Entry[Any]]) -> None:
         self.write(WriteBatch(entries=entries))
@@ -100,13 +100,13 @@ class Plugin(EnginePlugin[Options]):
             return self.above(super().open(url, options, data_dir=data_dir, peer=peer))
         path = Path(url.path)
         path.mkdir(parents=True, exist_ok=True)
-        beside = Beside(path / f"lock.{os.getpid()}", path / "mosaik.watermark")
-        return engine_environment(
+        beside = SidecarFiles(path / f"lock.{os.getpid()}", path / "mosaik.watermark")
+        return open_engine_store(
             lambda: self.connect(Location(url=url, path=path), options),
             key=f"{self.scheme}:{path}",
             url=str(url),
             peer=peer,
-            beside=beside if self.watermark else None,
+            sidecars=beside if self.watermark else None,
         )
 
 
@@ -122,7 +122,7 @@ class AcceptsGaps(Environment):
 
     @staticmethod
     def _gap(log: GroupLog[Any], batch: WriteBatch[Any]) -> bool:
-        return bool(batch.entries) and batch.entries[0].index > log.tail.index + 1
+        return bool(batch.entries) and batch.entries[0].index > log.last_id.index + 1
 
 
 class TakesSecondVotes(Environment):
@@ -199,8 +199,8 @@ class UncheckedLog(Log):
     def _unchecked(self) -> list[Entry[Any]]:
         found: list[Entry[Any]] = []
         inner: Any = self.inner
-        with inner.environment.reading(inner.slot) as rows:
-            for blob in [blob for run in all_rows(rows) for _, blob in run]:
+        with inner.store.reading(inner.slot) as rows:
+            for blob in [blob for run in all_segments(rows) for _, blob in run]:
                 at = HEAD_SIZE
                 while at < len(blob):
                     _, kind, _, size, index, term, time, previous, checksum = _HEADER.unpack_from(
@@ -242,7 +242,7 @@ class MarksEnds(Environment):
 
     def __init__(self, inner: Store) -> None:
         super().__init__(inner)
-        marks = engine_of(inner)._watermark
+        marks = as_engine_store(inner)._watermark
         assert marks is not None
         acknowledge = marks.acknowledge
         marks.acknowledge = lambda log, mark: acknowledge(log, mark._replace(revision=0))  # type: ignore[method-assign]  # the planted bug
