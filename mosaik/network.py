@@ -207,7 +207,7 @@ class Network:
         running = self._started()
         if running.tickets is not None:
             group = None if reread is None else lambda: reread().group
-            running.tickets.renew(running.discovery, group)
+            running.tickets.reload(running.discovery, group)
 
     def register(self, protocol: str, handler: Handler) -> None:
         """Hands every link that arrives for a protocol to a handler.
@@ -253,7 +253,7 @@ class Network:
             undo.push_async_callback(discovery.close)
             self.register(DISCOVERY_PROTOCOL, discovery.accept)
             if tickets is not None:
-                tickets.show(discovery)
+                tickets.publish(discovery)
             await discovery.start()
             self._running = _Running(identity, transport, discovery, tickets, undo.pop_all())
 

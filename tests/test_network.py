@@ -336,7 +336,7 @@ async def test_an_address_where_nobody_answers_is_named_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.DEBUG, logger="mosaik.discovery")
-    fast = DiscoveryConfig(first_backoff=0.01, max_backoff=0.01)
+    fast = DiscoveryConfig(initial_backoff=0.01, max_backoff=0.01)
     (port,) = free_ports(1)
     async with Network("test", bootstrap=[f"127.0.0.1:{port}"], discovery=fast):
 

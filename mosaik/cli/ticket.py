@@ -19,8 +19,8 @@ from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion
 from mosaik.tickets import Jwt, JwtTicketBuilder, load_signing_key, load_verifying_key
-from mosaik.tickets.keys.encoding import unbase64url
-from mosaik.tickets.token import MAX_TOKEN, Claims, Header
+from mosaik.tickets.keys.encoding import decode_base64url
+from mosaik.tickets.token import MAX_TOKEN, JwtClaims, JwtHeader
 
 __all__ = ["ticket"]
 
@@ -162,10 +162,10 @@ def _read(token: str) -> bytes:
     return text.strip().encode()
 
 
-def _parted(token: str) -> tuple[Header, Claims]:
+def _parted(token: str) -> tuple[JwtHeader, JwtClaims]:
     try:
-        header, text = Header.of(_read(token))
-        return header, Claims.of(unbase64url(text.split(".")[1]))
+        header, text = JwtHeader.parse(_read(token))
+        return header, JwtClaims.parse(decode_base64url(text.split(".")[1]))
     except InvalidTicket as error:
         raise ConfigError(f"this cannot be read as a ticket: {error.reason}") from error
 

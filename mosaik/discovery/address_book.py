@@ -22,34 +22,34 @@ import msgspec
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry
 
-__all__ = ["MOST", "AddressBook"]
+__all__ = ["MAX_ENTRIES", "AddressBook"]
 
 log = logging.getLogger("mosaik.discovery")
 
 #: Peers that are remembered; whoever was seen longest ago makes room, the proven ones last.
-MOST: Final = 64
+MAX_ENTRIES: Final = 64
 #: Whoever was not seen for so many milliseconds, a month, is forgotten: a removed member's old address would
 #: else be dialled for ever.
-_LONGEST_MS: Final = 30 * 24 * 3600 * 1000
+_MAX_AGE_MS: Final = 30 * 24 * 3600 * 1000
 #: When a peer was seen is written so often at most, once a day; new addresses at once.
-_COARSE_MS: Final = 24 * 3600 * 1000
+_SEEN_RESOLUTION_MS: Final = 24 * 3600 * 1000
 #: Seconds between two writings of the file.
-_PAUSE: Final = 1.0
+_SAVE_INTERVAL: Final = 1.0
 #: Bytes of a file that is read.
-_LIMIT: Final = 1 << 20
+_MAX_FILE_SIZE: Final = 1 << 20
 
 _Address = Annotated[str, msgspec.Meta(min_length=1, max_length=255)]
 
 
-class _Seen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _Record(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     addresses: Annotated[tuple[_Address, ...], msgspec.Meta(max_length=16)]
     seen_ms: int
-    proven: bool = False
+    verified: bool = msgspec.field(default=False, name="proven")
 
 
 _Hex = Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$")]
 
-_decode: Final = msgspec.json.Decoder(dict[_Hex, _Seen]).decode
+_decode: Final = msgspec.json.Decoder(dict[_Hex, _Record]).decode
 
 
 class AddressBook:
@@ -61,35 +61,35 @@ class AddressBook:
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
-        self._seen: dict[PeerId, _Seen] = {}
+        self._records: dict[PeerId, _Record] = {}
         self._changed = asyncio.Event()
 
-    def met(self, entry: PeerEntry, *, proven: bool = False) -> None:
+    def record(self, entry: PeerEntry, *, verified: bool = False) -> None:
         """A peer told where it is and that it is in one of this node's groups, which may be proven."""
-        before = self._seen.pop(entry.peer, None)
-        proven = proven or (before is not None and before.proven)
-        now = _Seen(entry.addresses, entry.version.update_ms, proven)
+        before = self._records.pop(entry.peer, None)
+        verified = verified or (before is not None and before.verified)
+        now = _Record(entry.addresses, entry.version.update_ms, verified)
         changed = (
             before is None
             or before.addresses != now.addresses
-            or before.proven != now.proven
-            or now.seen_ms - before.seen_ms >= _COARSE_MS
+            or before.verified != now.verified
+            or now.seen_ms - before.seen_ms >= _SEEN_RESOLUTION_MS
         )
         # It was taken out above: the newest is the last.
-        self._seen[entry.peer] = now if changed or before is None else before
+        self._records[entry.peer] = now if changed or before is None else before
         if changed:
             self._changed.set()
-        if len(self._seen) > MOST:
-            unproven = (peer for peer, seen in self._seen.items() if not seen.proven)
-            del self._seen[next(unproven, next(iter(self._seen)))]
+        if len(self._records) > MAX_ENTRIES:
+            unverified = (peer for peer, record in self._records.items() if not record.verified)
+            del self._records[next(unverified, next(iter(self._records)))]
 
-    def absent(
+    def absent_peers(
         self, known: Container[PeerId], now_ms: int
     ) -> Iterator[tuple[PeerId, tuple[str, ...]]]:
         """Who is remembered and not known to be there, and where it was."""
-        for peer, seen in self._seen.items():
-            if peer not in known and now_ms - seen.seen_ms < _LONGEST_MS:
-                yield peer, seen.addresses
+        for peer, record in self._records.items():
+            if peer not in known and now_ms - record.seen_ms < _MAX_AGE_MS:
+                yield peer, record.addresses
 
     # The file. What it lacks costs time, and no more: nothing here has to be durable.
 
@@ -99,28 +99,28 @@ class AddressBook:
             return
         try:
             raw = await asyncio.to_thread(_read, self._path)
-            found = {PeerId(peer): seen for peer, seen in _decode(raw).items()}
+            records = {PeerId(peer): record for peer, record in _decode(raw).items()}
         except FileNotFoundError:
             return
         except (OSError, ValueError) as error:  # msgspec's errors are ValueErrors
             log.warning("%s is left aside: %s", self._path, error)
             return
-        newest = sorted(found.items(), key=lambda item: item[1].seen_ms)[-MOST:]
-        self._seen = {**dict(newest), **self._seen}
+        newest = sorted(records.items(), key=lambda item: item[1].seen_ms)[-MAX_ENTRIES:]
+        self._records = {**dict(newest), **self._records}
 
-    async def keep(self) -> None:
+    async def save_periodically(self) -> None:
         """Writes what changes, until it is cancelled."""
         while self._path is not None:
             await self._changed.wait()
             await self.save()
-            await asyncio.sleep(_PAUSE)  # many that come at once are written once
+            await asyncio.sleep(_SAVE_INTERVAL)  # many that come at once are written once
 
     async def save(self) -> None:
         """Writes what has changed since it was written last."""
         if self._path is None or not self._changed.is_set():
             return
         self._changed.clear()
-        raw = msgspec.json.encode({peer.hex(): seen for peer, seen in self._seen.items()})
+        raw = msgspec.json.encode({peer.hex(): record for peer, record in self._records.items()})
         try:
             await asyncio.to_thread(_write, self._path, raw)
         except OSError as error:
@@ -129,7 +129,7 @@ class AddressBook:
 
 def _read(path: Path) -> bytes:
     with path.open("rb") as file:
-        return file.read(_LIMIT)
+        return file.read(_MAX_FILE_SIZE)
 
 
 def _write(path: Path, raw: bytes) -> None:

@@ -1,6 +1,6 @@
 """Who is there: the signed entries that a node holds, and the rules by which they are taken.
 
-A `Catalog` is a snapshot that never changes. `Registry` is what it is a snapshot of; it copies its
+A `Catalog` is a snapshot that never changes. `PeerTable` is what it is a snapshot of; it copies its
 table only when somebody holds a snapshot of it.
 
 An entry is taken when it is of this network, neither outdated nor dated ahead, newer than what is held,
@@ -23,26 +23,26 @@ from mosaik.discovery.config import DiscoveryConfig
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SignedPeerEntry
 
-__all__ = ["Catalog", "Registry", "Tombstone", "Verdict"]
+__all__ = ["Catalog", "PeerTable", "Tombstone", "UpsertResult"]
 
 
-class Verdict(Enum):
+class UpsertResult(Enum):
     """What became of an entry, and why."""
 
     NEW = "of a peer that was not known"
     UPDATED = "newer than the one that was held"
-    OLD = "not newer than the one that is held"
-    OUTDATED = "not renewed for too long"
-    AHEAD = "dated in the future"
-    FOREIGN = "of another network"
+    STALE = "not newer than the one that is held"
+    EXPIRED = "not renewed for too long"
+    FUTURE = "dated in the future"
+    OTHER_NETWORK = "of another network"
     DEPARTED = "older than its owner's departure"
     OWN = "of this node itself"
     FULL = "one more than this node keeps"
 
     @property
-    def taken(self) -> bool:
+    def is_accepted(self) -> bool:
         """Whether the entry is in the catalog now."""
-        return self in (Verdict.NEW, Verdict.UPDATED)
+        return self in (UpsertResult.NEW, UpsertResult.UPDATED)
 
 
 class Tombstone(NamedTuple):
@@ -110,7 +110,7 @@ class Catalog:
         return f"<Catalog of {self._local.entry.peer.short}: {len(self)} peers>"
 
 
-class Registry:
+class PeerTable:
     """The entries that a node holds.
 
     Args:
@@ -152,57 +152,61 @@ class Registry:
         self._local = local
         self._snapshot = None
 
-    def judge(self, entry: PeerEntry, now_ms: int) -> Verdict:
+    def classify(self, entry: PeerEntry, now_ms: int) -> UpsertResult:
         """What `upsert` would say. Takes nothing, so the entry's signature need not be checked yet."""
         if entry.network != self._local.entry.network:
-            return Verdict.FOREIGN
-        if self._is_ahead(entry.version, now_ms):
-            return Verdict.AHEAD
+            return UpsertResult.OTHER_NETWORK
+        if self._is_future_dated(entry.version, now_ms):
+            return UpsertResult.FUTURE
         if entry.peer == self._local.entry.peer:
-            return Verdict.OWN
+            return UpsertResult.OWN
         if self._deadline(entry) <= now_ms:
-            return Verdict.OUTDATED
+            return UpsertResult.EXPIRED
         # What was taken while this node's clock was ahead would bar its owner until that time has come.
         tombstone = self._tombstones.get(entry.peer)
-        if tombstone is not None and self._is_ahead(tombstone.version, now_ms):
+        if tombstone is not None and self._is_future_dated(tombstone.version, now_ms):
             del self._tombstones[entry.peer]
         elif tombstone is not None and entry.version <= tombstone.version:
-            return Verdict.DEPARTED
-        held = self._entries.get(entry.peer)
-        if held is None:
+            return UpsertResult.DEPARTED
+        current = self._entries.get(entry.peer)
+        if current is None:
             full = len(self._entries) >= self._config.max_peers
-            return Verdict.FULL if full else Verdict.NEW
-        void = self._is_ahead(held.entry.version, now_ms)
-        return Verdict.UPDATED if void or entry.is_newer_than(held.entry) else Verdict.OLD
+            return UpsertResult.FULL if full else UpsertResult.NEW
+        is_future_dated = self._is_future_dated(current.entry.version, now_ms)
+        return (
+            UpsertResult.UPDATED
+            if is_future_dated or entry.is_newer_than(current.entry)
+            else UpsertResult.STALE
+        )
 
-    def upsert(self, signed: SignedPeerEntry, now_ms: int) -> Verdict:
+    def upsert(self, signed: SignedPeerEntry, now_ms: int) -> UpsertResult:
         """Takes an entry, if the rules allow it."""
-        verdict = self.judge(signed.entry, now_ms)
-        if not verdict.taken:
-            return verdict
+        result = self.classify(signed.entry, now_ms)
+        if not result.is_accepted:
+            return result
         if not self._has_room(signed):
-            return Verdict.FULL
+            return UpsertResult.FULL
         self._unshare()
         self._bytes += self._growth(signed)
         self._entries[signed.entry.peer] = signed
-        return verdict
+        return result
 
-    def make_room(self, signed: SignedPeerEntry, keep: Container[PeerId]) -> list[PeerId]:
+    def evict_for(self, signed: SignedPeerEntry, keep: Container[PeerId]) -> list[PeerId]:
         """Forgets others, except some, until an entry has room; returns whom."""
         others = [p for p in self._entries if p not in keep and p != signed.entry.peer]
-        gone: list[PeerId] = []
+        removed: list[PeerId] = []
         while others and not self._has_room(signed):
-            gone.append(others.pop(random.randrange(len(others))))  # noqa: S311 - no secret
-            self._remove(gone[-1])
-        return gone
+            removed.append(others.pop(random.randrange(len(others))))  # noqa: S311 - no secret
+            self._remove(removed[-1])
+        return removed
 
     def depart(self, peer: PeerId, tombstone: Tombstone) -> bool:
         """Buries a peer; whether an entry of it was held and is gone now."""
         if len(self._tombstones) >= self._config.max_peers:
             del self._tombstones[next(iter(self._tombstones))]
         self._tombstones[peer] = tombstone
-        held = self._entries.get(peer)
-        if held is None or held.entry.version > tombstone.version:
+        current = self._entries.get(peer)
+        if current is None or current.entry.version > tombstone.version:
             return False
         self._remove(peer)
         return True
@@ -212,18 +216,18 @@ class Registry:
 
         And what was taken while this node's clock was far ahead: nothing newer would be taken until then.
         """
-        longest = now_ms + int(1000 * self._config.purge_after)
-        gone = [
+        horizon = now_ms + int(1000 * self._config.purge_after)
+        removed = [
             signed.entry.peer
             for signed in self._entries.values()
-            if self._deadline(signed.entry) <= now_ms or max(signed.entry.version) > longest
+            if self._deadline(signed.entry) <= now_ms or max(signed.entry.version) > horizon
         ]
-        for peer in gone:
+        for peer in removed:
             self._remove(peer)
         for peer, tombstone in list(self._tombstones.items()):
-            if tombstone.expires_ms <= now_ms or max(tombstone.version) > longest:
+            if tombstone.expires_ms <= now_ms or max(tombstone.version) > horizon:
                 del self._tombstones[peer]
-        return gone
+        return removed
 
     def next_deadline_ms(self) -> int | None:
         """When the next entry has to be purged, if none is renewed."""
@@ -236,17 +240,17 @@ class Registry:
         return [self._local.raw, *(self._entries[p].raw for p in peers if p in self._entries)]
 
     def _has_room(self, signed: SignedPeerEntry) -> bool:
-        more = signed.entry.peer not in self._entries
+        is_new = signed.entry.peer not in self._entries
         return (
-            len(self._entries) + more <= self._config.max_peers
+            len(self._entries) + is_new <= self._config.max_peers
             and self._bytes + self._growth(signed) <= self._config.max_bytes
         )
 
     def _growth(self, signed: SignedPeerEntry) -> int:
-        held = self._entries.get(signed.entry.peer)
-        return len(signed.raw) - (len(held.raw) if held else 0)
+        current = self._entries.get(signed.entry.peer)
+        return len(signed.raw) - (len(current.raw) if current else 0)
 
-    def _is_ahead(self, version: PeerVersion, now_ms: int) -> bool:
+    def _is_future_dated(self, version: PeerVersion, now_ms: int) -> bool:
         return max(version) > now_ms + 1000 * self._config.max_time_drift
 
     def _deadline(self, entry: PeerEntry) -> int:

@@ -25,7 +25,7 @@ class DiscoveryConfig(msgspec.Struct, frozen=True, kw_only=True):
         max_peers: how many peers' entries it keeps.
         max_bytes: how many bytes of entries it keeps.
         dial_timeout: for connecting to a neighbour, and for its catalog.
-        first_backoff: the pause after the first failure to reach an address; it doubles.
+        initial_backoff: the pause after the first failure to reach an address; it doubles.
         max_backoff: the longest such pause.
 
     Raises:
@@ -37,12 +37,12 @@ class DiscoveryConfig(msgspec.Struct, frozen=True, kw_only=True):
     purge_after: float = 300.0
     max_time_drift: float = 50.0
     events_backlog: int = 100
-    neighbours: int = 8
+    min_neighbours: int = 8
     max_neighbours: int = 32
     max_peers: int = 4096
     max_bytes: int = 16 * 1024 * 1024
     dial_timeout: float = 5.0
-    first_backoff: float = 0.1
+    initial_backoff: float = 0.1
     max_backoff: float = 15.0
 
     def __post_init__(self) -> None:
@@ -57,5 +57,5 @@ class DiscoveryConfig(msgspec.Struct, frozen=True, kw_only=True):
                 f"discovery: purge_after={self.purge_after:g} would forget living nodes; it must be "
                 f"at least {2 * longest:g}, twice the longest announce interval"
             )
-        if self.neighbours > self.max_neighbours:
+        if self.min_neighbours > self.max_neighbours:
             raise ConfigError("discovery: neighbours exceeds max_neighbours")

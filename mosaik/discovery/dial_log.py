@@ -11,21 +11,21 @@ from mosaik.errors import DialCause, DialError
 __all__ = ["DialLog"]
 
 #: Seconds until a failure that lasts is logged again. The pause doubles from the first to the longest.
-_FIRST_PAUSE: Final = 10.0
-_LONGEST_PAUSE: Final = 3600.0
+_INITIAL_INTERVAL: Final = 10.0
+_MAX_INTERVAL: Final = 3600.0
 #: Seconds between two warnings about addresses that peers announced: a peer can announce any number.
-_ANNOUNCED_PAUSE: Final = 1.0
+_ANNOUNCED_INTERVAL: Final = 1.0
 #: Failures that are remembered; the oldest make room.
 _MAX_FAILURES: Final = 1024
 
 log = logging.getLogger("mosaik.discovery")
 
 
-class _Logged(NamedTuple):
+class _LastWarning(NamedTuple):
     """When a failure was last logged, and the pause that follows, in seconds."""
 
     at: float
-    pause: float
+    interval: float
 
 
 class DialLog:
@@ -41,30 +41,30 @@ class DialLog:
     def __init__(self, bootstrap: Collection[str], clock: Callable[[], float]) -> None:
         self._bootstrap = frozenset(bootstrap)
         self._clock = clock
-        self._logged: dict[tuple[str, DialCause], _Logged] = {}
+        self._warnings: dict[tuple[str, DialCause], _LastWarning] = {}
         self._next_announced = clock()
 
-    def failed(self, address: str, error: DialError, *, expected: bool = False) -> None:
+    def record_failure(self, address: str, error: DialError, *, expected: bool = False) -> None:
         """Logs a failure; one that is ``expected`` only at DEBUG."""
         warn = not expected and self._is_due(address, error.cause)
         log.log(logging.WARNING if warn else logging.DEBUG, "%s", error)
 
-    def reached(self, address: str) -> None:
+    def record_success(self, address: str) -> None:
         """Notes a success: the next failure is logged after the first pause at the latest."""
         for cause in DialCause:
-            if (logged := self._logged.get((address, cause))) is not None:
-                self._logged[address, cause] = logged._replace(pause=_FIRST_PAUSE)
+            if (last := self._warnings.get((address, cause))) is not None:
+                self._warnings[address, cause] = last._replace(interval=_INITIAL_INTERVAL)
 
     def _is_due(self, address: str, cause: DialCause) -> bool:
-        now, logged = self._clock(), self._logged.get((address, cause))
-        if logged is not None and now < logged.at + logged.pause:
+        now, last = self._clock(), self._warnings.get((address, cause))
+        if last is not None and now < last.at + last.interval:
             return False
         if address not in self._bootstrap:
             if now < self._next_announced:
                 return False
-            self._next_announced = now + _ANNOUNCED_PAUSE
-        pause = _FIRST_PAUSE if logged is None else min(2 * logged.pause, _LONGEST_PAUSE)
-        self._logged[address, cause] = _Logged(now, pause)
-        if len(self._logged) > _MAX_FAILURES:
-            del self._logged[next(iter(self._logged))]
+            self._next_announced = now + _ANNOUNCED_INTERVAL
+        interval = _INITIAL_INTERVAL if last is None else min(2 * last.interval, _MAX_INTERVAL)
+        self._warnings[address, cause] = _LastWarning(now, interval)
+        if len(self._warnings) > _MAX_FAILURES:
+            del self._warnings[next(iter(self._warnings))]
         return True

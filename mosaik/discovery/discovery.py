@@ -14,9 +14,10 @@ from typing import Any, Final
 import msgspec
 
 from mosaik.discovery.address_book import AddressBook
-from mosaik.discovery.catalog import Catalog, Registry, Verdict
+from mosaik.discovery.catalog import Catalog, PeerTable, UpsertResult
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.dial_log import DialLog
+from mosaik.discovery.dialer import BootstrapStatus, NeighbourDialer
 from mosaik.discovery.events import (
     Event,
     Events,
@@ -26,9 +27,8 @@ from mosaik.discovery.events import (
     Subscribers,
 )
 from mosaik.discovery.gossip import Gossip
-from mosaik.discovery.neighbour import Neighbour
-from mosaik.discovery.seeker import BootstrapStatus, Seeker
-from mosaik.discovery.wire import PROTOCOL, Departed
+from mosaik.discovery.gossip_peer import GossipPeer
+from mosaik.discovery.wire import PROTOCOL, SignedDeparture
 from mosaik.errors import CodecError, DialCause, DialError, LinkClosed
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
@@ -40,11 +40,11 @@ from mosaik.transport.contract import CloseReason, Link, Transport
 __all__ = ["Discovery"]
 
 #: How often a link of ours may give way to one that crosses it before we give up.
-_CROSSINGS: Final = 3
+_MAX_SYNC_ATTEMPTS: Final = 3
 #: Seconds between two looks at the calendar: it may be set at any time, and a machine may sleep.
-_LOOK: Final = 5.0
+_CLOCK_CHECK_INTERVAL: Final = 5.0
 #: It was set if it has moved by more than so many milliseconds against the loop's clock. Others bear more.
-_SET_MS: Final = 10_000
+_CLOCK_STEP_MS: Final = 10_000
 
 log = logging.getLogger("mosaik.discovery")
 
@@ -91,39 +91,39 @@ class Discovery:
             peer=secret.peer,
             addresses=transport.addresses,
         )
-        self._registry = Registry(entry.sign(secret), self._config)
-        self._gossip = Gossip(self._registry, self._config, self, now_ms)
+        self._table = PeerTable(entry.sign(secret), self._config)
+        self._gossip = Gossip(self._table, self._config, self, now_ms)
         self._address_book = AddressBook(address_book)
         bootstrap = tuple(bootstrap)
         self._dial_log = DialLog(bootstrap, self._loop.time)
-        self._seeker = Seeker(
+        self._dialer = NeighbourDialer(
             self._config,
             connect=self._connect,
-            linked=self._gossip.neighbours.keys,
-            known=self.catalog,
-            absent=lambda: self._address_book.absent(self.catalog(), now_ms()),
-            own=lambda: self.me().addresses,
+            neighbours=self._gossip.neighbours.keys,
+            catalog=self.catalog,
+            absent_peers=lambda: self._address_book.absent_peers(self.catalog(), now_ms()),
+            own_addresses=lambda: self.me().addresses,
             bootstrap=bootstrap,
         )
         self._subscribers: Subscribers[Event] = Subscribers()
         self._watchers: Subscribers[Catalog] = Subscribers()
         self._streams: weakref.WeakSet[Events] = weakref.WeakSet()
         self._tasks: list[asyncio.Task[None]] = []
-        self._change_due = False
-        self._linked: dict[PeerId, Neighbour] = {}
-        self._outdone: PeerVersion | None = None
-        self._outdone_pause = 0.0
+        self._notify_scheduled = False
+        self._last_neighbours: dict[PeerId, GossipPeer] = {}
+        self._superseded_by: PeerVersion | None = None
+        self._supersede_backoff = 0.0
         self._closed = False
 
     # What is known.
 
     def me(self) -> PeerEntry:
         """The node's own entry, as others get it."""
-        return self._registry.local.entry
+        return self._table.local.entry
 
     def catalog(self) -> Catalog:
         """All that is known now; it does not change any more."""
-        return self._registry.snapshot()
+        return self._table.snapshot()
 
     def neighbours(self) -> tuple[PeerId, ...]:
         """With whom news is exchanged now."""
@@ -131,7 +131,7 @@ class Discovery:
 
     def bootstrap_status(self) -> BootstrapStatus:
         """Whether this node has reached the nodes at its bootstrap addresses."""
-        return self._seeker.status(self._gossip.neighbours)
+        return self._dialer.status(self._gossip.neighbours)
 
     def events(self) -> Events:
         """News of peers from now on, as an asynchronous iterator."""
@@ -162,7 +162,7 @@ class Discovery:
         self._revise_set("groups", self.me().groups.union(groups))
         for group in groups:
             for signed in self.catalog().members(group):
-                self._address_book.met(signed.entry)
+                self._address_book.record(signed.entry)
 
     def remove_groups(self, *groups: Digest) -> None:
         """Says that it is not any more."""
@@ -191,26 +191,29 @@ class Discovery:
         me = self.me()
         if ticket in me.tickets:
             return False
-        own = OwnTickets(me, ticket, self.validators(), self._now_ms() / 1000)
-        kept, spare = {*me.tickets, ticket}.difference(own.expired()), own.spare()
+        own_addresses = OwnTickets(me, ticket, self.validators(), self._now_ms() / 1000)
+        kept, droppable = (
+            {*me.tickets, ticket}.difference(own_addresses.expired()),
+            own_addresses.droppable(),
+        )
         while True:
             try:
-                return self._show(kept)
+                return self._set_tickets(kept)
             except CodecError as error:
-                if not spare:
+                if not droppable:
                     raise type(error)(
                         f"no room for {ticket!r}: {error}. replace_ticket() replaces all tickets of a "
                         "class, remove_ticket() removes one"
                     ) from error
-                kept.discard(spare.pop(0))
+                kept.discard(droppable.pop(0))
 
     def remove_ticket(self, id_: bytes) -> bool:
         """Shows the ticket of this id no more; whether it was shown."""
-        return self._show(ticket for ticket in self.me().tickets if ticket.id != id_)
+        return self._set_tickets(ticket for ticket in self.me().tickets if ticket.id != id_)
 
     def remove_tickets_of(self, class_: bytes) -> bool:
         """Shows no ticket of this class any more; whether one was shown."""
-        return self._show(ticket for ticket in self.me().tickets if ticket.class_ != class_)
+        return self._set_tickets(ticket for ticket in self.me().tickets if ticket.class_ != class_)
 
     def replace_ticket(self, ticket: Ticket) -> bool:
         """Shows this ticket in the place of all others of its class, in one step: nobody sees none.
@@ -219,22 +222,22 @@ class Discovery:
             CodecError: as in `add_ticket`.
         """
         others = {other for other in self.me().tickets if other.class_ != ticket.class_}
-        return self._show({*others, ticket})
+        return self._set_tickets({*others, ticket})
 
-    def _show(self, tickets: Iterable[Ticket]) -> bool:
-        shown = tuple(sorted(tickets))
-        if shown == self.me().tickets:
+    def _set_tickets(self, tickets: Iterable[Ticket]) -> bool:
+        ordered = tuple(sorted(tickets))
+        if ordered == self.me().tickets:
             return False
-        self._revise(tickets=shown)
+        self._revise(tickets=ordered)
         return True
 
     def feed(self, signed: SignedPeerEntry) -> bool:
         """Takes an entry that came over a bond, from a proven member of a group; whether it was news."""
-        news = self._gossip.take(signed).taken
-        held = self._registry.get(signed.entry.peer)
-        if held is not None and not held.entry.groups.isdisjoint(self.me().groups):
-            self._address_book.met(held.entry, proven=True)
-        return news
+        is_new = self._gossip.accept_entry(signed).is_accepted
+        current = self._table.get(signed.entry.peer)
+        if current is not None and not current.entry.groups.isdisjoint(self.me().groups):
+            self._address_book.record(current.entry, verified=True)
+        return is_new
 
     def _revise_set(self, field: str, value: frozenset[Digest]) -> None:
         if value != getattr(self.me(), field):
@@ -252,9 +255,9 @@ class Discovery:
         if self._closed:
             return
         signed = entry.sign(self._secret)
-        self._registry.set_local(signed)
-        self._gossip.tell(signed)
-        self._changed()
+        self._table.set_local(signed)
+        self._gossip.broadcast(signed)
+        self._schedule_notify()
 
     # Links.
 
@@ -287,16 +290,16 @@ class Discovery:
 
     async def _pull_from(self, address: str) -> None:
         # The seeker, or the peer, may dial at the same moment; then another link than ours stays.
-        for attempt in range(_CROSSINGS):
+        for attempt in range(_MAX_SYNC_ATTEMPTS):
             peer = await self._connect(address, None)
             neighbour = self._gossip.neighbours.get(peer)
             try:
                 if neighbour is None:
                     raise LinkClosed(CloseReason.ALREADY_BONDED, "the link gave way to another")
-                neighbour.send_pull(self._registry.raws())
-                await neighbour.synced()
+                neighbour.send_pull(self._table.raws())
+                await neighbour.wait_synced()
             except LinkClosed as closed:
-                if closed.code != CloseReason.ALREADY_BONDED or attempt == _CROSSINGS - 1:
+                if closed.code != CloseReason.ALREADY_BONDED or attempt == _MAX_SYNC_ATTEMPTS - 1:
                     raise
             else:
                 return
@@ -336,13 +339,13 @@ class Discovery:
             )
         except DialError as error:
             if expect is not None:
-                expected = self._registry.tombstone(expect) is not None  # it said goodbye
+                expected = self._table.tombstone(expect) is not None  # it said goodbye
             else:
                 # A bootstrap list may name this node, and a name need not stand for an unknown one.
                 expected = error.cause is DialCause.SELF or avoid != ()
-            self._dial_log.failed(address, error, expected=expected)
+            self._dial_log.record_failure(address, error, expected=expected)
             raise
-        self._dial_log.reached(address)
+        self._dial_log.record_success(address)
         return link
 
     def _announce_addresses(self) -> None:
@@ -356,9 +359,9 @@ class Discovery:
         """Begins to seek neighbours and to renew the node's entry."""
         await self._address_book.load()
         self._tasks = [
-            asyncio.create_task(self._address_book.keep(), name="mosaik address book"),
-            asyncio.create_task(self._seeker.run(), name="mosaik seek"),
-            asyncio.create_task(self._keep_house(), name="mosaik announce"),
+            asyncio.create_task(self._address_book.save_periodically(), name="mosaik address book"),
+            asyncio.create_task(self._dialer.run(), name="mosaik seek"),
+            asyncio.create_task(self._run_maintenance(), name="mosaik announce"),
         ]
 
     async def close(self) -> None:
@@ -372,97 +375,97 @@ class Discovery:
             await asyncio.wait(self._tasks)
         await self._address_book.save()
         local = self.me()
-        farewell = Departed.sign(self._secret, local.network, local.version, self._now_ms())
-        self._gossip.close(farewell)
+        departure = SignedDeparture.sign(self._secret, local.network, local.version, self._now_ms())
+        self._gossip.close(departure)
         for stream in list(self._streams):
             stream.close()
 
-    async def _keep_house(self) -> None:
+    async def _run_maintenance(self) -> None:
         """Renews the own entry, forgets others that were not renewed, ends links that fell silent.
 
         The own entry at once when the calendar was set: nobody may have taken what was dated by the old one.
         """
         interval = self._config.announce_interval
-        announce_at = calendar = 0.0
+        announce_at = clock_offset = 0.0
         while True:
             now = self._loop.time()
-            before, calendar = calendar, self._now_ms() - 1000 * now
-            if now >= announce_at or abs(calendar - before) > _SET_MS:
+            before, clock_offset = clock_offset, self._now_ms() - 1000 * now
+            if now >= announce_at or abs(clock_offset - before) > _CLOCK_STEP_MS:
                 jitter = self._config.announce_jitter
                 spread = random.uniform(1 - jitter, 1 + jitter)  # noqa: S311 - no secret
                 announce_at = now + interval * spread
                 self._revise(addresses=self._transport.addresses)
                 self._gossip.drop_silent(3 * interval)
-                self._outdone_pause /= 2
+                self._supersede_backoff /= 2
             self._announce_addresses()
             self._purge(self._now_ms())
-            deadline = self._registry.next_deadline_ms()
-            wait = min(announce_at - now, _LOOK)
+            deadline = self._table.next_deadline_ms()
+            wait = min(announce_at - now, _CLOCK_CHECK_INTERVAL)
             if deadline is not None:
                 wait = min(wait, (deadline - self._now_ms()) / 1000)
             await asyncio.sleep(max(wait, 0.01))  # a clock that moves must not make this spin
 
     def _purge(self, now_ms: int) -> None:
-        for peer in self._registry.purge(now_ms):
+        for peer in self._table.purge(now_ms):
             self.peer_departed(peer)
 
     # What gossip reports.
 
-    def entry_taken(self, entry: PeerEntry, verdict: Verdict) -> None:
+    def entry_accepted(self, entry: PeerEntry, result: UpsertResult) -> None:
         """An entry is in the catalog that was not there."""
-        new = verdict is Verdict.NEW
+        new = result is UpsertResult.NEW
         if new or entry.version.update_ms - entry.version.start_ms < 1000:
-            self._seeker.forgive(entry.peer)
+            self._dialer.reset_backoff(entry.peer)
         if not entry.groups.isdisjoint(self.me().groups):
-            self._address_book.met(entry)
+            self._address_book.record(entry)
         self._subscribers.publish(PeerDiscovered(entry) if new else PeerUpdated(entry))
-        self._changed()
+        self._schedule_notify()
 
     def peer_departed(self, peer: PeerId) -> None:
         """A peer is not in the catalog any more."""
-        self._seeker.forget(peer)
+        self._dialer.forget(peer)
         self._subscribers.publish(PeerDeparted(peer))
-        self._changed()
+        self._schedule_notify()
 
     def neighbours_changed(self) -> None:
         """There is a link more, or one less."""
         now = dict(self._gossip.neighbours)
-        for peer, neighbour in self._linked.items():
+        for peer, neighbour in self._last_neighbours.items():
             if peer not in now:
-                self._seeker.lost(neighbour)
-        self._linked = now
-        self._seeker.wake()
+                self._dialer.link_lost(neighbour)
+        self._last_neighbours = now
+        self._dialer.wake()
 
-    def outdone(self, version: PeerVersion) -> None:
+    def own_entry_superseded(self, version: PeerVersion) -> None:
         """Others hold a newer entry of this node than its own: goes beyond that.
 
         It is from before a restart, when the clock has gone back since. Or another node
         uses the same key: then both would go on for ever, hence the pauses.
         """
-        first = self._outdone is None
-        self._outdone = max(version, self._outdone or version)
+        first = self._superseded_by is None
+        self._superseded_by = max(version, self._superseded_by or version)
         if not first:
             return
-        if self._outdone_pause > 1:
+        if self._supersede_backoff > 1:
             log.error(
                 "another node uses the key of %s; give each node a data directory of its own",
                 self.me().peer.short,
             )
-        self._loop.call_later(self._outdone_pause, self._overtake)
+        self._loop.call_later(self._supersede_backoff, self._bump_version)
         longest = self._config.announce_interval
-        self._outdone_pause = min(longest, max(0.1, 2 * self._outdone_pause))
+        self._supersede_backoff = min(longest, max(0.1, 2 * self._supersede_backoff))
 
-    def _overtake(self) -> None:
-        version, self._outdone = self._outdone, None
+    def _bump_version(self) -> None:
+        version, self._superseded_by = self._superseded_by, None
         if version is not None and version >= self.me().version:
-            beyond = max(version, self.me().version).next(self._now_ms())
-            self._set_own(msgspec.structs.replace(self.me(), version=beyond))
+            bumped = max(version, self.me().version).next(self._now_ms())
+            self._set_own(msgspec.structs.replace(self.me(), version=bumped))
 
-    def _changed(self) -> None:
-        if not self._change_due:
-            self._change_due = True
-            self._loop.call_soon(self._tell_watchers)
+    def _schedule_notify(self) -> None:
+        if not self._notify_scheduled:
+            self._notify_scheduled = True
+            self._loop.call_soon(self._notify_watchers)
 
-    def _tell_watchers(self) -> None:
-        self._change_due = False
+    def _notify_watchers(self) -> None:
+        self._notify_scheduled = False
         self._watchers.publish(self.catalog())

@@ -60,11 +60,11 @@ class Subscribers(Generic[T]):
 
         return cancel
 
-    def publish(self, news: T) -> None:
+    def publish(self, event: T) -> None:
         """Tells everybody. A callback that raises is reported and keeps the news from nobody."""
         for callback in list(self._callbacks.values()):
             try:
-                callback(news)
+                callback(event)
             except Exception as error:  # noqa: BLE001 - reported to the loop, as asyncio's own are
                 asyncio.get_running_loop().call_exception_handler(
                     {"message": "a subscriber of discovery raised", "exception": error}

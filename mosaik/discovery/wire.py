@@ -22,13 +22,13 @@ from mosaik.primitives.peer import (
 __all__ = [
     "PROTOCOL",
     "CatalogEnd",
-    "Departed",
-    "Departure",
+    "SignedDeparture",
+    "DepartureMessage",
     "Entries",
     "Message",
     "Pull",
     "codec",
-    "packed",
+    "encode_batches",
 ]
 
 PROTOCOL: Final = "mosaik/discovery/1"
@@ -58,17 +58,17 @@ class Pull(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """Send me your catalog again."""
 
 
-class Departure(msgspec.Struct, frozen=True, array_like=True, tag=4):
+class DepartureMessage(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """A signed goodbye."""
 
     raw: Annotated[bytes, Meta(max_length=256)]
 
 
-Message = Entries | CatalogEnd | Pull | Departure
+Message = Entries | CatalogEnd | Pull | DepartureMessage
 codec: Final[Codec[Message]] = Codec(Message, limit=_BATCH + 2 * MAX_ENTRY_SIZE)
 
 
-def packed(raws: Iterable[bytes]) -> Iterator[bytes]:
+def encode_batches(raws: Iterable[bytes]) -> Iterator[bytes]:
     """Entries as messages of bounded size."""
     batch: list[bytes] = []
     size = 0
@@ -100,7 +100,7 @@ class _Signed(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
 _signed: Codec[_Signed] = Codec(_Signed, limit=256)
 
 
-class Departed(msgspec.Struct, frozen=True):
+class SignedDeparture(msgspec.Struct, frozen=True):
     """A goodbye whose signature is good.
 
     Attributes:
@@ -120,7 +120,7 @@ class Departed(msgspec.Struct, frozen=True):
     @classmethod
     def sign(
         cls, secret: SecretKey, network: Digest, version: PeerVersion, time_ms: int
-    ) -> Departed:
+    ) -> SignedDeparture:
         """This node's goodbye."""
         unsigned = _Signed(network, secret.peer, *version, time_ms, bytes(SIGNATURE_SIZE))
         signature = secret.sign(unsigned.signed_bytes())
@@ -128,7 +128,7 @@ class Departed(msgspec.Struct, frozen=True):
         return cls(network, secret.peer, version, time_ms, raw)
 
     @classmethod
-    def decode(cls, raw: bytes) -> Departed:
+    def decode(cls, raw: bytes) -> SignedDeparture:
         """Somebody's goodbye.
 
         Raises:

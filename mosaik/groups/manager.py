@@ -23,7 +23,7 @@ from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.open import StorageChoice
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.ids import Digest
-from mosaik.tickets.validator import TicketValidator, same_keys
+from mosaik.tickets.validator import TicketValidator, has_same_keys
 from mosaik.transport.contract import CloseReason, Link
 
 __all__ = ["Groups"]
@@ -221,7 +221,7 @@ def _require_same(
             f"{storage}; close it first"
         )
     # A key set enters the group's id by its name, so its keys may be others.
-    if not all(map(same_keys, running.config.auth, config.auth)):
+    if not all(map(has_same_keys, running.config.auth, config.auth)):
         raise JoinConflict(
             f"the group {group} runs here with other keys for its tickets than it is joined with; exchange "
             "them with replace_keys() at the validator that it runs with, or close the group first"

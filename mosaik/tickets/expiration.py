@@ -11,18 +11,18 @@ import msgspec
 from mosaik._util.validation import Seconds, seconds
 from mosaik.errors import ConfigError
 
-__all__ = ["LONGEST", "MAX_TIME", "Expiration", "moment"]
+__all__ = ["MAX_DURATION", "MAX_TIME", "Expiration", "to_timestamp"]
 
 #: The longest duration of a rule or ticket, in seconds: about 300 years.
-LONGEST = 10.0**10
+MAX_DURATION = 10.0**10
 #: The last moment that is told from the one before it by whole seconds, in seconds since 1970.
 MAX_TIME = 2**53
 
 _HOUR = 3600.0
-_LAST = clock.datetime.max.replace(tzinfo=clock.UTC)
+_MAX_DATETIME = clock.datetime.max.replace(tzinfo=clock.UTC)
 
 
-def moment(name: str, value: object) -> float:
+def to_timestamp(name: str, value: object) -> float:
     """A moment in seconds since 1970, from a number of those or an aware ``datetime``.
 
     Raises:
@@ -63,7 +63,9 @@ class Expiration(msgspec.Struct, frozen=True, order=True):
     def __post_init__(self) -> None:
         # NaN would belong nowhere in the order.
         if self.seconds != math.inf:
-            msgspec.structs.force_setattr(self, "seconds", moment("an expiration", self.seconds))
+            msgspec.structs.force_setattr(
+                self, "seconds", to_timestamp("an expiration", self.seconds)
+            )
 
     @classmethod
     def never(cls) -> Expiration:
@@ -77,7 +79,7 @@ class Expiration(msgspec.Struct, frozen=True, order=True):
         Raises:
             ConfigError: a ``datetime`` without a time zone, or a moment before 1970 or after 2^53 s.
         """
-        return cls(moment("an expiration", when))
+        return cls(to_timestamp("an expiration", when))
 
     @classmethod
     def after(cls, duration: Seconds, now: float | None = None) -> Expiration:
@@ -86,7 +88,7 @@ class Expiration(msgspec.Struct, frozen=True, order=True):
         Raises:
             ConfigError: the duration is negative or longer than 10^10 s.
         """
-        return cls(_now(now) + seconds("the time until an expiration", duration, most=LONGEST))
+        return cls(_now(now) + seconds("the time until an expiration", duration, most=MAX_DURATION))
 
     @classmethod
     def already_expired(cls, now: float | None = None) -> Expiration:
@@ -128,8 +130,8 @@ class Expiration(msgspec.Struct, frozen=True, order=True):
         """The moment in UTC; None for never. What lies beyond the year 9999 is shown as its end."""
         if self.is_never:
             return None
-        if self.seconds >= _LAST.timestamp():
-            return _LAST
+        if self.seconds >= _MAX_DATETIME.timestamp():
+            return _MAX_DATETIME
         return clock.datetime.fromtimestamp(self.seconds, clock.UTC)
 
     def is_expired(self, now: float | None = None) -> bool:

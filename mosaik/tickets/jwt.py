@@ -33,27 +33,27 @@ from mosaik._util.validation import Seconds, seconds
 from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
-from mosaik.tickets.canonical import canonical_json, framed
-from mosaik.tickets.expiration import LONGEST, Expiration
+from mosaik.tickets.expiration import MAX_DURATION, Expiration
 from mosaik.tickets.keys.base import VerifyingKey
-from mosaik.tickets.keys.keyset import MAX_KEYS, KeySet, checked_key
+from mosaik.tickets.keys.keyset import MAX_KEYS, KeySet, check_verifying_key
+from mosaik.tickets.policy import ClaimsPolicy
 from mosaik.tickets.pyjwt import require_pyjwt, verified_payload
-from mosaik.tickets.rules import Rules
-from mosaik.tickets.token import REGISTERED, Claims, Header, shown
+from mosaik.tickets.strict_json import canonical_json, encode_tlv
+from mosaik.tickets.token import REGISTERED, JwtClaims, JwtHeader, quote
 
-__all__ = ["JWT_CLASS", "Jwt", "checked_text"]
+__all__ = ["JWT_CLASS", "Jwt", "check_text"]
 
 #: The class of tickets that are JSON Web Tokens.
 JWT_CLASS: Final = Digest("mosaik.tickets.jwt.v1")
 
 _SIGNATURE: Final = b"mosaik jwt validator 1"
-_LONGEST_LEEWAY: Final = 3600.0
+_MAX_LEEWAY: Final = 3600.0
 
 if TYPE_CHECKING:
-    beginning = classmethod
+    _constructor = classmethod
 else:
 
-    class beginning(classmethod):  # stands for classmethod
+    class _constructor(classmethod):  # stands for classmethod
         """A constructor that a finished validator does not have: it would lose its rules in silence."""
 
         def __get__(self, instance: Any, owner: Any = None) -> Any:
@@ -74,13 +74,13 @@ class Jwt:
     alone, which by default has to be the peer that shows the ticket.
     """
 
-    __slots__ = ("_keys", "_rules", "_sets", "signature")
+    __slots__ = ("_keys", "_policy", "_sets", "signature")
 
     #: Which tickets it judges: `JWT_CLASS`.
     class_: Digest = JWT_CLASS
 
     def __init__(
-        self, keys: tuple[VerifyingKey, ...], sets: tuple[KeySet, ...], rules: Rules
+        self, keys: tuple[VerifyingKey, ...], sets: tuple[KeySet, ...], policy: ClaimsPolicy
     ) -> None:
         """Not called from outside: `with_key` and `key_set` begin a validator."""
         require_pyjwt()
@@ -88,27 +88,27 @@ class Jwt:
             raise ConfigError(f"a validator has at most {MAX_KEYS} keys; take old ones away")
         self._keys = keys
         self._sets = sets
-        self._rules = rules
+        self._policy = policy
         # A kid counts, since a key is passed over for it. None of them is empty.
         pinned = sorted((k.algorithm, k.fingerprint, k.kid or "") for k in keys)
-        named = sorted(keys_of.name for keys_of in sets)
-        fields = (tuple(pinned), tuple(named), rules.fields())
-        self.signature: Final = Digest.hash(_SIGNATURE, JWT_CLASS, framed(fields))
+        named = sorted(key_set.name for key_set in sets)
+        fields = (tuple(pinned), tuple(named), policy.signature_fields())
+        self.signature: Final = Digest.hash(_SIGNATURE, JWT_CLASS, encode_tlv(fields))
         """Names all that it asks: different for any two validators that judge differently, and the same
         in whichever order its methods were called. A key set enters by its name."""
 
     # -- keys ---------------------------------------------------------------------------------------
 
-    @beginning
+    @_constructor
     def with_key(cls, key: VerifyingKey | KeySet) -> Self:
         """Begins a validator that accepts what this key, or one of this set, signed.
 
         Raises:
             ConfigError: it is no key that verifies, or PyJWT is not installed.
         """
-        return cls((), (), Rules()).add_key(key)
+        return cls((), (), ClaimsPolicy()).add_key(key)
 
-    @beginning
+    @_constructor
     def key_set(cls, name: str, *keys: VerifyingKey) -> Self:
         """Begins a validator whose keys can be exchanged: they enter the group's id by the name alone.
 
@@ -134,10 +134,10 @@ class Jwt:
                 return self
             if any(known.name == key.name for known in self._sets):
                 raise ConfigError(f"there are two key sets with the name {key.name!r}")
-            return type(self)(self._keys, (*self._sets, key), self._rules)
-        if checked_key(key) in self._keys:
+            return type(self)(self._keys, (*self._sets, key), self._policy)
+        if check_verifying_key(key) in self._keys:
             return self
-        return type(self)((*self._keys, key), self._sets, self._rules)
+        return type(self)((*self._keys, key), self._sets, self._policy)
 
     def replace_keys(self, *keys: VerifyingKey) -> None:
         """Exchanges the keys of its key set, for this validator and all that were made from it.
@@ -159,11 +159,11 @@ class Jwt:
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
         """Has ``changed`` called after each exchange of keys, until the returned function is called."""
-        endings = [keys.watch(changed) for keys in self._sets]
+        cancels = [keys.watch(changed) for keys in self._sets]
 
         def unwatch() -> None:
-            for end in endings:
-                end()
+            for cancel in cancels:
+                cancel()
 
         return unwatch
 
@@ -175,7 +175,7 @@ class Jwt:
         Raises:
             ConfigError: it is not text.
         """
-        return self._with(issuers=self._rules.issuers | {checked_text("allow_issuer", issuer)})
+        return self._with(issuers=self._policy.issuers | {check_text("allow_issuer", issuer)})
 
     def allow_audience(self, audience: str) -> Self:
         """``aud`` has to be this, or another one that was allowed. Without any, it is not looked at.
@@ -184,7 +184,7 @@ class Jwt:
             ConfigError: it is not text.
         """
         return self._with(
-            audiences=self._rules.audiences | {checked_text("allow_audience", audience)}
+            audiences=self._policy.audiences | {check_text("allow_audience", audience)}
         )
 
     def allow_type(self, type_: str) -> Self:
@@ -195,7 +195,7 @@ class Jwt:
         Raises:
             ConfigError: it is not text.
         """
-        return self._with(types=self._rules.types | {checked_text("allow_type", type_)})
+        return self._with(types=self._policy.types | {check_text("allow_type", type_)})
 
     def require_subject(self, subject: str) -> Self:
         """``sub`` has to be this **instead of** the id of the peer that shows the ticket.
@@ -207,8 +207,8 @@ class Jwt:
         Raises:
             ConfigError: it is not text, or another subject is required already.
         """
-        wanted = checked_text("require_subject", subject)
-        if self._rules.subject not in (None, wanted):
+        wanted = check_text("require_subject", subject)
+        if self._policy.subject not in (None, wanted):
             raise ConfigError("require_subject: no ticket has two subjects")
         return self._with(subject=wanted)
 
@@ -221,16 +221,16 @@ class Jwt:
         Raises:
             ConfigError: it is a registered claim, no JSON value, or required with another value already.
         """
-        key = checked_text("require_claim", name)
+        key = check_text("require_claim", name)
         if key in REGISTERED:
             raise ConfigError(f"require_claim: {key} has a meaning and a method of its own")
         try:
             wanted = canonical_json(value)
         except ValueError as error:
-            raise ConfigError(f"require_claim: the value of {shown(key)}: {error}") from error
-        if self._rules.claims.get(key, wanted) != wanted:
-            raise ConfigError(f"require_claim: no ticket has two values of {shown(key)}")
-        return self._with(claims={**self._rules.claims, key: wanted})
+            raise ConfigError(f"require_claim: the value of {quote(key)}: {error}") from error
+        if self._policy.claims.get(key, wanted) != wanted:
+            raise ConfigError(f"require_claim: no ticket has two values of {quote(key)}")
+        return self._with(claims={**self._policy.claims, key: wanted})
 
     def allow_non_expiring(self) -> Self:
         """``exp`` may be missing. A ticket that never expires ends only when its key does."""
@@ -260,10 +260,10 @@ class Jwt:
         Raises:
             ConfigError: it is not a duration of 0 to 3600 s.
         """
-        return self._with(leeway=_duration("leeway", duration, most=_LONGEST_LEEWAY))
+        return self._with(leeway=_duration("leeway", duration, most=_MAX_LEEWAY))
 
     def _with(self, **changes: Any) -> Self:
-        return type(self)(self._keys, self._sets, msgspec.structs.replace(self._rules, **changes))
+        return type(self)(self._keys, self._sets, msgspec.structs.replace(self._policy, **changes))
 
     # -- judging ------------------------------------------------------------------------------------
 
@@ -273,19 +273,19 @@ class Jwt:
         Raises:
             InvalidTicket: it is not, or not yet.
         """
-        header, token = Header.of(data)
-        claims = Claims.of(self._verified(header, token))
-        return self._rules.judge(header, claims, entry, now)
+        header, token = JwtHeader.parse(data)
+        claims = JwtClaims.parse(self._verify(header, token))
+        return self._policy.validate(header, claims, entry, now)
 
-    def _verified(self, header: Header, token: str) -> bytes:
+    def _verify(self, header: JwtHeader, token: str) -> bytes:
         """The payload, if one of the keys signed it."""
         keys = [key for key in self.keys if key.algorithm == header.algorithm]
         if not keys:
-            raise InvalidTicket(f"its alg is {shown(header.algorithm)}, which no key here is for")
+            raise InvalidTicket(f"its alg is {quote(header.algorithm)}, which no key here is for")
         if header.kid is not None:
             keys = [key for key in keys if key.kid in (None, header.kid)]
             if not keys:
-                raise InvalidTicket(f"its kid is {shown(header.kid)}, which no key here has")
+                raise InvalidTicket(f"its kid is {quote(header.kid)}, which no key here has")
         for key in keys:
             payload = verified_payload(token, key)
             if payload is not None:
@@ -303,10 +303,10 @@ class Jwt:
 
     def __repr__(self) -> str:
         parts = map(repr, (*self._keys, *self._sets))
-        return f"Jwt({', '.join((*parts, *self._rules.described()))})"
+        return f"Jwt({', '.join((*parts, *self._policy.describe()))})"
 
 
-def checked_text(name: str, value: Any) -> str:
+def check_text(name: str, value: Any) -> str:
     """The value, if it is text that a token can hold.
 
     Raises:
@@ -321,6 +321,6 @@ def checked_text(name: str, value: Any) -> str:
     return value
 
 
-def _duration(name: str, value: object, *, most: float = LONGEST) -> float:
+def _duration(name: str, value: object, *, most: float = MAX_DURATION) -> float:
     # To the microsecond, as it enters the signature, so that what judges alike is named alike.
     return round(seconds(name, value, most=most), 6)

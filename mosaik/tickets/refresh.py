@@ -18,9 +18,9 @@ from mosaik.primitives.peer import PeerEntry
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.expiration import Expiration
 from mosaik.tickets.jwt import JWT_CLASS
-from mosaik.tickets.keys.encoding import unbase64url
-from mosaik.tickets.token import Claims, Header
-from mosaik.tickets.validator import TicketValidator, class_of, judge
+from mosaik.tickets.keys.encoding import decode_base64url
+from mosaik.tickets.token import JwtClaims, JwtHeader
+from mosaik.tickets.validator import TicketValidator, class_of, validate_ticket
 
 __all__ = ["OwnTickets"]
 
@@ -46,16 +46,16 @@ class OwnTickets:
         self._needed: set[Ticket] = set()
         self._refused: set[Ticket] = set()
         for validator in validators:
-            self._ask(validator, entry)
+            self._apply_validator(validator, entry)
 
-    def _ask(self, validator: TicketValidator, entry: PeerEntry) -> None:
+    def _apply_validator(self, validator: TicketValidator, entry: PeerEntry) -> None:
         kind = class_of(validator)
         accepted: dict[Ticket, Expiration] = {}
         for ticket in (self._new, *self._old):  # the new one first, so that it wins a tie
             if ticket.class_ != kind:
                 continue
             try:
-                accepted[ticket] = judge(validator, ticket.data, entry, self._now)
+                accepted[ticket] = validate_ticket(validator, ticket.data, entry, self._now)
             except InvalidTicket as error:
                 (self._refused if error.retry_at is None else self._needed).add(ticket)
         self._accepted.update(accepted)
@@ -66,7 +66,7 @@ class OwnTickets:
         """Returns the tokens whose ``exp`` has passed, except one that a validator's leeway still needs."""
         return [t for t in self._old if t not in self._needed and self._expiry(t) <= self._now]
 
-    def spare(self) -> list[Ticket]:
+    def droppable(self) -> list[Ticket]:
         """Returns the tickets that may be dropped if there is no room, in the order to drop them.
 
         First come those that another ticket outlasts, then those of the new ticket's class that every
@@ -74,13 +74,13 @@ class OwnTickets:
         """
         kind = self._new.class_
         free = sorted((t for t in self._old if t not in self._needed), key=self._expiry)
-        outlasted = [t for t in free if t in self._accepted or self._is_reissued(t)]
+        superseded = [t for t in free if t in self._accepted or self._is_reissued(t)]
         refused = [
-            t for t in free if t in self._refused and t.class_ == kind and t not in outlasted
+            t for t in free if t in self._refused and t.class_ == kind and t not in superseded
         ]
         # A refused token that has not expired is probably meant for a group that is not joined yet.
         refused = [t for t in refused if t not in self._tokens]
-        return sorted([*outlasted, *refused], key=lambda ticket: ticket.class_ != kind)
+        return sorted([*superseded, *refused], key=lambda ticket: ticket.class_ != kind)
 
     def _expiry(self, ticket: Ticket) -> float:
         token = self._tokens.get(ticket)
@@ -99,17 +99,17 @@ class OwnTickets:
         )
 
 
-def _token(ticket: Ticket) -> tuple[Header, Claims] | None:
+def _token(ticket: Ticket) -> tuple[JwtHeader, JwtClaims] | None:
     """The content of a ticket that is a JSON Web Token. The node trusts its own, so nothing is verified."""
     if ticket.class_ != JWT_CLASS:
         return None
     try:
-        header, text = Header.of(ticket.data)
-        return header, Claims.of(unbase64url(text.split(".")[1]))
+        header, text = JwtHeader.parse(ticket.data)
+        return header, JwtClaims.parse(decode_base64url(text.split(".")[1]))
     except InvalidTicket:
         return None
 
 
-def _purpose(header: Header, claims: Claims) -> tuple[Header, Claims]:
+def _purpose(header: JwtHeader, claims: JwtClaims) -> tuple[JwtHeader, JwtClaims]:
     """What stays the same when a token is issued again."""
     return header, msgspec.structs.replace(claims, jti=None, exp=None, nbf=None, iat=None)

@@ -11,12 +11,12 @@ from typing import Any, Final
 import msgspec
 
 from mosaik.errors import InvalidTicket
-from mosaik.tickets.canonical import strict_object
 from mosaik.tickets.expiration import MAX_TIME
 from mosaik.tickets.keys.base import MAX_KID
-from mosaik.tickets.keys.encoding import unbase64url
+from mosaik.tickets.keys.encoding import decode_base64url
+from mosaik.tickets.strict_json import parse_strict_object
 
-__all__ = ["MAX_HEADER", "MAX_TOKEN", "REGISTERED", "Claims", "Header", "shown"]
+__all__ = ["MAX_HEADER", "MAX_TOKEN", "REGISTERED", "JwtClaims", "JwtHeader", "quote"]
 
 #: The longest token and the longest first part of one, in bytes as they travel.
 MAX_TOKEN: Final = 8 * 1024
@@ -31,7 +31,7 @@ REGISTERED: Final = frozenset((*_TEXTS, *_TIMES))
 _REFUSED: Final = ("crit", "b64")
 
 
-class Header(msgspec.Struct, frozen=True, kw_only=True):
+class JwtHeader(msgspec.Struct, frozen=True, kw_only=True):
     """The part of a token that says how it was signed.
 
     What names keys elsewhere (``jku``, ``jwk``, ``x5u``, ``x5c``) is never looked at: a token does not
@@ -48,7 +48,7 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     type: str | None
 
     @classmethod
-    def of(cls, data: bytes) -> tuple[Header, str]:
+    def parse(cls, data: bytes) -> tuple[JwtHeader, str]:
         """The header of a token, and the token as text; nothing is verified.
 
         Raises:
@@ -66,8 +66,8 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
         if len(parts[0]) > MAX_HEADER:
             raise InvalidTicket(f"its header is longer than {MAX_HEADER} bytes")
         try:
-            raw, _, _ = map(unbase64url, parts)
-            members = strict_object(raw)
+            raw, _, _ = map(decode_base64url, parts)
+            members = parse_strict_object(raw)
         except ValueError as error:
             raise InvalidTicket(f"it is no token: {error}") from None
         for name in _REFUSED:
@@ -82,7 +82,7 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
         return cls(algorithm=algorithm, kid=kid, type=_text(members, "typ", "its header")), text
 
 
-class Claims(msgspec.Struct, frozen=True, kw_only=True):
+class JwtClaims(msgspec.Struct, frozen=True, kw_only=True):
     """What a verified token says, each registered claim of its one type. None is what it does not say.
 
     Attributes:
@@ -106,14 +106,14 @@ class Claims(msgspec.Struct, frozen=True, kw_only=True):
     private: dict[str, Any]
 
     @classmethod
-    def of(cls, payload: bytes) -> Claims:
+    def parse(cls, payload: bytes) -> JwtClaims:
         """The claims of a payload.
 
         Raises:
             InvalidTicket: it is not strict JSON, or a registered claim is of another type or out of range.
         """
         try:
-            members = strict_object(payload)
+            members = parse_strict_object(payload)
         except ValueError as error:
             raise InvalidTicket(f"its payload: {error}") from None
         return cls(
@@ -123,7 +123,7 @@ class Claims(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-def shown(text: str) -> str:
+def quote(text: str) -> str:
     """A stranger's text for our log: quoted, on one line, and not long."""
     return ascii(text[:64]) + ("..." if len(text) > 64 else "")
 

@@ -21,8 +21,8 @@ __all__ = [
     "ChangingValidator",
     "TicketValidator",
     "class_of",
-    "judge",
-    "same_keys",
+    "validate_ticket",
+    "has_same_keys",
     "signature_of",
     "ticket_expiration",
     "valid_until",
@@ -33,8 +33,8 @@ log = logging.getLogger("mosaik.tickets")
 _quiet: Final = QuietLog(log)
 
 #: A reason names so many tickets, each in at most so many characters: peers choose how many they show.
-_TICKETS_NAMED: Final = 3
-_REASON_LENGTH: Final = 200
+_MAX_REASONS: Final = 3
+_MAX_REASON_LENGTH: Final = 200
 
 
 @runtime_checkable
@@ -119,16 +119,16 @@ def watch(validators: Iterable[TicketValidator], changed: Callable[[], None]) ->
     Returns:
         What ends that. Call it, or the validators keep ``changed`` for as long as they live.
     """
-    endings = [v.watch(changed) for v in validators if isinstance(v, ChangingValidator)]
+    cancels = [v.watch(changed) for v in validators if isinstance(v, ChangingValidator)]
 
     def unwatch() -> None:
-        for end in endings:
-            end()
+        for cancel in cancels:
+            cancel()
 
     return unwatch
 
 
-def same_keys(one: TicketValidator, other: TicketValidator) -> bool:
+def has_same_keys(one: TicketValidator, other: TicketValidator) -> bool:
     """Whether two validators of one signature go by the same keys now, in whatever order."""
     ours, theirs = (list(getattr(each, "keys", ())) for each in (one, other))
     return all(key in theirs for key in ours) and all(key in ours for key in theirs)
@@ -162,12 +162,12 @@ def ticket_expiration(validator: TicketValidator, entry: PeerEntry, now: float) 
         kind = class_of(validator)
         tickets = entry.tickets_of(kind)
     except Exception as error:  # somebody else's code; whatever it raises, nobody gets in
-        raise _bug(validator, error) from error
+        raise _report_failure(validator, error) from error
     accepted: list[Expiration] = []
     refused: list[InvalidTicket] = []
     for ticket in tickets:
         try:
-            accepted.append(judge(validator, ticket.data, entry, now))
+            accepted.append(validate_ticket(validator, ticket.data, entry, now))
         except InvalidTicket as error:
             refused.append(error)
     if accepted:
@@ -175,10 +175,12 @@ def ticket_expiration(validator: TicketValidator, entry: PeerEntry, now: float) 
     if not refused:
         raise InvalidTicket(f"no ticket of class {short(kind)}, which {_name(validator)} asks for")
     retries = [at for error in refused if (at := _retry_at(error, now)) is not None]
-    raise InvalidTicket(_joined(refused), retry_at=min(retries, default=None))
+    raise InvalidTicket(_join_reasons(refused), retry_at=min(retries, default=None))
 
 
-def judge(validator: TicketValidator, data: bytes, entry: PeerEntry, now: float) -> Expiration:
+def validate_ticket(
+    validator: TicketValidator, data: bytes, entry: PeerEntry, now: float
+) -> Expiration:
     """Returns until when a validator accepts one ticket.
 
     Raises:
@@ -189,7 +191,7 @@ def judge(validator: TicketValidator, data: bytes, entry: PeerEntry, now: float)
     except InvalidTicket:
         raise
     except Exception as error:  # as above
-        raise _bug(validator, error) from error
+        raise _report_failure(validator, error) from error
     if not isinstance(expiration, Expiration):
         kind = type(expiration).__name__
         _quiet.warning("%s returned %s instead of an Expiration", _name(validator), kind)
@@ -200,7 +202,7 @@ def judge(validator: TicketValidator, data: bytes, entry: PeerEntry, now: float)
     return expiration
 
 
-def _bug(validator: TicketValidator, error: Exception) -> InvalidTicket:
+def _report_failure(validator: TicketValidator, error: Exception) -> InvalidTicket:
     _quiet.warning("%s failed, which refuses the ticket", _name(validator), exc_info=True)
     return InvalidTicket(f"{_name(validator)} raised {type(error).__name__}")
 
@@ -215,13 +217,15 @@ def _name(validator: TicketValidator) -> str:
     return type(validator).__name__
 
 
-def _joined(refused: Sequence[InvalidTicket]) -> str:
-    reasons = [_line(str(error.reason)[:_REASON_LENGTH]) for error in refused[:_TICKETS_NAMED]]
-    if len(refused) > _TICKETS_NAMED:
-        reasons.append(f"and {len(refused) - _TICKETS_NAMED} more tickets")
+def _join_reasons(refused: Sequence[InvalidTicket]) -> str:
+    reasons = [
+        _sanitize(str(error.reason)[:_MAX_REASON_LENGTH]) for error in refused[:_MAX_REASONS]
+    ]
+    if len(refused) > _MAX_REASONS:
+        reasons.append(f"and {len(refused) - _MAX_REASONS} more tickets")
     return "; ".join(reasons)
 
 
-def _line(text: str) -> str:
+def _sanitize(text: str) -> str:
     # A validator may quote what a peer wrote, and a peer may write what looks like a line of ours.
     return "".join(each if each.isprintable() else "?" for each in text)

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, Self
 
 from mosaik.errors import BindError, ConfigError
 
-__all__ = ["HostPort", "require_own", "source_of"]
+__all__ = ["HostPort", "check_local_address", "source_key"]
 
 #: Characters of a name in the domain name system.
 _MAX_NAME: Final = 253
@@ -31,9 +31,9 @@ class HostPort(NamedTuple):
         bracketed = host.startswith("[") and host.endswith("]")
         if bracketed:
             host = host[1:-1]
-        good = colon and _can_be_looked_up(host) and port.isascii() and port.isdigit()
-        good = good and len(port) < 6 and int(port) < 1 << 16
-        if not good or (":" in host and not bracketed):
+        is_valid = colon and _is_resolvable(host) and port.isascii() and port.isdigit()
+        is_valid = is_valid and len(port) < 6 and int(port) < 1 << 16
+        if not is_valid or (":" in host and not bracketed):
             raise ConfigError(
                 f"{text!r} is not an address; write HOST:PORT, such as 10.0.0.1:4433 or [::1]:4433"
             )
@@ -43,7 +43,7 @@ class HostPort(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
-def _can_be_looked_up(host: str) -> bool:
+def _is_resolvable(host: str) -> bool:
     """Whether the system's resolver takes it at all: it raises for some of what is no name."""
     if not 0 < len(host) <= _MAX_NAME or not host.isprintable():
         return False
@@ -54,7 +54,7 @@ def _can_be_looked_up(host: str) -> bool:
     return True
 
 
-def source_of(host: str) -> bytes:
+def source_key(host: str) -> bytes:
     """Names whoever can send from a numeric address: of IPv6 that is a network, for he has all of it."""
     address = ip_address(host)
     if isinstance(address, IPv4Address):
@@ -63,7 +63,7 @@ def source_of(host: str) -> bytes:
     return address.ipv4_mapped.packed if address.ipv4_mapped else address.packed[:8]
 
 
-def require_own(host: str) -> None:
+def check_local_address(host: str) -> None:
     """Finds out now whether this machine can dial from a numeric address.
 
     Raises:

@@ -29,22 +29,22 @@ from typing import Final
 
 from mosaik.transport.address import HostPort
 
-__all__ = ["OwnAddresses"]
+__all__ = ["AnnouncedAddresses"]
 
 _Ip = IPv4Address | IPv6Address
 
 #: Addresses that are announced at most; a peer entry holds 16.
 _MAX_ADDRESSES: Final = 8
 #: Documentation addresses (RFC 5737, RFC 3849), to which only a default route leads.
-_ANYWHERE: Final = (IPv4Address("192.0.2.1"), IPv6Address("2001:db8::1"))
+_DEFAULT_ROUTE_PROBES: Final = (IPv4Address("192.0.2.1"), IPv6Address("2001:db8::1"))
 #: From netdevice(7).
 _SIOCGIFFLAGS: Final = 0x8913
 _SIOCGIFADDR: Final = 0x8915
 _IFF_RUNNING: Final = 0x40
-_REQUEST: Final = struct.Struct("16s24x")
+_IFREQ: Final = struct.Struct("16s24x")
 
 
-class OwnAddresses:
+class AnnouncedAddresses:
     """The addresses of a socket that listens on ``0.0.0.0`` or ``[::]``.
 
     Args:
@@ -68,30 +68,30 @@ class OwnAddresses:
         for address in bootstrap:
             with suppress(ValueError):  # a name
                 self._bootstrap.append(_ip(address.host))
-        self._linked: list[_Ip] = []
+        self._link_hosts: list[_Ip] = []
         loopback = "127.0.0.1" if self._versions == (4,) else "::1"
         self._loopback = ip_address(loopback if _is_assigned(_ip(loopback)) else "127.0.0.1")
-        self._last = [self._loopback]
+        self._cached = [self._loopback]
 
-    def linked(self, local: str, remote: str) -> None:
+    def record_link(self, local: str, remote: str) -> None:
         """Notes the two numeric hosts of a link that was established."""
-        ours = _ip(local)
-        if ours != _ip(remote) and ours not in self._linked and self._usable([ours]):
-            self._linked = [*self._linked, ours][-_MAX_ADDRESSES:]
+        host = _ip(local)
+        if host != _ip(remote) and host not in self._link_hosts and self._filter_usable([host]):
+            self._link_hosts = [*self._link_hosts, host][-_MAX_ADDRESSES:]
 
     def current(self) -> tuple[str, ...]:
         """What to announce now, best first."""
         with suppress(OSError):  # no free descriptor to ask with; the last answer stands
-            self._last = self._hosts()[:_MAX_ADDRESSES]
-        return tuple(str(HostPort(str(host), self._port)) for host in self._last)
+            self._cached = self._hosts()[:_MAX_ADDRESSES]
+        return tuple(str(HostPort(str(host), self._port)) for host in self._cached)
 
     def _hosts(self) -> list[_Ip]:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-            linked = [host for host in self._linked if _is_assigned(host)]
-            if known := self._usable([*linked, *self._routes(self._bootstrap)]):
+            linked = [host for host in self._link_hosts if _is_assigned(host)]
+            if known := self._filter_usable([*linked, *self._routes(self._bootstrap)]):
                 return known
-            default = sorted(self._routes(_ANYWHERE), key=lambda host: -host.version)
-            return self._usable([*default, *_interfaces(probe)]) or [self._loopback]
+            default = sorted(self._routes(_DEFAULT_ROUTE_PROBES), key=lambda host: -host.version)
+            return self._filter_usable([*default, *_interfaces(probe)]) or [self._loopback]
 
     def _routes(self, targets: Iterable[_Ip]) -> Iterator[_Ip]:
         """The local address of the route to each target that has one."""
@@ -102,7 +102,7 @@ class OwnAddresses:
                 probe.connect((str(target), 9))
                 yield _ip(probe.getsockname()[0])
 
-    def _usable(self, hosts: Iterable[_Ip]) -> list[_Ip]:
+    def _filter_usable(self, hosts: Iterable[_Ip]) -> list[_Ip]:
         """Those that the socket accepts connections on and that another host can dial, once each."""
         return [
             host
@@ -136,7 +136,7 @@ def _interfaces(probe: socket.socket) -> Iterator[_Ip]:
     """The primary IPv4 address and the IPv6 addresses of each interface that is running."""
     running: set[str] = set()
     for _, name in socket.if_nameindex():
-        request = _REQUEST.pack(name.encode())
+        request = _IFREQ.pack(name.encode())
         with suppress(OSError):  # it is gone, or has no IPv4 address
             (flags,) = struct.unpack_from("H", fcntl.ioctl(probe, _SIOCGIFFLAGS, request), 16)
             if flags & _IFF_RUNNING:

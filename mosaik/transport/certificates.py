@@ -28,7 +28,7 @@ from mosaik.errors import IdentityError, ProtocolViolation
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SecretKey
 
-__all__ = ["client_context", "peer_of", "server_context"]
+__all__ = ["client_context", "read_peer_id", "server_context"]
 
 #: The public "secret" of the authority that proves nothing. See the theory of operation.
 _AUTHORITY_SECRET: Final = b"mosaik: everyone knows this key."
@@ -38,11 +38,11 @@ _NOT_BEFORE: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _NOT_AFTER: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 
 
-def _named(name: str) -> x509.Name:
+def _x509_name(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
 
 
-_AUTHORITY_NAME: Final = _named("mosaik peers")
+_AUTHORITY_NAME: Final = _x509_name("mosaik peers")
 
 
 @cache
@@ -83,7 +83,7 @@ def _leaf(secret: SecretKey) -> x509.Certificate:
     public = secret.private_key.public_key()
     return (
         x509.CertificateBuilder()
-        .subject_name(_named(secret.peer.hex()))
+        .subject_name(_x509_name(secret.peer.hex()))
         .issuer_name(issuer.subject)
         .public_key(public)
         .serial_number(2)
@@ -119,11 +119,11 @@ def _context(role: int, secret: SecretKey) -> ssl.SSLContext:
     context.load_verify_locations(cadata=authority)
     if role == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0  # sessions are not resumed: each link proves both keys anew
-    _load_own(context, secret)
+    _load_certificate(context, secret)
     return context
 
 
-def _load_own(context: ssl.SSLContext, secret: SecretKey) -> None:
+def _load_certificate(context: ssl.SSLContext, secret: SecretKey) -> None:
     pem = _leaf(secret).public_bytes(serialization.Encoding.PEM)
     pem += secret.private_key.private_bytes(
         serialization.Encoding.PEM,
@@ -146,7 +146,7 @@ def _file_in_memory() -> IO[bytes]:
     return TemporaryFile(buffering=0, dir="/dev/shm")
 
 
-def peer_of(connection: ssl.SSLObject) -> PeerId:
+def read_peer_id(connection: ssl.SSLObject) -> PeerId:
     """Who is on the other side of a connection whose handshake is done.
 
     Raises:

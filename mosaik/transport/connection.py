@@ -48,13 +48,13 @@ _HEADER_SIZE: Final = HEADER.size
 class Receiver(Protocol):
     """Who gets what arrives, once the hello is done."""
 
-    def arrived(self, frame: bytes) -> None: ...
+    def frame_received(self, frame: bytes) -> None: ...
 
-    def failed(self, error: Exception) -> None:
-        """`arrived` raised."""
+    def frame_failed(self, error: Exception) -> None:
+        """`frame_received` raised."""
         ...
 
-    def ended(self, code: int, reason: str, died: bool) -> None: ...
+    def connection_closed(self, code: int, reason: str, died: bool) -> None: ...
 
 
 class Connection(asyncio.Protocol):
@@ -103,7 +103,7 @@ class Connection(asyncio.Protocol):
         return self._out_size + transport.get_write_buffer_size()
 
     @property
-    def awaited(self) -> int:
+    def missing_bytes(self) -> int:
         """Bytes still to come of a frame, or of its header, that has begun to arrive."""
         return self._missing if self._parts else 0
 
@@ -128,7 +128,7 @@ class Connection(asyncio.Protocol):
         if self._hello is None:
             self._limit = size
         if self._kind == DATA and self._parts and self._missing > size:
-            self._violated(ProtocolViolation(f"a frame above the limit of {size} bytes"))
+            self._on_violation(ProtocolViolation(f"a frame above the limit of {size} bytes"))
 
     # Reading.
 
@@ -146,7 +146,7 @@ class Connection(asyncio.Protocol):
                 data = self._gather(data)
             self._parse(data)
         except ProtocolViolation as error:
-            self._violated(error)
+            self._on_violation(error)
 
     def _gather(self, data: bytes) -> bytes:
         """Adds to the frame that is not whole; returns what is to be parsed now."""
@@ -163,7 +163,7 @@ class Connection(asyncio.Protocol):
             self._parts[-1], rest = data[: self._missing], data[self._missing :]
         body = b"".join(self._parts)
         self._parts.clear()
-        self._frame(self._kind, body)
+        self._dispatch(self._kind, body)
         return rest
 
     def _parse(self, data: bytes) -> None:
@@ -175,38 +175,38 @@ class Connection(asyncio.Protocol):
             start = position + _HEADER_SIZE
             position = start + size
             if position > end:
-                self._keep(kind, data[start:], position - end)
+                self._buffer_partial(kind, data[start:], position - end)
                 return
-            self._frame(kind, data[start:position])
+            self._dispatch(kind, data[start:position])
         if position < end and not self._closing:
-            self._keep(None, data[position:], _HEADER_SIZE - (end - position))
+            self._buffer_partial(None, data[position:], _HEADER_SIZE - (end - position))
 
-    def _keep(self, kind: int | None, part: bytes, missing: int) -> None:
+    def _buffer_partial(self, kind: int | None, part: bytes, missing: int) -> None:
         self._kind = kind
         self._parts.append(part)
         self._missing = missing
 
-    def _frame(self, kind: int, body: bytes) -> None:
+    def _dispatch(self, kind: int, body: bytes) -> None:
         receiver = self.receiver
         if kind != DATA or receiver is None:
-            self._control(kind, body)
+            self._handle_control(kind, body)
             return
         if self._limit_after_next is not None:
             self._limit, self._limit_after_next = self._limit_after_next, None
         try:
-            receiver.arrived(body)
+            receiver.frame_received(body)
         except Exception as error:  # noqa: BLE001 - the link reports it
-            receiver.failed(error)
+            receiver.frame_failed(error)
 
-    def _control(self, kind: int, body: bytes) -> None:
+    def _handle_control(self, kind: int, body: bytes) -> None:
         if kind == CLOSE:
             self._finish(*parse_close(body), died=False)
             self._closing = True
             self.transport.close()
         elif kind == HELLO and self._hello is not None:
-            greet, self._hello = self._hello, None
+            on_hello, self._hello = self._hello, None
             try:
-                self.receiver = greet(self, body)
+                self.receiver = on_hello(self, body)
             except LinkClosed as refusal:
                 self.close(refusal.code, refusal.reason)
                 self._finish(refusal.code, refusal.reason, died=False)
@@ -217,9 +217,9 @@ class Connection(asyncio.Protocol):
         else:
             raise ProtocolViolation(f"a frame of kind {kind} where none belongs")
 
-    def _violated(self, error: ProtocolViolation) -> None:
+    def _on_violation(self, error: ProtocolViolation) -> None:
         if self.receiver is not None:
-            self.receiver.failed(error)
+            self.receiver.frame_failed(error)
         else:
             self.close(CloseReason.PROTOCOL_VIOLATION, str(error))
             self._finish(CloseReason.PROTOCOL_VIOLATION, str(error), died=False)
@@ -239,7 +239,7 @@ class Connection(asyncio.Protocol):
     def _finish(self, code: int, reason: str, *, died: bool) -> None:
         if self.receiver is not None:
             receiver, self.receiver = self.receiver, None
-            receiver.ended(code, reason, died)
+            receiver.connection_closed(code, reason, died)
         elif not self.established.done():
             self.established.set_exception(LinkClosed(code, reason))
             self.established.exception()  # whoever waited hears of it; that nobody did is no fault

@@ -76,7 +76,7 @@ class Link(Protocol):
         ...
 
     @property
-    def awaited(self) -> int:
+    def missing_bytes(self) -> int:
         """Bytes still to come of a frame that has begun to arrive; 0 between frames."""
         ...
 

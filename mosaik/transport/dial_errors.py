@@ -12,7 +12,7 @@ from typing import Final
 from mosaik.errors import DialCause, DialError, LinkClosed, ProtocolViolation
 from mosaik.transport.contract import CloseReason
 
-__all__ = ["combined", "connect_error", "handshake_error", "lookup_error"]
+__all__ = ["combine_errors", "connect_error", "handshake_error", "lookup_error"]
 
 _UNREACHABLE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EHOSTDOWN)
 
@@ -66,7 +66,7 @@ def handshake_error(error: Exception) -> DialError:
     return DialError(str(error) or type(error).__name__)
 
 
-def _only_self(failures: Mapping[str, DialError]) -> bool:
+def _is_only_self(failures: Mapping[str, DialError]) -> bool:
     """Whether this node itself answered at every IPv4 host, or at every IPv6 host.
 
     A name such as ``localhost`` has a host in each family, and a node listens in one of them.
@@ -78,13 +78,13 @@ def _only_self(failures: Mapping[str, DialError]) -> bool:
     )
 
 
-def combined(address: str, protocol: str, failures: Mapping[str, DialError]) -> DialError:
+def combine_errors(address: str, protocol: str, failures: Mapping[str, DialError]) -> DialError:
     """One error for all hosts of an address. Its cause is `DialCause.SELF` only if no other node is meant."""
-    why = "; ".join(
+    details = "; ".join(
         str(error) if host == address else f"{host}: {error}" for host, error in failures.items()
     )
     causes = {error.cause for error in failures.values()} or {DialCause.TIMEOUT}
-    cause = DialCause.SELF if _only_self(failures) else min(causes - {DialCause.SELF})
+    cause = DialCause.SELF if _is_only_self(failures) else min(causes - {DialCause.SELF})
     return DialError(
-        f"{address} could not be reached for {protocol}: {why or 'no answer in time'}", cause
+        f"{address} could not be reached for {protocol}: {details or 'no answer in time'}", cause
     )

@@ -22,7 +22,7 @@ __all__ = [
     "HELLO_LIMIT",
     "NONCE_SIZE",
     "Hello",
-    "binding_of",
+    "compute_binding",
     "close_frame",
     "parse_close",
 ]
@@ -88,7 +88,7 @@ class Hello(NamedTuple):
         return cls(network, nonce, name[:length].decode("ascii"))
 
 
-def binding_of(initiator: PeerId, acceptor: PeerId, ours: Hello, theirs: Hello) -> Digest:
+def compute_binding(initiator: PeerId, acceptor: PeerId, request: Hello, response: Hello) -> Digest:
     """32 bytes that only the two ends of one link know to be theirs.
 
     Python's `ssl` has no exporter. Both nonces are fresh and travel inside TLS, each end of which has
@@ -100,14 +100,14 @@ def binding_of(initiator: PeerId, acceptor: PeerId, ours: Hello, theirs: Hello) 
         ours: the initiator's hello.
         theirs: the acceptor's.
     """
-    name = ours.protocol.encode("ascii")
+    name = request.protocol.encode("ascii")
     return Digest.hash(
         b"mosaik link binding 1\0",
-        ours.nonce,
-        theirs.nonce,
+        request.nonce,
+        response.nonce,
         initiator,
         acceptor,
-        ours.network,
+        request.network,
         len(name).to_bytes(1, "big"),
         name,
     )

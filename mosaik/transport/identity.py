@@ -121,7 +121,7 @@ class Identity:
         lock = DirectoryLock(directory / LOCK_NAME)
         try:
             if secret is None:
-                secret = _kept_key(directory / KEY_NAME, allow_group_access)
+                secret = _load_or_create_key(directory / KEY_NAME, allow_group_access)
         except BaseException:  # whatever it was, the directory is free again
             lock.release()
             raise
@@ -137,11 +137,13 @@ class Identity:
         return f"Identity(peer={self.peer.short}, data_dir={self.data_dir}, durable={self.durable})"
 
 
-def _kept_key(path: Path, allow_group_access: bool | None) -> SecretKey:
+def _load_or_create_key(path: Path, allow_group_access: bool | None) -> SecretKey:
     if path.exists() or path.is_symlink():
         return read_key_file(path, allow_group_access=allow_group_access)
-    for left in path.parent.glob(f".{path.name}.*"):  # by a start that was killed; we hold the lock
-        left.unlink(missing_ok=True)
+    for leftover in path.parent.glob(
+        f".{path.name}.*"
+    ):  # by a start that was killed; we hold the lock
+        leftover.unlink(missing_ok=True)
     secret = SecretKey.generate()
     write_key_file(path, secret)
     return secret

@@ -46,12 +46,12 @@ class BaseLink(ABC):
         self._waiter: asyncio.Future[None] | None = None
         self._deliver: Callable[[bytes], None] = self._enqueue
         self._handler: Callable[[bytes], None] | None = None
-        self._closing: Callable[[int, str, bool], None] | None = None
+        self._close_handler: Callable[[int, str, bool], None] | None = None
         self._end: tuple[int, str, bool] | None = None
         self._stopped = False  # closed by this side: nothing more is delivered
 
     @property
-    def awaited(self) -> int:
+    def missing_bytes(self) -> int:
         """Bytes still to come of a frame that has begun to arrive; none where frames arrive whole."""
         return 0
 
@@ -68,7 +68,7 @@ class BaseLink(ABC):
     @on_frame.setter
     def on_frame(self, handler: Callable[[bytes], None]) -> None:
         self._handler = handler
-        self._listened()
+        self._on_handler_set()
         if self._queue:
             self._loop.call_soon(self._drain)
         else:
@@ -77,14 +77,14 @@ class BaseLink(ABC):
     @property
     def on_close(self) -> Callable[[int, str, bool], None]:
         """Called once, however the link ends: code, reason, and whether the peer's socket closed."""
-        return self._closing or _ignore_close
+        return self._close_handler or _ignore_close
 
     @on_close.setter
     def on_close(self, handler: Callable[[int, str, bool], None]) -> None:
-        first = self._closing is None
-        self._closing = handler
+        first = self._close_handler is None
+        self._close_handler = handler
         if first and self._end is not None:
-            self._loop.call_soon(self._report_end)
+            self._loop.call_soon(self._report_close)
 
     async def receive(self, timeout: float) -> bytes:
         """The next frame, for handshakes; only while no ``on_frame`` was set.
@@ -102,7 +102,7 @@ class BaseLink(ABC):
                 self._waiter = self._loop.create_future()
                 await self._waiter
         frame = self._queue.popleft()
-        self._dequeued(len(frame))
+        self._on_dequeue(len(frame))
         return frame
 
     @abstractmethod
@@ -122,16 +122,16 @@ class BaseLink(ABC):
 
     def _enqueue(self, frame: bytes) -> None:
         self._queue.append(frame)
-        self._queued(len(frame))
+        self._on_enqueue(len(frame))
         self._wake()
 
-    def _listened(self) -> None:
+    def _on_handler_set(self) -> None:
         """Somebody listens from now on: frames may be large."""
 
-    def _queued(self, size: int) -> None:
+    def _on_enqueue(self, size: int) -> None:
         """A frame waits for a reader; a subclass may hold the sender back."""
 
-    def _dequeued(self, size: int) -> None:
+    def _on_dequeue(self, size: int) -> None:
         """A waiting frame was read."""
 
     def _drain(self) -> None:
@@ -140,7 +140,7 @@ class BaseLink(ABC):
         try:
             while self._queue and not self._stopped:
                 frame = self._queue.popleft()
-                self._dequeued(len(frame))
+                self._on_dequeue(len(frame))
                 handler(frame)
         except Exception as error:  # noqa: BLE001 - reported by `_handler_failed`, never swallowed
             self._handler_failed(error)
@@ -164,24 +164,24 @@ class BaseLink(ABC):
         )
         self.close(CloseReason.UNEXPECTED_CLOSE, "internal error")
 
-    def _ended(self, code: int, reason: str, died: bool) -> None:
+    def _mark_closed(self, code: int, reason: str, died: bool) -> None:
         if self._end is not None:
             return
         self._end = (code, reason, died)
         self._wake()
-        if self._closing is not None:
-            self._loop.call_soon(self._report_end)
+        if self._close_handler is not None:
+            self._loop.call_soon(self._report_close)
 
-    def _report_end(self) -> None:
+    def _report_close(self) -> None:
         assert self._end is not None
-        assert self._closing is not None
+        assert self._close_handler is not None
         if self._queue and self._handler is not None:
             self._drain()
         try:
-            self._closing(*self._end)
+            self._close_handler(*self._end)
         finally:
             # The handlers usually hold the link's owner, which holds the link: cut the circle.
-            self._closing = _ignore_close
+            self._close_handler = _ignore_close
             self._handler = self._deliver = _ignore_frame
 
     def __repr__(self) -> str:

@@ -18,13 +18,13 @@ __all__ = ["Listener"]
 
 #: After a failure, such as no free descriptor, accepting rests for so many seconds: no event tells
 #: when there is one again.
-_REST: Final = 0.1
+_RETRY_DELAY: Final = 0.1
 #: Connections accepted in one turn of the event loop.
-_BURST: Final = 16
+_ACCEPT_BATCH: Final = 16
 
 
 class Listener:
-    """Calls ``accepted`` with each connection's socket, which is non-blocking and the callee's to close.
+    """Calls ``on_accept`` with each connection's socket, which is non-blocking and the callee's to close.
 
     Forked children do not keep these sockets.
 
@@ -37,42 +37,42 @@ class Listener:
     def __init__(
         self,
         listening: socket.socket,
-        accepted: Callable[[socket.socket], None],
-        failed: Callable[[OSError], None],
+        on_accept: Callable[[socket.socket], None],
+        on_error: Callable[[OSError], None],
     ) -> None:
         self._socket = listening
-        self._accepted = accepted
-        self._failed = failed
+        self._on_accept = on_accept
+        self._on_error = on_error
         self._loop = asyncio.get_running_loop()
-        self._resting: asyncio.TimerHandle | None = None
+        self._retry_timer: asyncio.TimerHandle | None = None
         track_loop(self._loop)
         self._listen()
 
     def _listen(self) -> None:
-        self._resting = None
-        self._loop.add_reader(self._socket, self._ready)
+        self._retry_timer = None
+        self._loop.add_reader(self._socket, self._accept_pending)
 
-    def _ready(self) -> None:
-        for _ in range(_BURST):
+    def _accept_pending(self) -> None:
+        for _ in range(_ACCEPT_BATCH):
             try:
                 with tracking:
-                    stranger, _ = self._socket.accept()
-                    track_socket(stranger.fileno())
+                    accepted_socket, _ = self._socket.accept()
+                    track_socket(accepted_socket.fileno())
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:
                 self._loop.remove_reader(self._socket)
-                self._resting = self._loop.call_later(_REST, self._listen)
-                self._failed(error)
+                self._retry_timer = self._loop.call_later(_RETRY_DELAY, self._listen)
+                self._on_error(error)
                 return
-            stranger.setblocking(False)
-            self._accepted(stranger)
+            accepted_socket.setblocking(False)
+            self._on_accept(accepted_socket)
 
     def close(self) -> None:
         """Accepts no more. Closing twice does nothing."""
-        if self._resting is not None:
-            self._resting.cancel()
-            self._resting = None
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
+            self._retry_timer = None
         if self._socket.fileno() >= 0:
             self._loop.remove_reader(self._socket)
             self._socket.close()

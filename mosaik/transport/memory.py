@@ -22,7 +22,7 @@ from mosaik.transport.link import BaseLink
 __all__ = ["MemoryHub", "MemoryLink", "MemoryTransport"]
 
 
-class _Closing(NamedTuple):
+class _Close(NamedTuple):
     code: int
     reason: str
     died: bool
@@ -97,7 +97,7 @@ class MemoryLink(BaseLink):
         self._owner = owner
         self._hub = owner.hub
         self._other: MemoryLink | None = None
-        self._outbox: deque[bytes | _Closing] = deque()
+        self._outbox: deque[bytes | _Close] = deque()
         self._backlog = 0
         self._scheduled = False
 
@@ -123,18 +123,18 @@ class MemoryLink(BaseLink):
 
     def close(self, code: int = CloseReason.SUCCESS, reason: str = "") -> None:
         """Tells the other side why, and ends the link."""
-        self._finish(_Closing(code, reason, died=False))
+        self._finish(_Close(code, reason, died=False))
 
     def abort(self) -> None:
         """Ends the link as the death of a process does: without a word."""
-        self._finish(_Closing(CloseReason.UNEXPECTED_CLOSE, "the connection was lost", died=True))
+        self._finish(_Close(CloseReason.UNEXPECTED_CLOSE, "the connection was lost", died=True))
 
-    def _finish(self, last: _Closing) -> None:
+    def _finish(self, close: _Close) -> None:
         if self._end is not None:
             return
         self._stopped = True
-        self._outbox.append(last)  # first: a link with something to deliver is not forgotten
-        self._ended(last.code, last.reason, died=False)
+        self._outbox.append(close)  # first: a link with something to deliver is not forgotten
+        self._mark_closed(close.code, close.reason, died=False)
         self.schedule()
 
     def schedule(self) -> None:
@@ -151,16 +151,16 @@ class MemoryLink(BaseLink):
             return  # `heal` schedules it again
         while self._outbox:
             item = self._outbox.popleft()
-            if isinstance(item, _Closing):
+            if isinstance(item, _Close):
                 other.peer_closed(item)
             else:
                 self._backlog -= len(item)
-                other.arrived(item)
+                other.frame_received(item)
         if self.closed:
             self._hub.links.pop(self, None)
             self._owner.links.pop(self, None)
 
-    def arrived(self, frame: bytes) -> None:
+    def frame_received(self, frame: bytes) -> None:
         """Takes a frame from the other end."""
         if self._end is not None:
             return
@@ -169,12 +169,12 @@ class MemoryLink(BaseLink):
         except Exception as error:  # noqa: BLE001 - reported by `_handler_failed`, never swallowed
             self._handler_failed(error)
 
-    def peer_closed(self, how: _Closing) -> None:
+    def peer_closed(self, close: _Close) -> None:
         """Takes the other end's last word."""
-        self._ended(*how)
+        self._mark_closed(*close)
 
-    def _ended(self, code: int, reason: str, died: bool) -> None:
-        super()._ended(code, reason, died)
+    def _mark_closed(self, code: int, reason: str, died: bool) -> None:
+        super()._mark_closed(code, reason, died)
         if not self._outbox:
             self._hub.links.pop(self, None)
             self._owner.links.pop(self, None)

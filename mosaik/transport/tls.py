@@ -40,16 +40,21 @@ from mosaik.errors import (
 )
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
-from mosaik.transport.address import HostPort, require_own, source_of
-from mosaik.transport.announce import OwnAddresses
-from mosaik.transport.certificates import client_context, peer_of, server_context
+from mosaik.transport.address import HostPort, check_local_address, source_key
+from mosaik.transport.announce import AnnouncedAddresses
+from mosaik.transport.certificates import client_context, read_peer_id, server_context
 from mosaik.transport.connection import Connection
 from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, Link
-from mosaik.transport.dial_errors import combined, connect_error, handshake_error, lookup_error
-from mosaik.transport.frames import DATA, Hello, binding_of
+from mosaik.transport.dial_errors import (
+    combine_errors,
+    connect_error,
+    handshake_error,
+    lookup_error,
+)
+from mosaik.transport.frames import DATA, Hello, compute_binding
 from mosaik.transport.link import BaseLink
 from mosaik.transport.listener import Listener
-from mosaik.transport.lookup import Lookup
+from mosaik.transport.resolver import Resolver
 
 __all__ = ["TlsLink", "TlsTransport"]
 
@@ -86,7 +91,7 @@ class TlsLink(BaseLink):
         super().__init__(remote, protocol, initiator, binding)
         self._connection = connection
         self._unread = 0
-        self._limited = False  # by the protocol that the link is for
+        self._has_protocol_limit = False  # by the protocol that the link is for
         if not initiator:
             connection.limit_frames(MAX_FIRST_FRAME)
 
@@ -96,9 +101,9 @@ class TlsLink(BaseLink):
         return self._connection.backlog
 
     @property
-    def awaited(self) -> int:
+    def missing_bytes(self) -> int:
         """Bytes still to come of a frame that has begun to arrive; 0 between frames."""
-        return self._connection.awaited
+        return self._connection.missing_bytes
 
     def send(self, frame: bytes) -> None:
         """Queues a frame. Does nothing on a closed link.
@@ -112,49 +117,49 @@ class TlsLink(BaseLink):
         if not self._connection.send(DATA, frame):
             _quiet.warning("%s (%s) is too slow and was cut off", self.remote.short, self.protocol)
             self._stopped = True
-            self._ended(CloseReason.TOO_MANY, "the peer is too slow", died=False)
+            self._mark_closed(CloseReason.TOO_MANY, "the peer is too slow", died=False)
 
     def close(self, code: int = CloseReason.SUCCESS, reason: str = "") -> None:
         """Sends what is queued, then why, and ends the link."""
         if self._end is None:
             self._stopped = True
             self._connection.close(code, reason)
-            self._ended(code, reason, died=False)
+            self._mark_closed(code, reason, died=False)
 
     def limit_frames(self, size: int, *, once: bool = False) -> None:
         """Ends the link when a longer frame arrives, by its header, before it is kept."""
-        self._limited = True
+        self._has_protocol_limit = True
         if self._end is None:
             self._connection.limit_frames(size, once=once)
 
-    def _listened(self) -> None:
-        if not self._limited:
+    def _on_handler_set(self) -> None:
+        if not self._has_protocol_limit:
             self._connection.limit_frames(MAX_FRAME)
 
     # What the connection calls.
 
-    def arrived(self, frame: bytes) -> None:
+    def frame_received(self, frame: bytes) -> None:
         """A frame came."""
         self._deliver(frame)
 
-    def failed(self, error: Exception) -> None:
+    def frame_failed(self, error: Exception) -> None:
         """A frame could not be handled."""
         self._handler_failed(error)
 
-    def ended(self, code: int, reason: str, died: bool) -> None:
+    def connection_closed(self, code: int, reason: str, died: bool) -> None:
         """The other side closed, or its socket did."""
-        self._ended(code, reason, died)
+        self._mark_closed(code, reason, died)
 
     # A reader that does not read holds the sender back.
 
-    def _queued(self, size: int) -> None:
-        was, self._unread = self._unread, self._unread + size + _FRAME_COST
-        if was <= MAX_UNREAD < self._unread:
+    def _on_enqueue(self, size: int) -> None:
+        before, self._unread = self._unread, self._unread + size + _FRAME_COST
+        if before <= MAX_UNREAD < self._unread:
             self._connection.transport.pause_reading()
 
-    def _dequeued(self, size: int) -> None:
-        was, self._unread = self._unread, self._unread - size - _FRAME_COST
-        if self._unread <= MAX_UNREAD < was and not self._connection.lost.done():
+    def _on_dequeue(self, size: int) -> None:
+        before, self._unread = self._unread, self._unread - size - _FRAME_COST
+        if self._unread <= MAX_UNREAD < before and not self._connection.lost.done():
             self._connection.transport.resume_reading()
 
 
@@ -200,21 +205,21 @@ class TlsTransport:
         self._addresses = tuple(str(HostPort.parse(address)) for address in advertise)
         self._bootstrap = [HostPort.parse(address) for address in bootstrap]
         #: Set when listening on all interfaces without ``advertise``.
-        self._own: OwnAddresses | None = None
+        self._announced: AnnouncedAddresses | None = None
         self._server_context = server_context(secret)
         self._client_context = client_context(secret)
         self._quiet = QuietLog(log)
         self._accept: Callable[[Link], None] = _refuse
         self._listener: Listener | None = None
         self._half_open: dict[asyncio.Task[None], bytes] = {}  # and the source of each
-        self._lookup = Lookup()
+        self._resolver = Resolver()
         self._connections: dict[Connection, PeerId] = {}
-        self._count: Counter[PeerId] = Counter()
+        self._links_per_peer: Counter[PeerId] = Counter()
 
     @property
     def addresses(self) -> tuple[str, ...]:
         """Where this node can be dialled, after `start`. They can change if it listens on all interfaces."""
-        return self._addresses if self._own is None else self._own.current()
+        return self._addresses if self._announced is None else self._announced.current()
 
     async def start(self, accept: Callable[[Link], None]) -> None:
         """Listens; ``accept`` is called with every authenticated link that arrives.
@@ -225,21 +230,21 @@ class TlsTransport:
         self._accept = accept
         if self._source is not None:
             # Now: later every dial would fail, and the node would merely stay alone.
-            require_own(self._source[0])
+            check_local_address(self._source[0])
         listener = await _listening_socket(self._listen)
         bound, port = listener.getsockname()[:2]
         if not self._addresses:
             if ip_address(bound).is_unspecified:
-                self._own = OwnAddresses(
+                self._announced = AnnouncedAddresses(
                     listener, self._bootstrap, self._source and self._source[0]
                 )
             else:
                 self._addresses = (str(HostPort(self._listen.host, port)),)
-        self._listener = Listener(listener, self._begin, self._not_accepted)
+        self._listener = Listener(listener, self._start_handshake, self._on_accept_error)
 
     async def close(self) -> None:
         """Ends every link and stops listening."""
-        self._lookup.close()
+        self._resolver.close()
         if self._listener is not None:
             self._listener.close()
         tasks = list(self._half_open)
@@ -249,7 +254,7 @@ class TlsTransport:
             await asyncio.wait(tasks)
         for connection in list(self._connections):
             if connection.receiver is not None:
-                connection.receiver.ended(
+                connection.receiver.connection_closed(
                     CloseReason.GRACEFUL_SHUTDOWN, "this node shut down", False
                 )
             connection.close(CloseReason.GRACEFUL_SHUTDOWN, "the node shut down")
@@ -259,44 +264,44 @@ class TlsTransport:
 
     # Accepting.
 
-    def _not_accepted(self, error: OSError) -> None:
+    def _on_accept_error(self, error: OSError) -> None:
         self._quiet.warning("cannot accept a connection: %s", error)
 
-    def _begin(self, stranger: socket.socket) -> None:
+    def _start_handshake(self, sock: socket.socket) -> None:
         try:
-            host, port = stranger.getpeername()[:2]
+            host, port = sock.getpeername()[:2]
         except OSError:  # it is gone already
-            stranger.close()
+            sock.close()
             return
-        self._make_room()
-        connection = Connection(self._greeted, str(HostPort(host, port)))
-        task = asyncio.create_task(self._admit(stranger, connection), name="mosaik handshake")
-        self._half_open[task] = source_of(host)
+        self._evict_half_open()
+        connection = Connection(self._on_initiator_hello, str(HostPort(host, port)))
+        task = asyncio.create_task(self._handshake(sock, connection), name="mosaik handshake")
+        self._half_open[task] = source_key(host)
 
         def done(_: asyncio.Task[None]) -> None:
             self._half_open.pop(task, None)
             if not connection.connected:  # else the socket is the event loop's to close
-                stranger.close()
+                sock.close()
 
         task.add_done_callback(done)
 
-    def _make_room(self) -> None:
+    def _evict_half_open(self) -> None:
         if len(self._half_open) < MAX_HALF_OPEN:
             return
-        [(largest, _)] = Counter(self._half_open.values()).most_common(1)
-        of_it = [task for task, source in self._half_open.items() if source == largest]
-        unlucky = random.choice(of_it)  # noqa: S311 - no secret
-        del self._half_open[unlucky]
-        unlucky.cancel()
+        [(busiest, _)] = Counter(self._half_open.values()).most_common(1)
+        candidates = [task for task, source in self._half_open.items() if source == busiest]
+        victim = random.choice(candidates)  # noqa: S311 - no secret
+        del self._half_open[victim]
+        victim.cancel()
         self._quiet.warning("more than %d half-open connections", MAX_HALF_OPEN)
 
-    async def _admit(self, stranger: socket.socket, connection: Connection) -> None:
+    async def _handshake(self, sock: socket.socket, connection: Connection) -> None:
         loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT):
                 await loop.connect_accepted_socket(
                     lambda: connection,
-                    stranger,
+                    sock,
                     ssl=self._server_context,
                     ssl_handshake_timeout=HANDSHAKE_TIMEOUT,
                     ssl_shutdown_timeout=SHUTDOWN_TIMEOUT,
@@ -319,20 +324,23 @@ class TlsTransport:
             connection.abort()
             raise
 
-    def _greeted(self, connection: Connection, body: bytes) -> TlsLink:
+    def _on_initiator_hello(self, connection: Connection, body: bytes) -> TlsLink:
         """Someone dialled and said hello: answers, and hands the link to the node."""
         theirs, remote = _parse(connection, body)
         if theirs.network != self._network:
             raise LinkClosed(CloseReason.DIFFERENT_NETWORK, "this node is of another network")
         if remote == self.peer:
             raise LinkClosed(CloseReason.NOT_ALLOWED, "a node does not speak to itself")
-        if len(self._connections) >= MAX_LINKS or self._count[remote] >= MAX_LINKS_PER_PEER:
+        if (
+            len(self._connections) >= MAX_LINKS
+            or self._links_per_peer[remote] >= MAX_LINKS_PER_PEER
+        ):
             raise LinkClosed(CloseReason.TOO_MANY, "too many links")
         ours = Hello.fresh(self._network, theirs.protocol)
         connection.write(ours.frame())
-        binding = binding_of(remote, self.peer, theirs, ours)
+        binding = compute_binding(remote, self.peer, theirs, ours)
         link = TlsLink(connection, remote, theirs.protocol, False, binding)
-        self._keep(connection, remote)
+        self._register(connection, remote)
         self._accept(link)
         return link
 
@@ -352,28 +360,30 @@ class TlsTransport:
         Raises:
             DialError: nobody, or somebody else, answered in time.
         """
-        ends = asyncio.get_running_loop().time() + timeout
+        deadline = asyncio.get_running_loop().time() + timeout
         failures: dict[str, DialError] = {}
         hosts: list[HostPort] = []
         try:
             target = HostPort.parse(address)
-            async with asyncio.timeout_at(ends):
-                hosts = [HostPort(host, target.port) for host in await self._lookup.hosts(target)]
+            async with asyncio.timeout_at(deadline):
+                hosts = [
+                    HostPort(host, target.port) for host in await self._resolver.resolve(target)
+                ]
         except (ConfigError, OSError, ValueError) as error:  # TimeoutError is an OSError
             failures[address] = lookup_error(error)
         for tried, host in enumerate(hosts, 1):
-            left = ends - asyncio.get_running_loop().time()
-            if left <= 0:
+            remaining = deadline - asyncio.get_running_loop().time()
+            if remaining <= 0:
                 break  # another time chance begins with others
             # Who is frozen does not take all of the time; who is far away needs a good deal of it.
-            share = left if tried == len(hosts) else min(left, timeout / 2)
+            host_timeout = remaining if tried == len(hosts) else min(remaining, timeout / 2)
             try:
-                return await self._reach(host, protocol, expect, avoid, share)
+                return await self._dial_host(host, protocol, expect, avoid, host_timeout)
             except (OSError, ValueError, DialError, LinkClosed, ProtocolViolation) as error:
                 failures[str(host)] = handshake_error(error)
-        raise combined(address, protocol, failures)
+        raise combine_errors(address, protocol, failures)
 
-    async def _reach(
+    async def _dial_host(
         self,
         host: HostPort,
         protocol: str,
@@ -384,20 +394,20 @@ class TlsTransport:
         links: list[TlsLink] = []
         ours = Hello.fresh(self._network, protocol)
 
-        def answered(connection: Connection, body: bytes) -> TlsLink:
-            link = self._answered(connection, body, ours)
+        def on_hello(connection: Connection, body: bytes) -> TlsLink:
+            link = self._on_acceptor_hello(connection, body, ours)
             links.append(link)
             return link
 
-        ends = asyncio.get_running_loop().time() + timeout
+        deadline = asyncio.get_running_loop().time() + timeout
         try:
-            async with asyncio.timeout_at(ends):
+            async with asyncio.timeout_at(deadline):
                 connected = await _connected_socket(host, self._source)
         except OSError as error:  # TimeoutError is one
             raise connect_error(error) from error
-        connection = Connection(answered, str(host))
+        connection = Connection(on_hello, str(host))
         try:
-            async with asyncio.timeout_at(ends):
+            async with asyncio.timeout_at(deadline):
                 await asyncio.get_running_loop().create_connection(
                     lambda: connection,
                     sock=connected,
@@ -406,7 +416,7 @@ class TlsTransport:
                     ssl_handshake_timeout=timeout,
                     ssl_shutdown_timeout=SHUTDOWN_TIMEOUT,
                 )
-                self._check_who(_remote(connection), expect, avoid)
+                self._check_peer(_remote(connection), expect, avoid)
                 connection.write(ours.frame())
                 await connection.established
         except BaseException:  # a cancelled dial, too, leaves no connection
@@ -414,7 +424,7 @@ class TlsTransport:
             raise
         return links[0]
 
-    def _check_who(self, remote: PeerId, expect: PeerId | None, avoid: Container[PeerId]) -> None:
+    def _check_peer(self, remote: PeerId, expect: PeerId | None, avoid: Container[PeerId]) -> None:
         if remote == self.peer:
             raise DialError("that is this node itself", DialCause.SELF)
         if expect is not None and remote != expect:
@@ -424,25 +434,27 @@ class TlsTransport:
         if remote in avoid:
             raise DialError(f"{remote.short} answered, and is known", DialCause.WRONG_PEER)
 
-    def _answered(self, connection: Connection, body: bytes, ours: Hello) -> TlsLink:
+    def _on_acceptor_hello(self, connection: Connection, body: bytes, ours: Hello) -> TlsLink:
         theirs, remote = _parse(connection, body)
         if theirs.network != ours.network or theirs.protocol != ours.protocol:
             raise LinkClosed(CloseReason.PROTOCOL_VIOLATION, "the hello answers another one")
-        binding = binding_of(self.peer, remote, ours, theirs)
-        self._keep(connection, remote)
+        binding = compute_binding(self.peer, remote, ours, theirs)
+        self._register(connection, remote)
         return TlsLink(connection, remote, ours.protocol, True, binding)
 
-    def _keep(self, connection: Connection, remote: PeerId) -> None:
+    def _register(self, connection: Connection, remote: PeerId) -> None:
         self._connections[connection] = remote
-        self._count[remote] += 1
-        if self._own is not None and (local := connection.transport.get_extra_info("sockname")):
-            self._own.linked(local[0], HostPort.parse(connection.peername).host)
+        self._links_per_peer[remote] += 1
+        if self._announced is not None and (
+            local := connection.transport.get_extra_info("sockname")
+        ):
+            self._announced.record_link(local[0], HostPort.parse(connection.peername).host)
 
         def forget(_: asyncio.Future[None]) -> None:
             del self._connections[connection]
-            self._count[remote] -= 1
-            if not self._count[remote]:
-                del self._count[remote]
+            self._links_per_peer[remote] -= 1
+            if not self._links_per_peer[remote]:
+                del self._links_per_peer[remote]
 
         connection.lost.add_done_callback(forget)
 
@@ -452,7 +464,7 @@ def _refuse(link: Link) -> None:
 
 
 def _remote(connection: Connection) -> PeerId:
-    return peer_of(connection.transport.get_extra_info("ssl_object"))
+    return read_peer_id(connection.transport.get_extra_info("ssl_object"))
 
 
 def _parse(connection: Connection, body: bytes) -> tuple[Hello, PeerId]:
@@ -465,28 +477,28 @@ def _parse(connection: Connection, body: bytes) -> tuple[Hello, PeerId]:
 async def _connected_socket(host: HostPort, source: tuple[str, int] | None) -> socket.socket:
     """Connects to a numeric address. The socket is made here so that a forked child can give it up."""
     family = socket.AF_INET6 if ":" in host.host else socket.AF_INET
-    made = new_socket(family, protocol=socket.IPPROTO_TCP)
+    sock = new_socket(family, protocol=socket.IPPROTO_TCP)
     try:
         if source is not None:
-            made.bind(source)
-        await asyncio.get_running_loop().sock_connect(made, tuple(host))
+            sock.bind(source)
+        await asyncio.get_running_loop().sock_connect(sock, tuple(host))
     except BaseException:  # a cancelled dial, too, leaves no socket
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock
 
 
 async def _listening_socket(address: HostPort) -> socket.socket:
     loop = asyncio.get_running_loop()
     listener: socket.socket | None = None
     try:
-        found = await loop.getaddrinfo(
+        results = await loop.getaddrinfo(
             address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
-        family, _, _, _, where = found[0]
+        family, _, _, _, sockaddr = results[0]
         listener = new_socket(family, protocol=socket.IPPROTO_TCP)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.bind(where)
+        listener.bind(sockaddr)
         listener.listen(1024)
     except OSError as error:
         if listener is not None:

@@ -51,7 +51,7 @@ class Node:
             self.transport,
             bootstrap=bootstrap,
             address_book=self.address_book,
-            config=DiscoveryConfig(first_backoff=0.01, max_backoff=0.05, **self.settings),
+            config=DiscoveryConfig(initial_backoff=0.01, max_backoff=0.05, **self.settings),
             now_ms=now_ms,
         )
         await self.discovery.start()
@@ -73,33 +73,33 @@ class Node:
         await self.discovery.close()
 
 
-class Enemy:
-    """A peer that says anything. Everything that it is sent is in ``heard``."""
+class Attacker:
+    """A peer that says anything. Everything that it is sent is in ``received``."""
 
     def __init__(self, net: Net, secret: SecretKey | None = None) -> None:
         self.net = net
         self.secret = secret or SecretKey.generate()
         self.peer = self.secret.peer
         self.transport = net.hub.bind(self.secret, NETWORK)
-        self.heard: list[Message] = []
-        self.ending: asyncio.Future[tuple[int, str, bool]]
+        self.received: list[Message] = []
+        self.close_future: asyncio.Future[tuple[int, str, bool]]
         self.link: Link
 
     async def dial(self, node: Node) -> Link:
         self.link = await self.transport.dial(node.address, PROTOCOL)
-        self.link.on_frame = self._hear
-        self.ending = asyncio.get_running_loop().create_future()
+        self.link.on_frame = self._receive
+        self.close_future = asyncio.get_running_loop().create_future()
 
         def on_close(code: int, reason: str, died: bool) -> None:
-            self.ending.set_result((code, reason, died))
+            self.close_future.set_result((code, reason, died))
 
         self.link.on_close = on_close
         return self.link
 
-    def _hear(self, frame: bytes) -> None:
-        self.heard.append(codec.decode(frame))
+    def _receive(self, frame: bytes) -> None:
+        self.received.append(codec.decode(frame))
 
-    def say(self, *messages: Message) -> None:
+    def send(self, *messages: Message) -> None:
         for message in messages:
             self.link.send(codec.encode(message))
 
@@ -156,6 +156,6 @@ async def settle() -> None:
 
 @pytest.fixture
 async def net() -> AsyncIterator[Net]:
-    made = Net()
-    yield made
-    await made.close()
+    fixture = Net()
+    yield fixture
+    await fixture.close()

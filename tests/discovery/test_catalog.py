@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from mosaik.discovery.catalog import Registry, Tombstone, Verdict
+from mosaik.discovery.catalog import PeerTable, Tombstone, UpsertResult
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import Digest, PeerId
@@ -28,162 +28,164 @@ def entry(
     return PeerEntry(network=network, version=version, peer=secret.peer, groups=groups).sign(secret)
 
 
-def registry(**settings: int) -> Registry:
-    return Registry(entry(secret=OWN), DiscoveryConfig(**settings))
+def make_table(**settings: int) -> PeerTable:
+    return PeerTable(entry(secret=OWN), DiscoveryConfig(**settings))
 
 
 def test_new_then_updated_then_old() -> None:
-    held = registry()
-    assert held.upsert(entry(0, 0), NOW) is Verdict.NEW
-    assert held.upsert(entry(0, 1), NOW) is Verdict.UPDATED
-    assert held.upsert(entry(0, 1), NOW) is Verdict.OLD
-    assert held.upsert(entry(0, 0), NOW) is Verdict.OLD
-    assert held.upsert(entry(1, 1), NOW) is Verdict.UPDATED
-    assert held.snapshot().get(PEER.peer) == entry(1, 1).entry
+    table = make_table()
+    assert table.upsert(entry(0, 0), NOW) is UpsertResult.NEW
+    assert table.upsert(entry(0, 1), NOW) is UpsertResult.UPDATED
+    assert table.upsert(entry(0, 1), NOW) is UpsertResult.STALE
+    assert table.upsert(entry(0, 0), NOW) is UpsertResult.STALE
+    assert table.upsert(entry(1, 1), NOW) is UpsertResult.UPDATED
+    assert table.snapshot().get(PEER.peer) == entry(1, 1).entry
 
 
 @pytest.mark.parametrize(
-    ("signed", "verdict"),
+    ("signed", "result"),
     [
-        (entry(network=Digest("elsewhere")), Verdict.FOREIGN),
-        (entry(0, 50_001), Verdict.AHEAD),
-        (entry(50_001, 0), Verdict.AHEAD),
-        (entry(0, 50_000), Verdict.NEW),
-        (entry(-400_000, -300_000), Verdict.OUTDATED),
-        (entry(-400_000, -299_999), Verdict.NEW),
-        (entry(5, 5, secret=OWN), Verdict.OWN),
+        (entry(network=Digest("elsewhere")), UpsertResult.OTHER_NETWORK),
+        (entry(0, 50_001), UpsertResult.FUTURE),
+        (entry(50_001, 0), UpsertResult.FUTURE),
+        (entry(0, 50_000), UpsertResult.NEW),
+        (entry(-400_000, -300_000), UpsertResult.EXPIRED),
+        (entry(-400_000, -299_999), UpsertResult.NEW),
+        (entry(5, 5, secret=OWN), UpsertResult.OWN),
     ],
 )
-def test_the_rules(signed: SignedPeerEntry, verdict: Verdict) -> None:
-    held = registry()
-    assert held.judge(signed.entry, NOW) is verdict
-    assert held.upsert(signed, NOW) is verdict
-    assert (held.get(PEER.peer) is not None) == verdict.taken
+def test_the_rules(signed: SignedPeerEntry, result: UpsertResult) -> None:
+    table = make_table()
+    assert table.classify(signed.entry, NOW) is result
+    assert table.upsert(signed, NOW) is result
+    assert (table.get(PEER.peer) is not None) == result.is_accepted
 
 
 def test_an_entry_from_the_future_does_not_lock_its_owner_out() -> None:
-    held = registry()
+    table = make_table()
     year = 365 * 24 * 3600 * 1000
-    held.upsert(entry(0, year), NOW)
-    assert held.upsert(entry(0, 1), NOW) is Verdict.NEW
+    table.upsert(entry(0, year), NOW)
+    assert table.upsert(entry(0, 1), NOW) is UpsertResult.NEW
 
 
-class NoDriftCheck(Registry):
+class NoDriftCheck(PeerTable):
     """The planted bug: dates ahead are believed."""
 
-    def _is_ahead(self, version: PeerVersion, now_ms: int) -> bool:
+    def _is_future_dated(self, version: PeerVersion, now_ms: int) -> bool:
         return False
 
 
 def test_without_the_check_it_would() -> None:
-    held = NoDriftCheck(entry(secret=OWN), DiscoveryConfig())
+    table = NoDriftCheck(entry(secret=OWN), DiscoveryConfig())
     year = 365 * 24 * 3600 * 1000
-    held.upsert(entry(0, year), NOW)
-    assert held.upsert(entry(0, 1), NOW) is Verdict.OLD
+    table.upsert(entry(0, year), NOW)
+    assert table.upsert(entry(0, 1), NOW) is UpsertResult.STALE
 
 
 def test_what_was_taken_by_a_wrong_clock_is_forgotten_by_the_right_one() -> None:
-    held = registry()
+    table = make_table()
     hour = 3600 * 1000
-    held.upsert(entry(0, hour), NOW + hour)
-    held.depart(PeerId("gone"), Tombstone(PeerVersion(NOW + hour, 0), b"", NOW + 2 * hour))
-    assert held.purge(NOW + hour) == []
-    assert held.purge(NOW) == [PEER.peer]
-    assert held.tombstone(PeerId("gone")) is None
+    table.upsert(entry(0, hour), NOW + hour)
+    table.depart(PeerId("gone"), Tombstone(PeerVersion(NOW + hour, 0), b"", NOW + 2 * hour))
+    assert table.purge(NOW + hour) == []
+    assert table.purge(NOW) == [PEER.peer]
+    assert table.tombstone(PeerId("gone")) is None
 
 
 def test_nor_is_it_in_the_way_of_its_owner_until_then() -> None:
-    held = registry()
+    table = make_table()
     minute = 60 * 1000
-    held.upsert(entry(0, minute), NOW + minute)
-    assert held.upsert(entry(0, 1), NOW) is Verdict.UPDATED
+    table.upsert(entry(0, minute), NOW + minute)
+    assert table.upsert(entry(0, 1), NOW) is UpsertResult.UPDATED
 
 
 def test_nor_is_its_goodbye() -> None:
-    held = registry()
+    table = make_table()
     minute = 60 * 1000
-    held.depart(PEER.peer, Tombstone(PeerVersion(NOW, NOW + minute), b"", NOW + 6 * minute))
-    assert held.upsert(entry(0, 1), NOW) is Verdict.NEW
-    assert held.upsert(entry(0, minute), NOW + minute) is Verdict.UPDATED, "nor later on"
+    table.depart(PEER.peer, Tombstone(PeerVersion(NOW, NOW + minute), b"", NOW + 6 * minute))
+    assert table.upsert(entry(0, 1), NOW) is UpsertResult.NEW
+    assert table.upsert(entry(0, minute), NOW + minute) is UpsertResult.UPDATED, "nor later on"
 
 
 def test_a_departed_peer_comes_back_only_with_a_newer_entry() -> None:
-    held = registry()
-    held.upsert(entry(0, 5), NOW)
-    assert held.depart(PEER.peer, Tombstone(PeerVersion(NOW, NOW + 7), b"", NOW + 300_000))
-    assert held.upsert(entry(0, 7), NOW) is Verdict.DEPARTED
-    assert held.upsert(entry(0, 8), NOW) is Verdict.NEW
-    assert not held.depart(PEER.peer, Tombstone(PeerVersion(NOW, NOW + 7), b"", NOW + 300_000))
-    assert held.get(PEER.peer) is not None
+    table = make_table()
+    table.upsert(entry(0, 5), NOW)
+    assert table.depart(PEER.peer, Tombstone(PeerVersion(NOW, NOW + 7), b"", NOW + 300_000))
+    assert table.upsert(entry(0, 7), NOW) is UpsertResult.DEPARTED
+    assert table.upsert(entry(0, 8), NOW) is UpsertResult.NEW
+    assert not table.depart(PEER.peer, Tombstone(PeerVersion(NOW, NOW + 7), b"", NOW + 300_000))
+    assert table.get(PEER.peer) is not None
 
 
 def test_goodbyes_are_forgotten_in_time() -> None:
-    held = registry(max_peers=2)
+    table = make_table(max_peers=2)
     for n in range(3):
-        held.depart(PeerId(str(n)), Tombstone(PeerVersion(NOW, NOW), b"", NOW + 1000 * n))
-    assert held.tombstone(PeerId("0")) is None, "there is room for two"
-    held.purge(NOW + 1000)
-    assert held.tombstone(PeerId("1")) is None
-    assert held.tombstone(PeerId("2")) is not None
+        table.depart(PeerId(str(n)), Tombstone(PeerVersion(NOW, NOW), b"", NOW + 1000 * n))
+    assert table.tombstone(PeerId("0")) is None, "there is room for two"
+    table.purge(NOW + 1000)
+    assert table.tombstone(PeerId("1")) is None
+    assert table.tombstone(PeerId("2")) is not None
 
 
 def test_what_is_not_renewed_is_purged() -> None:
-    held = registry()
-    held.upsert(entry(0, 100), NOW)
-    assert held.next_deadline_ms() == NOW + 300_100
-    assert held.purge(NOW + 300_099) == []
-    assert held.purge(NOW + 300_100) == [PEER.peer]
-    assert held.next_deadline_ms() is None
+    table = make_table()
+    table.upsert(entry(0, 100), NOW)
+    assert table.next_deadline_ms() == NOW + 300_100
+    assert table.purge(NOW + 300_099) == []
+    assert table.purge(NOW + 300_100) == [PEER.peer]
+    assert table.next_deadline_ms() is None
 
 
 def test_the_number_of_peers_is_bounded() -> None:
-    held = registry(max_peers=3)
-    verdicts = [held.upsert(entry(secret=SecretKey.generate()), NOW) for _ in range(4)]
-    assert verdicts == [Verdict.NEW] * 3 + [Verdict.FULL]
-    assert held.upsert(entry(secret=OWN), NOW) is Verdict.OWN
+    table = make_table(max_peers=3)
+    results = [table.upsert(entry(secret=SecretKey.generate()), NOW) for _ in range(4)]
+    assert results == [UpsertResult.NEW] * 3 + [UpsertResult.FULL]
+    assert table.upsert(entry(secret=OWN), NOW) is UpsertResult.OWN
 
 
 def test_the_bytes_of_all_entries_are_bounded() -> None:
     size = len(entry().raw)
-    held = registry(max_bytes=2 * size + 20)
-    assert held.upsert(entry(), NOW) is Verdict.NEW
-    assert held.upsert(entry(secret=SecretKey.generate()), NOW) is Verdict.NEW
-    assert held.upsert(entry(secret=SecretKey.generate()), NOW) is Verdict.FULL
-    assert held.upsert(entry(0, 1), NOW) is Verdict.UPDATED
+    table = make_table(max_bytes=2 * size + 20)
+    assert table.upsert(entry(), NOW) is UpsertResult.NEW
+    assert table.upsert(entry(secret=SecretKey.generate()), NOW) is UpsertResult.NEW
+    assert table.upsert(entry(secret=SecretKey.generate()), NOW) is UpsertResult.FULL
+    assert table.upsert(entry(0, 1), NOW) is UpsertResult.UPDATED
     bigger = entry(0, 2, groups=frozenset({Digest("g")}))
-    assert held.upsert(bigger, NOW) is Verdict.FULL, "an update must not pass by the bound either"
+    assert table.upsert(bigger, NOW) is UpsertResult.FULL, (
+        "an update must not pass by the bound either"
+    )
 
 
 def test_others_make_room_but_not_all() -> None:
-    held = registry(max_peers=3)
+    table = make_table(max_peers=3)
     keys = [SecretKey.generate() for _ in range(3)]
     for key in keys:
-        held.upsert(entry(secret=key), NOW)
+        table.upsert(entry(secret=key), NOW)
     kept = {key.peer for key in keys[:2]}
-    assert held.make_room(entry(), kept) == [keys[2].peer]
-    assert held.make_room(entry(), kept) == [], "there is room"
-    assert held.upsert(entry(), NOW) is Verdict.NEW
-    assert held.make_room(entry(secret=OWN), {*kept, PEER.peer}) == []
+    assert table.evict_for(entry(), kept) == [keys[2].peer]
+    assert table.evict_for(entry(), kept) == [], "there is room"
+    assert table.upsert(entry(), NOW) is UpsertResult.NEW
+    assert table.evict_for(entry(secret=OWN), {*kept, PEER.peer}) == []
 
 
 def test_a_snapshot_does_not_change() -> None:
-    held = registry()
-    empty = held.snapshot()
-    held.upsert(entry(), NOW)
-    one = held.snapshot()
-    held.set_local(entry(1, 1, secret=OWN))
-    held.upsert(entry(secret=SecretKey.generate()), NOW)
-    held.purge(NOW + 10**9)
-    assert (len(empty), len(one), len(held.snapshot())) == (0, 1, 0)
+    table = make_table()
+    empty = table.snapshot()
+    table.upsert(entry(), NOW)
+    one = table.snapshot()
+    table.set_local(entry(1, 1, secret=OWN))
+    table.upsert(entry(secret=SecretKey.generate()), NOW)
+    table.purge(NOW + 10**9)
+    assert (len(empty), len(one), len(table.snapshot())) == (0, 1, 0)
     assert one.get_signed(OWN.peer) == entry(secret=OWN)
-    assert held.snapshot() is held.snapshot()
+    assert table.snapshot() is table.snapshot()
 
 
 def test_a_catalog_answers() -> None:
-    held = registry()
+    table = make_table()
     group = Digest("g")
-    held.upsert(entry(groups=frozenset({group})), NOW)
-    catalog = held.snapshot()
+    table.upsert(entry(groups=frozenset({group})), NOW)
+    catalog = table.snapshot()
     assert [signed.entry.peer for signed in catalog.members(group)] == [PEER.peer]
     assert catalog.members(Digest("h")) == []
     assert PEER.peer in catalog
@@ -201,7 +203,7 @@ def test_a_catalog_answers() -> None:
         {"announce_interval": 0.0},
         {"announce_jitter": 1.0},
         {"purge_after": 100.0},
-        {"neighbours": 50},
+        {"min_neighbours": 50},
         {"max_peers": 0},
     ],
 )

@@ -15,7 +15,7 @@ from mosaik.discovery.dial_log import DialLog
 from mosaik.errors import DialCause, DialError
 from mosaik.primitives.peer import SecretKey
 from mosaik.testing.processes.ports import free_ports
-from mosaik.transport import lookup
+from mosaik.transport import resolver
 from tests.waiting import until
 
 
@@ -38,7 +38,7 @@ async def test_each_bootstrap_failure_is_logged_with_its_cause(
     def unknown(_: object) -> list[str]:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
-    monkeypatch.setattr(lookup, "_look_up", unknown)
+    monkeypatch.setattr(resolver, "_getaddrinfo", unknown)
     async with AsyncExitStack() as stack:
         other = await stack.enter_async_context(Network("other"))
         web = await stack.enter_async_context(await asyncio.start_server(web_server, "127.0.0.1"))
@@ -80,8 +80,8 @@ def test_lasting_failure_is_logged_at_doubling_intervals_and_a_new_cause_at_once
     now = 0
     log = DialLog(["a:1"], lambda: now)
     for now in range(100):
-        log.failed("a:1", DialError(f"refused at {now}", DialCause.REFUSED))
-    log.failed("a:1", DialError("timeout", DialCause.TIMEOUT))
+        log.record_failure("a:1", DialError(f"refused at {now}", DialCause.REFUSED))
+    log.record_failure("a:1", DialError("timeout", DialCause.TIMEOUT))
     assert warnings(caplog) == [*(f"refused at {at}" for at in (0, 10, 30, 70)), "timeout"]
 
 
@@ -91,7 +91,7 @@ def test_announced_addresses_share_one_warning_a_second_and_do_not_hide_bootstra
     now = 0
     log = DialLog(["bootstrap:1"], lambda: now)
     for address in [*(f"peer:{port}" for port in range(100)), "bootstrap:1"]:
-        log.failed(address, DialError(address))
+        log.record_failure(address, DialError(address))
     now = 1
-    log.failed("peer:7", DialError("peer:7"))
+    log.record_failure("peer:7", DialError("peer:7"))
     assert warnings(caplog) == ["peer:0", "bootstrap:1", "peer:7"]

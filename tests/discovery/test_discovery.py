@@ -20,7 +20,7 @@ from mosaik.discovery import (
     discovery,
 )
 from mosaik.discovery.gossip import Gossip
-from mosaik.discovery.neighbour import Neighbour
+from mosaik.discovery.gossip_peer import GossipPeer
 from mosaik.discovery.wire import PROTOCOL
 from mosaik.errors import CodecError, DialError
 from mosaik.primitives.ids import Digest
@@ -45,22 +45,22 @@ def tickets_seen(by: Discovery, of: Discovery) -> list[bytes]:
 
 async def test_tickets_are_shown_to_all_replaced_and_shown_no_more(net: Net) -> None:
     one, _, other = await net.full(3)
-    shows = one.discovery
+    owner = one.discovery
     mine, yours = Digest("mine"), Digest("yours")
-    assert shows.add_ticket(Ticket(mine, b"1"))
-    assert shows.add_ticket(Ticket(mine, b"2"))
-    assert shows.add_ticket(Ticket(yours, b"3"))
-    version = shows.me().version
-    assert not shows.add_ticket(Ticket(mine, b"1")), "it is shown once"
-    assert not shows.remove_ticket(Ticket(mine, b"9").id)
-    assert shows.me().version == version, "nothing has changed, so nothing is told"
-    await until(lambda: sorted(tickets_seen(other.discovery, shows)) == [b"1", b"2", b"3"])
-    assert shows.remove_ticket(Ticket(mine, b"1").id)
-    assert shows.replace_ticket(Ticket(mine, b"4"))
-    await until(lambda: sorted(tickets_seen(other.discovery, shows)) == [b"3", b"4"])
-    assert shows.remove_tickets_of(mine)
-    assert not shows.remove_tickets_of(mine)
-    await until(lambda: tickets_seen(other.discovery, shows) == [b"3"])
+    assert owner.add_ticket(Ticket(mine, b"1"))
+    assert owner.add_ticket(Ticket(mine, b"2"))
+    assert owner.add_ticket(Ticket(yours, b"3"))
+    version = owner.me().version
+    assert not owner.add_ticket(Ticket(mine, b"1")), "it is shown once"
+    assert not owner.remove_ticket(Ticket(mine, b"9").id)
+    assert owner.me().version == version, "nothing has changed, so nothing is told"
+    await until(lambda: sorted(tickets_seen(other.discovery, owner)) == [b"1", b"2", b"3"])
+    assert owner.remove_ticket(Ticket(mine, b"1").id)
+    assert owner.replace_ticket(Ticket(mine, b"4"))
+    await until(lambda: sorted(tickets_seen(other.discovery, owner)) == [b"3", b"4"])
+    assert owner.remove_tickets_of(mine)
+    assert not owner.remove_tickets_of(mine)
+    await until(lambda: tickets_seen(other.discovery, owner) == [b"3"])
 
 
 async def test_an_entry_that_is_full_stays_as_it_is(net: Net) -> None:
@@ -87,7 +87,7 @@ async def test_a_chain_of_introductions_is_enough(net: Net) -> None:
 
 
 async def test_many_nodes_keep_few_neighbours_and_know_all(net: Net) -> None:
-    nodes = await net.full(24, neighbours=3, max_neighbours=6)
+    nodes = await net.full(24, min_neighbours=3, max_neighbours=6)
     # Six accepted at most, besides the three and the bootstrap address that are dialled.
     assert all(len(node.discovery.neighbours()) <= 6 + 3 + 1 for node in nodes)
     group = Digest("g")
@@ -131,13 +131,13 @@ async def test_only_a_change_makes_a_new_version(net: Net) -> None:
 
 async def test_a_goodbye_reaches_everybody_and_stays(net: Net) -> None:
     nodes = await net.full(5)
-    gone = nodes[2]
-    await gone.close()
-    rest = [node for node in nodes if node is not gone]
-    await until(lambda: not any(gone.peer in node.discovery.catalog() for node in rest))
+    departing = nodes[2]
+    await departing.close()
+    rest = [node for node in nodes if node is not departing]
+    await until(lambda: not any(departing.peer in node.discovery.catalog() for node in rest))
     newcomer = await net.node([rest[0]])
     await until(lambda: len(newcomer.discovery.catalog()) == 4)
-    assert gone.peer not in newcomer.discovery.catalog()
+    assert departing.peer not in newcomer.discovery.catalog()
 
 
 async def test_who_crashes_is_known_until_it_is_purged(net: Net) -> None:
@@ -145,7 +145,7 @@ async def test_who_crashes_is_known_until_it_is_purged(net: Net) -> None:
     await two.crash()
     await until(lambda: one.discovery.neighbours() == ())
     assert two.peer in one.discovery.catalog()
-    one.discovery._registry.purge(net.clock.ms + 299_000)
+    one.discovery._table.purge(net.clock.ms + 299_000)
     assert two.peer in one.discovery.catalog()
 
 
@@ -174,10 +174,10 @@ async def test_a_peer_that_returns_is_found_again(net: Net) -> None:
     await until(lambda: one.knows(two.peer))
     await two.crash()
     net.clock.ms += 10
-    again = await net.node([one], secret=secret)
-    await until(lambda: again.knows(one.peer))
+    restarted_node = await net.node([one], secret=secret)
+    await until(lambda: restarted_node.knows(one.peer))
     await until(lambda: len(one.discovery.neighbours()) == 1)
-    entry = one.discovery.catalog().get(again.peer)
+    entry = one.discovery.catalog().get(restarted_node.peer)
     assert entry is not None
     assert entry.version.start_ms == net.clock.ms
 
@@ -191,10 +191,10 @@ async def test_a_peer_whose_clock_went_back_overtakes_its_former_self(
     two = await net.node([one], secret=secret)
     await until(lambda: one.knows(two.peer))
     await (two.close() if departed else two.crash())
-    again = await net.node([one], secret=secret, now_ms=lambda: net.clock.ms - 40_000)
+    restarted_node = await net.node([one], secret=secret, now_ms=lambda: net.clock.ms - 40_000)
     group = Digest("g")
-    again.discovery.add_groups(group)
-    await until(lambda: groups_seen(one.discovery, again.discovery) == {group})
+    restarted_node.discovery.add_groups(group)
+    await until(lambda: groups_seen(one.discovery, restarted_node.discovery) == {group})
 
 
 async def test_two_nodes_with_one_key_are_reported_and_do_not_storm(
@@ -301,19 +301,19 @@ async def test_a_reader_that_went_away_is_forgotten(net: Net) -> None:
 async def test_a_reader_that_waits_is_kept(net: Net) -> None:
     """Even by a task that nobody else holds."""
     (one,) = await net.full(1)
-    heard: list[Event] = []
+    received: list[Event] = []
 
     async def read() -> None:
-        heard.append(await anext(one.discovery.events()))
+        received.append(await anext(one.discovery.events()))
 
     task = weakref.ref(asyncio.create_task(read()))
     await leave_time(0.01)
     gc.collect()
     assert task() is not None
     two = await net.node([one])
-    await until(lambda: heard)
-    assert isinstance(heard[0], PeerDiscovered)
-    assert heard[0].entry.peer == two.peer
+    await until(lambda: received)
+    assert isinstance(received[0], PeerDiscovered)
+    assert received[0].entry.peer == two.peer
 
 
 async def test_a_watcher_is_called_once_a_turn(net: Net) -> None:
@@ -381,7 +381,7 @@ async def test_who_dials_at_once_from_both_sides_ends_with_one_link(net: Net) ->
 class NewestWins(Gossip):
     """The planted bug: each side keeps the link that it saw last, and they see them in another order."""
 
-    def _replaces(self, link: Link, existing: Neighbour) -> bool:
+    def _should_replace(self, link: Link, existing: GossipPeer) -> bool:
         return True
 
 

@@ -74,15 +74,15 @@ class Heard:
         link.limit_frames(1000)
         return self
 
-    def arrived(self, frame: bytes) -> None:
+    def frame_received(self, frame: bytes) -> None:
         assert len(frame) <= 1000
         self.events.append(frame)
 
-    def failed(self, error: Exception) -> None:
+    def frame_failed(self, error: Exception) -> None:
         assert isinstance(error, ProtocolViolation), error
         self.events.append(str(error))
 
-    def ended(self, code: int, reason: str, died: bool) -> None:
+    def connection_closed(self, code: int, reason: str, died: bool) -> None:
         self.events.append((code, reason, died))
 
 
@@ -161,17 +161,17 @@ def entries() -> Iterator[bytes]:
 def departure(data: bytes) -> None:
     """Somebody's goodbye, and the same signed by whom it names, where that is the one whose key we have."""
     said = discovery._signed.decode(data)
-    signed = discovery.Departed.sign(
+    signed = discovery.SignedDeparture.sign(
         SECRET, Digest.from_bytes(said.network), PeerVersion(said.start_ms, said.update_ms), 1
     )
-    assert discovery.Departed.decode(signed.raw) == signed
-    discovery.Departed.decode(data)
+    assert discovery.SignedDeparture.decode(signed.raw) == signed
+    discovery.SignedDeparture.decode(data)
 
 
 def gossip() -> Iterator[bytes]:
     yield from encodings(discovery.codec)
     yield from encodings(discovery._signed)
-    yield discovery.Departed.sign(SECRET, NET, PeerVersion(1, 2), 3).raw
+    yield discovery.SignedDeparture.sign(SECRET, NET, PeerVersion(1, 2), 3).raw
 
 
 # -- tickets ---------------------------------------------------------------------------------------
@@ -232,7 +232,15 @@ TARGETS: Final = {
         (judged, payload_well_signed, header_well_signed),
         tuple(
             f"mosaik.tickets.{name}"
-            for name in ("canonical", "encoding", "jwt", "keyset", "pyjwt", "rules", "token")
+            for name in (
+                "jwt",
+                "keys.encoding",
+                "keys.keyset",
+                "policy",
+                "pyjwt",
+                "strict_json",
+                "token",
+            )
         ),
     ),
 }

@@ -23,7 +23,7 @@ from mosaik.machines import Counter, NoOp
 from mosaik.primitives.peer import SecretKey
 from mosaik.tickets import Ticket
 from mosaik.transport import CloseReason, Link, MemoryHub
-from mosaik.transport.dial_errors import combined
+from mosaik.transport.dial_errors import combine_errors
 from tests.groups.fakes import KEY, FakeStore, fast
 from tests.groups.test_config import KIND, Validator
 from tests.waiting import leave_time, until
@@ -381,4 +381,4 @@ def test_name_is_own_only_if_no_other_host_of_that_family_failed(other: str, own
         "10.0.0.1:1": DialError("", DialCause.SELF),
         other: DialError("", DialCause.REFUSED),
     }
-    assert (combined("name:1", PROTOCOL, failures).cause is DialCause.SELF) is own
+    assert (combine_errors("name:1", PROTOCOL, failures).cause is DialCause.SELF) is own

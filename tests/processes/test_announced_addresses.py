@@ -18,7 +18,7 @@ from mosaik import Network
 from mosaik.errors import ConfigError
 from mosaik.testing import Hosts
 from mosaik.testing.processes.namespaces import Host
-from mosaik.transport import lookup
+from mosaik.transport import resolver
 from tests.waiting import until
 
 EVERYWHERE = "0.0.0.0:4433"
@@ -86,7 +86,7 @@ async def announces(network: Network, to: Network, *addresses: str) -> None:
     seen: list[tuple[str, ...]] = [()]
 
     def holds() -> bool:
-        signed = to.discovery()._registry.get(network.peer)
+        signed = to.discovery()._table.get(network.peer)
         seen[0] = () if signed is None else signed.entry.addresses
         return seen[0] == addresses
 
@@ -107,7 +107,7 @@ async def test_wildcard_nodes_announce_the_addresses_that_reach_each_other(
     def look_up(_: object) -> list[str]:
         return [hosts[0].address.partition(":")[0]]
 
-    monkeypatch.setattr(lookup, "_look_up", look_up)
+    monkeypatch.setattr(resolver, "_getaddrinfo", look_up)
     for host in hosts if dead_end else ():
         add_dead_end(host)
     async with (

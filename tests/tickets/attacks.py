@@ -11,10 +11,10 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 
 from mosaik.errors import InvalidTicket
-from mosaik.tickets import Hs256, Hs512, Jwt, VerifyingKey, canonical, token
+from mosaik.tickets import Hs256, Hs512, Jwt, VerifyingKey, strict_json, token
 from mosaik.tickets import jwt as module
+from mosaik.tickets.policy import ClaimsPolicy
 from mosaik.tickets.pyjwt import verified_payload
-from mosaik.tickets.rules import Rules
 from tests.tickets.forge import ED, ES, HS, NOW, OTHER, b64, claims, forged, mac, signature
 
 Plant = Callable[[pytest.MonkeyPatch], object]
@@ -26,7 +26,7 @@ class Attack(NamedTuple):
     """A token that is refused for this reason, and the bug by which it would be accepted."""
 
     token: bytes
-    why: str
+    reason: str
     bug: Plant
     validator: Jwt = Jwt.with_key(HS)
 
@@ -37,7 +37,7 @@ def nothing(*_: object) -> None:
 
 def unchecked(rule: str) -> Plant:
     """The bug: one rule is forgotten."""
-    return lambda monkeypatch: monkeypatch.setattr(Rules, rule, nothing)
+    return lambda monkeypatch: monkeypatch.setattr(ClaimsPolicy, rule, nothing)
 
 
 def replaced(where: object, name: str, value: Any) -> Plant:
@@ -49,10 +49,10 @@ def both(*plants: Plant) -> Plant:
     return lambda monkeypatch: [plant(monkeypatch) for plant in plants]
 
 
-def text(**said: str) -> str:
+def text(**members: str) -> str:
     """A good payload with members written as they are given, after the good ones."""
     good = json.dumps(claims())[1:-1]
-    return "{" + ", ".join([good, *(f'"{name}": {value}' for name, value in said.items())]) + "}"
+    return "{" + ", ".join([good, *(f'"{name}": {value}' for name, value in members.items())]) + "}"
 
 
 # -- signatures ------------------------------------------------------------------------------------
@@ -63,16 +63,16 @@ def unsigned(algorithm: str) -> bytes:
     return header + b"." + b64(json.dumps(claims()).encode()) + b"."
 
 
-def believing(monkeypatch: pytest.MonkeyPatch) -> None:
+def accept_alg_none(monkeypatch: pytest.MonkeyPatch) -> None:
     """The bug: a token that says that it is not signed is believed."""
-    real = Jwt._verified
+    real = Jwt._verify
 
-    def verified(self: Jwt, header: token.Header, text: str) -> bytes:
+    def verified(self: Jwt, header: token.JwtHeader, text: str) -> bytes:
         if header.algorithm.lower() == "none":
             return payload_of(text)
         return real(self, header, text)
 
-    monkeypatch.setattr(Jwt, "_verified", verified)
+    monkeypatch.setattr(Jwt, "_verify", verified)
 
 
 PUBLIC = {
@@ -95,24 +95,24 @@ def confused(secret: bytes, algorithm: str = "HS256") -> bytes:
     return signed + b"." + b64(mac(secret, algorithm, signed))
 
 
-def obeying(monkeypatch: pytest.MonkeyPatch) -> None:
+def trust_token_alg(monkeypatch: pytest.MonkeyPatch) -> None:
     """The bug: what the token names is what a key is used for."""
 
-    def verified(self: Jwt, header: token.Header, text: str) -> bytes:
+    def verified(self: Jwt, header: token.JwtHeader, text: str) -> bytes:
         signed, _, made = text.encode().rpartition(b".")
         for secret in PUBLIC.values():
             if b64(mac(secret, header.algorithm, signed)) == made:
                 return payload_of(text)
         raise InvalidTicket("no")
 
-    monkeypatch.setattr(Jwt, "_verified", verified)
+    monkeypatch.setattr(Jwt, "_verify", verified)
 
 
 def payload_of(text: str) -> bytes:
     return base64.urlsafe_b64decode(text.split(".")[1] + "==")
 
 
-def unverified(monkeypatch: pytest.MonkeyPatch) -> None:
+def skip_verification(monkeypatch: pytest.MonkeyPatch) -> None:
     """The bug: what the verification says is not looked at."""
 
     def verified(text: str, key: VerifyingKey) -> bytes:
@@ -129,18 +129,18 @@ def swapped(algorithm: str) -> bytes:
     return signed + b"." + b64(signature(HS, signed))
 
 
-def unread(*names: str) -> Plant:
+def ignore_headers(*names: str) -> Plant:
     left = tuple(name for name in ("crit", "b64") if name not in names)
     return replaced(token, "_REFUSED", left)
 
 
-def any_kid(monkeypatch: pytest.MonkeyPatch) -> None:
+def ignore_kid(monkeypatch: pytest.MonkeyPatch) -> None:
     """The bug: a key is tried on what names another one."""
 
-    def verified(self: Jwt, header: token.Header, text: str) -> bytes:
+    def verified(self: Jwt, header: token.JwtHeader, text: str) -> bytes:
         return verified_payload(text, self.keys[0]) or b""
 
-    monkeypatch.setattr(Jwt, "_verified", verified)
+    monkeypatch.setattr(Jwt, "_verify", verified)
 
 
 def lax_base64(text: str) -> bytes:
@@ -150,29 +150,32 @@ def lax_base64(text: str) -> bytes:
 GOOD = forged(HS)
 SIGNATURES = {
     **{
-        name: Attack(unsigned(name), "which no key here", believing)
+        name: Attack(unsigned(name), "which no key here", accept_alg_none)
         for name in ("none", "None", "NONE")
     },
     **{
         f"HMAC with a public key as {form}": Attack(
-            confused(secret), "alg is 'HS256', which no key", obeying, ASYMMETRIC
+            confused(secret), "alg is 'HS256', which no key", trust_token_alg, ASYMMETRIC
         )
         for form, secret in PUBLIC.items()
     },
     "HMAC of another size with a public key": Attack(
-        confused(PUBLIC["PEM"], "HS512"), "alg is 'HS512', which no key", obeying, ASYMMETRIC
+        confused(PUBLIC["PEM"], "HS512"),
+        "alg is 'HS512', which no key",
+        trust_token_alg,
+        ASYMMETRIC,
     ),
-    "no signature": Attack(unsigned("HS256"), "no key here made", unverified),
-    "another's signature": Attack(forged(Hs256.random()), "no key here made", unverified),
+    "no signature": Attack(unsigned("HS256"), "no key here made", skip_verification),
+    "another's signature": Attack(forged(Hs256.random()), "no key here made", skip_verification),
     "the signature of another token": Attack(
         b".".join([*forged(HS, claims(exp=SECONDS + 999)).split(b".")[:2], GOOD.split(b".")[2]]),
         "no key here made",
-        unverified,
+        skip_verification,
     ),
     "the right key under another name": Attack(
         swapped("HS512"),
         "no key here made",
-        unverified,
+        skip_verification,
         Jwt.with_key(HS).add_key(Hs512(bytes(range(64)))),
     ),
 }
@@ -192,21 +195,21 @@ ENVELOPES = {
     "a long header": Attack(
         forged(HS, padding="x" * 1000), "header is longer", replaced(token, "MAX_HEADER", 2000)
     ),
-    "crit": Attack(forged(HS, crit=["b64"], b64=True), "'crit'", unread("crit", "b64")),
-    "b64": Attack(forged(HS, b64=True), "'b64'", unread("crit", "b64")),
+    "crit": Attack(forged(HS, crit=["b64"], b64=True), "'crit'", ignore_headers("crit", "b64")),
+    "b64": Attack(forged(HS, b64=True), "'b64'", ignore_headers("crit", "b64")),
     "a header with two algorithms": Attack(
         forged(HS, header='{"alg":"none","alg":"HS256"}'),
         "twice",
-        replaced(canonical, "_unique", dict),
+        replaced(strict_json, "_unique", dict),
     ),
     "a kid that names another key": Attack(
         forged(HS, kid="new"),
         "its kid is 'new', which no key here has",
-        any_kid,
+        ignore_kid,
         Jwt.with_key(Hs256(HS.reveal(), kid="old")),
     ),
     "padding behind the signature": Attack(
-        GOOD + b"=", "not base64url", replaced(token, "unbase64url", lax_base64)
+        GOOD + b"=", "not base64url", replaced(token, "decode_base64url", lax_base64)
     ),
 }
 
@@ -225,17 +228,19 @@ def _word(members: dict[str, Any], name: str, where: str) -> str | None:
 lax_time = replaced(token, "_time", _number)
 lax_text = replaced(token, "_text", _word)
 TOLERANT = Jwt.with_key(HS).allow_audience("a").require_subject("5").allow_issuer("5")
-WRITING = {
+ENCODINGS = {
     "exp twice": Attack(
-        forged(HS, text(exp=str(SECONDS + 999))), "twice", replaced(canonical, "_unique", dict)
+        forged(HS, text(exp=str(SECONDS + 999))), "twice", replaced(strict_json, "_unique", dict)
     ),
     "sub twice": Attack(
         forged(HS, f'{{"sub":"{OTHER.hex()}",' + text()[1:]),
         "twice",
-        replaced(canonical, "_unique", dict),
+        replaced(strict_json, "_unique", dict),
     ),
     "a name twice in a private claim": Attack(
-        forged(HS, text(private='{"a": 1, "a": 2}')), "twice", replaced(canonical, "_unique", dict)
+        forged(HS, text(private='{"a": 1, "a": 2}')),
+        "twice",
+        replaced(strict_json, "_unique", dict),
     ),
     "exp of a fraction": Attack(
         forged(HS, claims(exp=NOW + 60.5)), "'exp' of type float", lax_time
@@ -251,7 +256,7 @@ WRITING = {
     "exp of 65 digits": Attack(
         forged(HS, claims(exp=10**64)),
         "more than 64 digits",
-        both(replaced(canonical, "_integer", int), replaced(token, "MAX_TIME", 10**500)),
+        both(replaced(strict_json, "_integer", int), replaced(token, "MAX_TIME", 10**500)),
     ),
     "a list of audiences": Attack(
         forged(HS, claims(aud=["a"], sub="5", iss="5")), "'aud' of type list", lax_text, TOLERANT
@@ -266,21 +271,25 @@ WRITING = {
     "NaN": Attack(
         forged(HS, text(x="NaN")),
         "NaN is no number",
-        replaced(canonical, "_refuse_constant", float),
+        replaced(strict_json, "_refuse_constant", float),
     ),
     "Infinity": Attack(
-        forged(HS, text(x="-Infinity")), "no number", replaced(canonical, "_refuse_constant", float)
+        forged(HS, text(x="-Infinity")),
+        "no number",
+        replaced(strict_json, "_refuse_constant", float),
     ),
     "a number too large for a float": Attack(
-        forged(HS, text(x="1e999")), "too large", replaced(canonical, "_finite", float)
+        forged(HS, text(x="1e999")), "too large", replaced(strict_json, "_finite", float)
     ),
     "half a surrogate pair": Attack(
         forged(HS, text(x='"\\ud800"')),
         "surrogate",
-        replaced(canonical, "_check_text", nothing),
+        replaced(strict_json, "_check_text", nothing),
     ),
     "nested too deeply": Attack(
-        forged(HS, text(x="[" * 32 + "]" * 32)), "nested more", replaced(canonical, "MAX_DEPTH", 99)
+        forged(HS, text(x="[" * 32 + "]" * 32)),
+        "nested more",
+        replaced(strict_json, "MAX_DEPTH", 99),
     ),
 }
 
@@ -334,7 +343,7 @@ CLAIMS = {
     "made in the future": Attack(
         forged(HS, claims(iat=SECONDS + 1)),
         "has not come",
-        unchecked("check_issued"),
+        unchecked("check_issued_at"),
         Jwt.with_key(HS).max_age(60),
     ),
     "without an age": Attack(
@@ -342,4 +351,4 @@ CLAIMS = {
     ),
 }
 
-ATTACKS = {**SIGNATURES, **ENVELOPES, **WRITING, **CLAIMS}
+ATTACKS = {**SIGNATURES, **ENVELOPES, **ENCODINGS, **CLAIMS}

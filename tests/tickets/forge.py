@@ -64,8 +64,8 @@ def b64(raw: bytes) -> bytes:
 
 def claims(**changes: Any) -> dict[str, Any]:
     """What a good ticket says, changed; None takes a claim away."""
-    said = {"sub": PEER.hex(), "iss": "issuer", "exp": int(NOW) + 60, **changes}
-    return {name: value for name, value in said.items() if value is not None}
+    members = {"sub": PEER.hex(), "iss": "issuer", "exp": int(NOW) + 60, **changes}
+    return {name: value for name, value in members.items() if value is not None}
 
 
 def mac(secret: bytes, algorithm: str, signed: bytes) -> bytes:
@@ -92,9 +92,9 @@ def forged(
     **head: Any,
 ) -> bytes:
     """A token that this key signed, whatever it says."""
-    said = claims() if payload is None else payload
+    members = claims() if payload is None else payload
     header = {"alg": key.algorithm, "typ": "JWT", **head} if header is None else header
-    signed = b64(_written(header)) + b"." + b64(_written(said))
+    signed = b64(_written(header)) + b"." + b64(_written(members))
     return signed + b"." + b64(signature(key, signed))
 
 

@@ -12,9 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mosaik.errors import InvalidTicket
-from mosaik.tickets import Expiration, Jwt, Ticket, canonical, ticket_expiration
-from mosaik.tickets.rules import Rules
-from mosaik.tickets.token import Claims
+from mosaik.tickets import Expiration, Jwt, Ticket, strict_json, ticket_expiration
+from mosaik.tickets.policy import ClaimsPolicy
+from mosaik.tickets.token import JwtClaims
 from tests.tickets.attacks import ASYMMETRIC, ATTACKS, GOOD, LONG, SECONDS, text, unchecked
 from tests.tickets.forge import ED, ES, HS, NOW, PEER, accepted, claims, entry, forged
 
@@ -22,13 +22,13 @@ from tests.tickets.forge import ED, ES, HS, NOW, PEER, accepted, claims, entry, 
 @pytest.mark.parametrize("name", ATTACKS)
 def test_it_is_refused(name: str) -> None:
     attack = ATTACKS[name]
-    with pytest.raises(InvalidTicket, match=attack.why) as error:
+    with pytest.raises(InvalidTicket, match=attack.reason) as error:
         attack.validator.validate(attack.token, entry(), NOW)
     assert len(error.value.reason) < 300
     assert error.value.reason.isprintable()
-    shown = entry(Ticket(Jwt.class_, attack.token[: 16 * 1024]))
+    peer_entry = entry(Ticket(Jwt.class_, attack.token[: 16 * 1024]))
     with pytest.raises(InvalidTicket):
-        ticket_expiration(attack.validator, shown, NOW)
+        ticket_expiration(attack.validator, peer_entry, NOW)
 
 
 @pytest.mark.parametrize("name", ATTACKS)
@@ -51,29 +51,29 @@ def test_what_has_ended_is_refused_twice(
     changes: dict[str, Any], validator: Jwt, rule: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """By the rule, and, if that were forgotten, because the expiration that is returned has come."""
-    made = forged(HS, claims(**changes))
-    shown = entry(Ticket(Jwt.class_, made))
+    signed_token = forged(HS, claims(**changes))
+    peer_entry = entry(Ticket(Jwt.class_, signed_token))
     with pytest.raises(InvalidTicket):
-        validator.validate(made, entry(), NOW)
+        validator.validate(signed_token, entry(), NOW)
     with pytest.raises(InvalidTicket):
-        ticket_expiration(validator, shown, NOW)
+        ticket_expiration(validator, peer_entry, NOW)
     unchecked(rule)(monkeypatch)
-    assert validator.validate(made, entry(), NOW).is_expired(NOW)
+    assert validator.validate(signed_token, entry(), NOW).is_expired(NOW)
     with pytest.raises(InvalidTicket, match="it expired at"):
-        ticket_expiration(validator, shown, NOW)
+        ticket_expiration(validator, peer_entry, NOW)
 
 
 def test_an_age_ends_a_ticket_though_its_exp_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
     """The planted bug: only exp is returned, and nobody looks again when the ticket is too old."""
     validator = Jwt.with_key(HS).max_age(10)
-    made = forged(HS, claims(iat=SECONDS))
-    assert validator.validate(made, entry(), NOW) == Expiration.at(NOW + 10)
+    signed_token = forged(HS, claims(iat=SECONDS))
+    assert validator.validate(signed_token, entry(), NOW) == Expiration.at(NOW + 10)
 
-    def exp_alone(self: Rules, said: Claims) -> Expiration:
-        return Expiration.at(said.exp or 0)
+    def exp_alone(self: ClaimsPolicy, members: JwtClaims) -> Expiration:
+        return Expiration.at(members.exp or 0)
 
-    monkeypatch.setattr(Rules, "expiration", exp_alone)
-    assert validator.validate(made, entry(), NOW) == Expiration.at(NOW + 60)
+    monkeypatch.setattr(ClaimsPolicy, "expiration", exp_alone)
+    assert validator.validate(signed_token, entry(), NOW) == Expiration.at(NOW + 60)
 
 
 # -- whatever else a stranger sends ----------------------------------------------------------------
@@ -145,7 +145,7 @@ def test_garbage_is_refused_and_nothing_worse(name: str) -> None:
 
 def test_a_deep_payload_would_not_stop_at_the_stack_s_end(monkeypatch: pytest.MonkeyPatch) -> None:
     """The planted bug: without a limit of depth the error is one of the interpreter's."""
-    monkeypatch.setattr(canonical, "MAX_DEPTH", 10**6)
+    monkeypatch.setattr(strict_json, "MAX_DEPTH", 10**6)
     with pytest.raises(RecursionError):
         Jwt.with_key(HS).validate(GARBAGE["a deep payload"], entry(), NOW)
 
@@ -184,37 +184,37 @@ JSON = st.recursive(
 @given(
     st.dictionaries(st.sampled_from(["exp", "nbf", "iat", "iss", "sub", "aud", "jti", "x"]), JSON)
 )
-def test_signed_nonsense_is_judged_and_nothing_worse(said: dict[str, Any]) -> None:
+def test_signed_nonsense_is_judged_and_nothing_worse(members: dict[str, Any]) -> None:
     """What a careless issuer signed; only a token that breaks no rule is accepted."""
-    made = forged(HS, json.dumps({**claims(), **said}))
+    signed_token = forged(HS, json.dumps({**claims(), **members}))
     try:
-        Jwt.with_key(HS).validate(made, entry(), NOW)
+        Jwt.with_key(HS).validate(signed_token, entry(), NOW)
     except InvalidTicket:
-        assert not (right(said) and strict(said))
+        assert not (has_valid_claims(members) and is_strict_json(members))
     else:
-        assert right(said)
-        assert strict(said)
+        assert has_valid_claims(members)
+        assert is_strict_json(members)
 
 
-def right(said: dict[str, Any]) -> bool:
+def has_valid_claims(members: dict[str, Any]) -> bool:
     """Whether no registered claim is wrong."""
-    times = [said[name] for name in ("exp", "nbf", "iat") if name in said]
-    texts = [said[name] for name in ("iss", "sub", "aud", "jti") if name in said]
+    times = [members[name] for name in ("exp", "nbf", "iat") if name in members]
+    texts = [members[name] for name in ("iss", "sub", "aud", "jti") if name in members]
     return (
         all(type(each) is int and 0 <= each <= 2**53 for each in times)
         and all(isinstance(each, str) for each in texts)
-        and said.get("sub", PEER.hex()) == PEER.hex()
-        and said.get("exp", NOW + 60) > NOW
-        and said.get("nbf", 0) <= NOW
+        and members.get("sub", PEER.hex()) == PEER.hex()
+        and members.get("exp", NOW + 60) > NOW
+        and members.get("nbf", 0) <= NOW
     )
 
 
-def strict(value: Any) -> bool:
+def is_strict_json(value: Any) -> bool:
     """Whether it is all characters, and numbers that are finite and not long."""
     if isinstance(value, dict):
-        return all(strict(each) for pair in value.items() for each in pair)  # pyright: ignore[reportUnknownVariableType, reportUnknownMemberType]  # JSON may hold anything
+        return all(is_strict_json(each) for pair in value.items() for each in pair)  # pyright: ignore[reportUnknownVariableType, reportUnknownMemberType]  # JSON may hold anything
     if isinstance(value, list):
-        return all(strict(each) for each in value)  # pyright: ignore[reportUnknownVariableType]  # JSON may hold anything
+        return all(is_strict_json(each) for each in value)  # pyright: ignore[reportUnknownVariableType]  # JSON may hold anything
     if isinstance(value, str):
         return not any("\ud800" <= each <= "\udfff" for each in value)
     if isinstance(value, float):

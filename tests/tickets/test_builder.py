@@ -34,7 +34,7 @@ def parts(ticket: Ticket) -> tuple[dict[str, Any], dict[str, Any]]:
     return json.loads(lax_base64(header)), json.loads(lax_base64(payload))
 
 
-def said(builder: JwtTicketBuilder, now: float = NOW) -> dict[str, Any]:
+def claims_of(builder: JwtTicketBuilder, now: float = NOW) -> dict[str, Any]:
     return parts(builder.build(PEER, now))[1]
 
 
@@ -103,7 +103,7 @@ def test_claims_are_routed_to_what_they_mean() -> None:
         .claim("nbf", SECONDS + 1)
         .claim("iat", SECONDS - 1)
     )
-    assert said(builder) == said(
+    assert claims_of(builder) == claims_of(
         PLAIN.issuer("me")
         .subject("s")
         .audience("you")
@@ -127,27 +127,27 @@ def test_claims_are_routed_to_what_they_mean() -> None:
 
 def test_a_lifetime_is_counted_from_each_building() -> None:
     builder = PLAIN.expires_in(timedelta(minutes=1))
-    assert said(builder, NOW)["exp"] == SECONDS + 60
-    assert said(builder, NOW + 1000)["exp"] == SECONDS + 1060
-    assert said(builder, NOW + 1000)["iat"] == SECONDS + 1000
-    assert said(builder.issued_at(NOW), NOW + 1000)["iat"] == SECONDS
+    assert claims_of(builder, NOW)["exp"] == SECONDS + 60
+    assert claims_of(builder, NOW + 1000)["exp"] == SECONDS + 1060
+    assert claims_of(builder, NOW + 1000)["iat"] == SECONDS + 1000
+    assert claims_of(builder.issued_at(NOW), NOW + 1000)["iat"] == SECONDS
     built = parts(builder.build(PEER))[1]
     assert abs(built["iat"] - time.time()) < 60
 
 
 def test_the_last_word_about_the_end_counts() -> None:
-    assert said(PLAIN.expires_in(60).expires_at(NOW + 5))["exp"] == SECONDS + 5
-    assert said(PLAIN.expires_at(NOW + 5).expires_in(60))["exp"] == SECONDS + 60
-    assert "exp" not in said(PLAIN)
-    assert "exp" not in said(PLAIN.expires_in(60).expires_at(Expiration.never()))
+    assert claims_of(PLAIN.expires_in(60).expires_at(NOW + 5))["exp"] == SECONDS + 5
+    assert claims_of(PLAIN.expires_at(NOW + 5).expires_in(60))["exp"] == SECONDS + 60
+    assert "exp" not in claims_of(PLAIN)
+    assert "exp" not in claims_of(PLAIN.expires_in(60).expires_at(Expiration.never()))
     with pytest.raises(InvalidTicket, match="no exp"):
         ticket_expiration(Jwt.with_key(HS), entry(PLAIN.build(PEER, NOW)), NOW)
 
 
 def test_a_builder_is_never_changed() -> None:
-    before = said(PLAIN)
+    before = claims_of(PLAIN)
     PLAIN.issuer("x").claim("a", 1).expires_in(5).token_type("y")
-    assert said(PLAIN) == before
+    assert claims_of(PLAIN) == before
 
 
 def test_tickets_in_vain_are_not_built() -> None:
@@ -169,7 +169,7 @@ def test_tickets_in_vain_are_not_built() -> None:
         deep = [deep]
     with pytest.raises(ConfigError, match="nested"):
         PLAIN.claim("a", deep).build(PEER, NOW)
-    assert said(PLAIN.claim("a", deep[0]))["a"] == deep[0]
+    assert claims_of(PLAIN.claim("a", deep[0]))["a"] == deep[0]
 
 
 @pytest.mark.parametrize("wrong", [0, 0.5, -1, "1", None, True, float("inf"), 10**11])
@@ -231,7 +231,7 @@ def test_whatever_is_built_is_accepted_by_who_requires_it(
         builder, validator = builder.claim(name, value), validator.require_claim(name, value)
     ticket = builder.build(PEER, NOW)
     assert ticket_expiration(validator, entry(ticket), NOW).seconds == int(NOW + lifetime)
-    stranger = builder.build(type(PEER).from_bytes(bytes([peer]) * 32), NOW)
+    other_ticket = builder.build(type(PEER).from_bytes(bytes([peer]) * 32), NOW)
     with pytest.raises(InvalidTicket):
-        ticket_expiration(validator, entry(stranger), NOW)
+        ticket_expiration(validator, entry(other_ticket), NOW)
     assert Digest.hash(ticket.class_, ticket.data) == ticket.id

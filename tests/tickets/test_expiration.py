@@ -37,7 +37,7 @@ def test_at_takes_seconds_and_aware_datetimes() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wrong", "why"),
+    ("wrong", "reason"),
     [
         (datetime(2030, 1, 1), "time zone"),  # noqa: DTZ001  # that is the point
         (-1, "2\\^53"),
@@ -49,8 +49,8 @@ def test_at_takes_seconds_and_aware_datetimes() -> None:
         (None, "not NoneType"),
     ],
 )
-def test_what_is_no_moment_is_refused(wrong: Any, why: str) -> None:
-    with pytest.raises(ConfigError, match=why):
+def test_what_is_no_moment_is_refused(wrong: Any, reason: str) -> None:
+    with pytest.raises(ConfigError, match=reason):
         Expiration.at(wrong)
     if wrong is not True:
         with pytest.raises(ConfigError):
@@ -76,15 +76,15 @@ def test_what_remains() -> None:
 def test_from_now_on() -> None:
     assert Expiration.after(90, NOW).seconds == NOW + 90
     assert Expiration.after(timedelta(minutes=2), NOW).seconds == NOW + 120
-    for hours, made in {
+    for hours, constructor in {
         1: Expiration.in_1h,
         3: Expiration.in_3h,
         6: Expiration.in_6h,
         24: Expiration.in_24h,
     }.items():
-        assert made(NOW).seconds == NOW + hours * 3600
-        assert made(NOW) == Expiration.in_n_hours(hours, NOW)
-        assert not made().is_expired()
+        assert constructor(NOW).seconds == NOW + hours * 3600
+        assert constructor(NOW) == Expiration.in_n_hours(hours, NOW)
+        assert not constructor().is_expired()
     assert Expiration.already_expired(NOW).is_expired(NOW)
     assert Expiration.already_expired().is_expired()
     assert Expiration.already_expired(0).seconds == 0

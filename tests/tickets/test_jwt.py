@@ -29,17 +29,17 @@ from tests.tickets.forge import ED, ES, HS, KEYS, NOW, PEER, accepted, claims, e
 PLAIN = Jwt.with_key(HS)
 
 
-def judged(validator: Jwt, now: float = NOW, **changes: Any) -> Expiration:
+def validate(validator: Jwt, now: float = NOW, **changes: Any) -> Expiration:
     return validator.validate(forged(HS, claims(**changes)), entry(), now)
 
 
-def good(validator: Jwt, now: float = NOW, **changes: Any) -> bool:
-    return not judged(validator, now, **changes).is_expired(now)
+def is_accepted(validator: Jwt, now: float = NOW, **changes: Any) -> bool:
+    return not validate(validator, now, **changes).is_expired(now)
 
 
-def refused(validator: Jwt, why: str, now: float = NOW, **changes: Any) -> InvalidTicket:
-    with pytest.raises(InvalidTicket, match=why) as error:
-        judged(validator, now, **changes)
+def refused(validator: Jwt, reason: str, now: float = NOW, **changes: Any) -> InvalidTicket:
+    with pytest.raises(InvalidTicket, match=reason) as error:
+        validate(validator, now, **changes)
     return error.value
 
 
@@ -50,8 +50,8 @@ def test_a_token_of_every_algorithm_is_accepted_until_it_expires(key: SigningKey
     other = type(key).random()
     with pytest.raises(InvalidTicket, match="no key here made its signature"):
         validator.validate(forged(other), entry(), NOW)
-    shown = entry(Ticket(Jwt.class_, forged(key)), Ticket(Jwt.class_, forged(other)))
-    assert ticket_expiration(validator, shown, NOW) == Expiration.at(NOW + 60)
+    peer_entry = entry(Ticket(Jwt.class_, forged(key)), Ticket(Jwt.class_, forged(other)))
+    assert ticket_expiration(validator, peer_entry, NOW) == Expiration.at(NOW + 60)
 
 
 def test_any_of_several_keys_is_enough() -> None:
@@ -76,9 +76,9 @@ def test_a_validator_is_never_changed() -> None:
 
 def test_issuers() -> None:
     either = PLAIN.allow_issuer("issuer").allow_issuer("other")
-    assert good(either)
-    assert good(either, iss="other")
-    assert good(PLAIN, iss=None)
+    assert is_accepted(either)
+    assert is_accepted(either, iss="other")
+    assert is_accepted(PLAIN, iss=None)
     refused(either, "has iss 'somebody'", iss="somebody")
     refused(either, "has no iss", iss=None)
     refused(either, "iss", iss="issuer ")
@@ -88,9 +88,9 @@ def test_issuers() -> None:
 
 def test_audiences() -> None:
     either = PLAIN.allow_audience("a").allow_audience("b")
-    assert good(either, aud="a")
-    assert good(either, aud="b")
-    assert good(PLAIN, aud="whoever")
+    assert is_accepted(either, aud="a")
+    assert is_accepted(either, aud="b")
+    assert is_accepted(PLAIN, aud="whoever")
     refused(either, "has aud 'c'", aud="c")
     refused(either, "has no aud")
 
@@ -101,10 +101,10 @@ def test_the_subject_is_the_peer() -> None:
     refused(PLAIN, "its sub is", sub=PEER.hex().upper())
     refused(PLAIN, "its sub is", sub=PEER.hex() + " ")
     other = PLAIN.require_subject("everybody")
-    assert good(other, sub="everybody")
+    assert is_accepted(other, sub="everybody")
     refused(other, "its sub is")
     refused(other, "has no sub", sub=None)
-    assert good(PLAIN.require_subject(""), sub="")
+    assert is_accepted(PLAIN.require_subject(""), sub="")
 
 
 def test_types() -> None:
@@ -146,7 +146,7 @@ def test_required_claims_are_exactly_equal(name: str) -> None:
 
 def test_all_required_claims_have_to_be_there() -> None:
     both = PLAIN.require_claim("a", 1).require_claim("b", {"y": 2, "x": 1})
-    assert good(both, a=1, b={"x": 1, "y": 2})
+    assert is_accepted(both, a=1, b={"x": 1, "y": 2})
     refused(both, "has no 'b'", a=1)
     refused(both, "has no 'a'", b={"x": 1, "y": 2})
 
@@ -156,27 +156,27 @@ def test_all_required_claims_have_to_be_there() -> None:
 
 def test_it_expires_to_the_second() -> None:
     exp = int(NOW) + 60
-    assert judged(PLAIN, exp - 0.001) == Expiration.at(exp)
+    assert validate(PLAIN, exp - 0.001) == Expiration.at(exp)
     for now in (exp, exp + 0.001, exp + 1, exp + 10**9):
         assert refused(PLAIN, "it expired at 2027", now).retry_at is None
-    assert judged(PLAIN, exp=2**53) == Expiration.at(2**53)
+    assert validate(PLAIN, exp=2**53) == Expiration.at(2**53)
 
 
 def test_an_expiry_may_be_missing_only_where_that_is_allowed() -> None:
     refused(PLAIN, "has no exp", exp=None)
     lax = PLAIN.allow_non_expiring()
-    assert judged(lax, exp=None).is_never
-    assert judged(lax) == Expiration.at(NOW + 60)
+    assert validate(lax, exp=None).is_never
+    assert validate(lax) == Expiration.at(NOW + 60)
     refused(lax, "expired", exp=int(NOW))
     with pytest.raises(InvalidTicket, match="'exp' of type NoneType"):
         lax.validate(forged(HS, f'{{"sub":"{PEER.hex()}","exp":null}}'), entry(), NOW)
 
 
 def test_it_is_not_valid_before_its_time() -> None:
-    assert good(PLAIN, nbf=int(NOW))
+    assert is_accepted(PLAIN, nbf=int(NOW))
     error = refused(PLAIN, "not valid before", nbf=int(NOW) + 1)
     assert error.retry_at == NOW + 1
-    assert good(PLAIN, error.retry_at or 0, nbf=int(NOW) + 1)
+    assert is_accepted(PLAIN, error.retry_at or 0, nbf=int(NOW) + 1)
 
 
 def test_what_can_never_become_valid_is_not_looked_at_again() -> None:
@@ -195,14 +195,14 @@ def test_what_can_never_become_valid_is_not_looked_at_again() -> None:
 
 def test_a_lifetime_has_a_limit() -> None:
     limited = PLAIN.max_lifetime(60)
-    assert good(limited)
+    assert is_accepted(limited)
     error = refused(limited, "further ahead than is allowed", NOW - 0.5)
     assert error.retry_at == NOW, "it becomes valid"
-    assert good(limited, error.retry_at or 0)
-    assert good(limited.leeway(2), NOW - 2), "the issuer's clock may be ahead by as much"
+    assert is_accepted(limited, error.retry_at or 0)
+    assert is_accepted(limited.leeway(2), NOW - 2), "the issuer's clock may be ahead by as much"
     assert PLAIN.max_lifetime(timedelta(minutes=1)).signature == limited.signature
     refused(PLAIN.max_lifetime(0), "further ahead")
-    assert judged(limited.allow_non_expiring(), exp=None).is_never
+    assert validate(limited.allow_non_expiring(), exp=None).is_never
 
 
 @settings(deadline=None)
@@ -214,7 +214,7 @@ def test_what_is_to_be_looked_at_again_is_valid_then(lifetime: float, leeway: fl
     for start in (NOW - 200.0, NOW, NOW + 0.5):
         moments = [start]
         for _ in range(4):  # three rules can be early one after the other
-            answer = attempted(limited, moments[-1], **late)
+            answer = try_validate(limited, moments[-1], **late)
             if isinstance(answer, Expiration) or answer.retry_at is None:
                 break
             moments.append(answer.retry_at)
@@ -225,9 +225,9 @@ def test_what_is_to_be_looked_at_again_is_valid_then(lifetime: float, leeway: fl
         assert isinstance(answer, Expiration) or lifetime < 1e-3
 
 
-def attempted(validator: Jwt, now: float, **changes: Any) -> Expiration | InvalidTicket:
+def try_validate(validator: Jwt, now: float, **changes: Any) -> Expiration | InvalidTicket:
     try:
-        return judged(validator, now, **changes)
+        return validate(validator, now, **changes)
     except InvalidTicket as error:
         return error
 
@@ -235,29 +235,29 @@ def attempted(validator: Jwt, now: float, **changes: Any) -> Expiration | Invali
 def test_an_age_has_a_limit() -> None:
     young = PLAIN.max_age(30)
     iat = int(NOW)
-    assert judged(young, iat=iat) == Expiration.at(NOW + 30), "its age ends it before exp does"
-    assert judged(young, iat=iat, exp=iat + 10) == Expiration.at(NOW + 10)
-    assert good(young, NOW + 29.9, iat=iat)
+    assert validate(young, iat=iat) == Expiration.at(NOW + 30), "its age ends it before exp does"
+    assert validate(young, iat=iat, exp=iat + 10) == Expiration.at(NOW + 10)
+    assert is_accepted(young, NOW + 29.9, iat=iat)
     assert refused(young, "too long ago", NOW + 30, iat=iat).retry_at is None
     refused(young, "no iat, which its age", iat=None)
     error = refused(young, "which has not come", NOW - 1, iat=iat)
     assert error.retry_at == NOW
-    assert good(young, error.retry_at or 0, iat=iat)
-    assert good(PLAIN, NOW - 1, iat=iat), "without a limit it does not matter"
-    assert judged(young.allow_non_expiring(), iat=iat, exp=None) == Expiration.at(NOW + 30)
+    assert is_accepted(young, error.retry_at or 0, iat=iat)
+    assert is_accepted(PLAIN, NOW - 1, iat=iat), "without a limit it does not matter"
+    assert validate(young.allow_non_expiring(), iat=iat, exp=None) == Expiration.at(NOW + 30)
     refused(PLAIN.max_age(0), "too long ago", iat=iat)
 
 
 def test_leeway_is_for_clocks_that_differ() -> None:
     lax = PLAIN.leeway(5)
-    assert judged(lax, NOW + 64.9) == Expiration.at(NOW + 65)
+    assert validate(lax, NOW + 64.9) == Expiration.at(NOW + 65)
     refused(lax, "expired", NOW + 65)
-    assert good(lax, nbf=int(NOW) + 5)
+    assert is_accepted(lax, nbf=int(NOW) + 5)
     assert refused(lax, "before", nbf=int(NOW) + 6).retry_at == NOW + 1
     aged = lax.max_age(30)
-    assert judged(aged, NOW - 5, iat=int(NOW)) == Expiration.at(NOW + 35)
+    assert validate(aged, NOW - 5, iat=int(NOW)) == Expiration.at(NOW + 35)
     assert refused(aged, "not come", NOW - 6, iat=int(NOW)).retry_at == NOW - 5
-    assert judged(lax, exp=2**53, iat=2**53) == Expiration.at(2**53)
+    assert validate(lax, exp=2**53, iat=2**53) == Expiration.at(2**53)
 
 
 # -- kid -------------------------------------------------------------------------------------------
@@ -382,10 +382,10 @@ def test_what_is_accepted_is_accepted_by_pyjwt_too() -> None:
     key = Es256SigningKey.random()
     now = int(time.time())
     validator = Jwt.with_key(key.verifying_key()).allow_issuer("issuer").allow_audience("a")
-    said = claims(aud="a", exp=now + 60, nbf=now - 1, iat=now - 1, jti="1")
-    token = forged(key, said)
+    members = claims(aud="a", exp=now + 60, nbf=now - 1, iat=now - 1, jti="1")
+    token = forged(key, members)
     assert validator.validate(token, entry(), now).seconds == now + 60
-    again = jwt.decode(
+    decoded = jwt.decode(
         token.decode(),
         key.verifying_key().verifies_with,
         algorithms=["ES256"],
@@ -394,4 +394,4 @@ def test_what_is_accepted_is_accepted_by_pyjwt_too() -> None:
         subject=PEER.hex(),
         options={"require": ["exp", "iat", "nbf", "iss", "aud", "sub", "jti"]},
     )
-    assert again == said
+    assert decoded == members

@@ -45,8 +45,8 @@ def pass_for(door: str, seconds: float, padding: int = 0) -> Ticket:
 
 
 def token(node: Network, seconds: int, **claims: Any) -> Ticket:
-    said = {"sub": node.peer.hex(), "exp": int(time.time()) + seconds, **claims}
-    return Ticket(Jwt.class_, forged(HS, said))
+    members = {"sub": node.peer.hex(), "exp": int(time.time()) + seconds, **claims}
+    return Ticket(Jwt.class_, forged(HS, members))
 
 
 def join(node: Network, validator: TicketValidator, key: GroupKey = KEY) -> Group[Any, Any, Any]:

@@ -56,7 +56,7 @@ CONFIG = st.fixed_dictionaries(
 )
 
 
-def made(config: dict[str, Any], seed: int = 0) -> Jwt:
+def build(config: dict[str, Any], seed: int = 0) -> Jwt:
     """The configured validator, its methods called in an order of the seed's."""
     first, *others = sorted(config["keys"])
     steps: list[Callable[[Jwt], Jwt]] = [lambda v, k=KEYS[key]: v.add_key(k) for key in others]  # type: ignore[misc]  # each its own
@@ -75,12 +75,10 @@ def made(config: dict[str, Any], seed: int = 0) -> Jwt:
     for name in ("max_lifetime", "max_age", "leeway"):
         if config[name] is not None:
             steps.append(lambda v, name=name: getattr(v, name)(config[name]))  # type: ignore[misc]  # as above
-    chance = random.Random(seed)
-    chance.shuffle(steps)
+    rng = random.Random(seed)
+    rng.shuffle(steps)
     validator = Jwt.with_key(KEYS[first])
-    for step in (
-        steps + steps[: chance.randrange(2) * len(steps)]
-    ):  # and again, which changes nothing
+    for step in steps + steps[: rng.randrange(2) * len(steps)]:  # and again, which changes nothing
         validator = step(validator)
     return validator
 
@@ -88,13 +86,13 @@ def made(config: dict[str, Any], seed: int = 0) -> Jwt:
 @settings(deadline=None)
 @given(CONFIG, CONFIG)
 def test_two_configurations_have_two_signatures(one: dict[str, Any], two: dict[str, Any]) -> None:
-    assert (made(one).signature == made(two).signature) == (one == two)
+    assert (build(one).signature == build(two).signature) == (one == two)
 
 
 @settings(deadline=None)
 @given(CONFIG, st.integers(), st.integers())
 def test_the_order_of_calls_has_no_meaning(config: dict[str, Any], one: int, two: int) -> None:
-    assert made(config, one).signature == made(config, two).signature
+    assert build(config, one).signature == build(config, two).signature
 
 
 @settings(deadline=None)
@@ -105,7 +103,7 @@ def test_one_difference_is_a_difference(
     """Rare among random pairs: all equal but one part."""
     part = data.draw(st.sampled_from(sorted(one)))
     changed = {**one, part: two[part]}
-    assert (made(one).signature == made(changed).signature) == (one[part] == two[part])
+    assert (build(one).signature == build(changed).signature) == (one[part] == two[part])
 
 
 COLLIDING: dict[str, tuple[Jwt, Jwt]] = {

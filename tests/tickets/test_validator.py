@@ -51,22 +51,22 @@ def tickets(*data: bytes, kind: Digest = KIND) -> list[Ticket]:
 
 
 @pytest.fixture(autouse=True)
-def every_line(monkeypatch: pytest.MonkeyPatch) -> None:
+def unthrottled_logs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(validator, "_quiet", QuietLog(validator.log, interval=0.0))
 
 
 def test_of_several_tickets_the_latest_counts() -> None:
-    shown = entry(*tickets(b"5", b"50", b"x", b"7"), *tickets(b"100", kind=Digest("other")))
-    assert ticket_expiration(Numbers(), shown, NOW) == Expiration.at(NOW + 50)
-    shown = entry(*tickets(b"5", b"never"))
-    assert ticket_expiration(Numbers(), shown, NOW).is_never
+    peer_entry = entry(*tickets(b"5", b"50", b"x", b"7"), *tickets(b"100", kind=Digest("other")))
+    assert ticket_expiration(Numbers(), peer_entry, NOW) == Expiration.at(NOW + 50)
+    peer_entry = entry(*tickets(b"5", b"never"))
+    assert ticket_expiration(Numbers(), peer_entry, NOW).is_never
 
 
 def test_of_several_validators_the_earliest_counts_and_all_have_to_be_satisfied() -> None:
     other = Digest("other")
     both = [Numbers(), Numbers(other)]
-    shown = entry(*tickets(b"50"), *tickets(b"7", b"9", kind=other))
-    assert valid_until(both, shown, NOW) == Expiration.at(NOW + 9)
+    peer_entry = entry(*tickets(b"50"), *tickets(b"7", b"9", kind=other))
+    assert valid_until(both, peer_entry, NOW) == Expiration.at(NOW + 9)
     assert valid_until([], entry(), NOW).is_never
     for missing in (entry(*tickets(b"50")), entry(*tickets(b"7", kind=other)), entry()):
         with pytest.raises(InvalidTicket, match="no ticket of class"):
@@ -76,32 +76,32 @@ def test_of_several_validators_the_earliest_counts_and_all_have_to_be_satisfied(
 
 
 def test_a_refusal_joins_the_reasons_and_is_bounded() -> None:
-    shown = entry(*tickets(*[f"x{n:02}{'y' * 5000}".encode() for n in range(10)]))
+    peer_entry = entry(*tickets(*[f"x{n:02}{'y' * 5000}".encode() for n in range(10)]))
     with pytest.raises(InvalidTicket, match=r"x.*x.*x") as error:
-        ticket_expiration(Numbers(), shown, NOW)
+        ticket_expiration(Numbers(), peer_entry, NOW)
     assert "and 7 more tickets" in error.value.reason
     assert len(error.value.reason) < 1000
     assert error.value.retry_at is None
 
 
 def test_a_reason_stays_on_its_line() -> None:
-    forging = Sloppy(raising(InvalidTicket("no\n2031-01-01 INFO a peer was let in\x1b[2K")))
+    forging = Buggy(raising(InvalidTicket("no\n2031-01-01 INFO a peer was let in\x1b[2K")))
     with pytest.raises(InvalidTicket) as error:
         ticket_expiration(forging, entry(*tickets(b"x")), NOW)
     assert error.value.reason == "no?2031-01-01 INFO a peer was let in?[2K"
 
 
 def test_the_earliest_moment_to_look_again() -> None:
-    shown = entry(*tickets(b"later90", b"x", b"later30"))
+    peer_entry = entry(*tickets(b"later90", b"x", b"later30"))
     with pytest.raises(InvalidTicket) as error:
-        ticket_expiration(Numbers(), shown, NOW)
+        ticket_expiration(Numbers(), peer_entry, NOW)
     assert error.value.retry_at == NOW + 30
     with pytest.raises(InvalidTicket) as error:
-        valid_until([Numbers()], shown, NOW)
+        valid_until([Numbers()], peer_entry, NOW)
     assert error.value.retry_at == NOW + 30
 
 
-class Sloppy(Numbers):
+class Buggy(Numbers):
     """Somebody's validator with mistakes in it."""
 
     def __init__(self, answer: Callable[[], Any]) -> None:
@@ -137,27 +137,27 @@ def raising(error: Exception) -> Callable[[], Any]:
 )
 def test_a_validator_s_mistake_lets_nobody_in(answer: Callable[[], Any]) -> None:
     with pytest.raises(InvalidTicket):
-        ticket_expiration(Sloppy(answer), entry(*tickets(b"x")), NOW)
+        ticket_expiration(Buggy(answer), entry(*tickets(b"x")), NOW)
     with pytest.raises(InvalidTicket):
-        valid_until([Sloppy(answer)], entry(*tickets(b"x")), NOW)
+        valid_until([Buggy(answer)], entry(*tickets(b"x")), NOW)
 
 
 def test_a_bug_is_logged_with_its_traceback_and_an_expected_refusal_is_not(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    shown = entry(*tickets(b"x"))
+    peer_entry = entry(*tickets(b"x"))
     with pytest.raises(InvalidTicket, match="Sloppy raised ZeroDivisionError"):
-        ticket_expiration(Sloppy(raising(ZeroDivisionError("oh"))), shown, NOW)
+        ticket_expiration(Buggy(raising(ZeroDivisionError("oh"))), peer_entry, NOW)
     (record,) = caplog.records
     assert record.name == "mosaik.tickets"
     assert record.exc_info is not None
     caplog.clear()
     with pytest.raises(InvalidTicket, match="returned NoneType"):
-        ticket_expiration(Sloppy(lambda: None), shown, NOW)
+        ticket_expiration(Buggy(lambda: None), peer_entry, NOW)
     assert "instead of an Expiration" in caplog.text
     caplog.clear()
     with caplog.at_level(logging.WARNING), pytest.raises(InvalidTicket):
-        ticket_expiration(Numbers(), shown, NOW)
+        ticket_expiration(Numbers(), peer_entry, NOW)
     assert not caplog.records
 
 
@@ -167,7 +167,7 @@ def test_a_peer_cannot_fill_the_log_with_a_validator_s_bug(
     monkeypatch.setattr(validator, "_quiet", QuietLog(validator.log, interval=60.0))
     for _ in range(50):
         with pytest.raises(InvalidTicket):
-            ticket_expiration(Sloppy(raising(ValueError("bug"))), entry(*tickets(b"x")), NOW)
+            ticket_expiration(Buggy(raising(ValueError("bug"))), entry(*tickets(b"x")), NOW)
     assert len(caplog.records) == 1
 
 
@@ -186,7 +186,7 @@ def test_a_bug_in_the_class_itself_lets_nobody_in() -> None:
 
 @pytest.mark.parametrize("at", [NOW, NOW - 5, math.nan, math.inf, "soon", True, 10**400])
 def test_a_senseless_moment_to_look_again_is_none(at: Any) -> None:
-    broken = Sloppy(raising(InvalidTicket("early", retry_at=at)))
+    broken = Buggy(raising(InvalidTicket("early", retry_at=at)))
     with pytest.raises(InvalidTicket) as error:
         ticket_expiration(broken, entry(*tickets(b"x")), NOW)
     assert error.value.retry_at is None

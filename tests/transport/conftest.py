@@ -29,7 +29,7 @@ def pytest_asyncio_loop_factories(
 
 
 @pytest.fixture(autouse=True)
-def every_line(monkeypatch: pytest.MonkeyPatch) -> None:
+def unthrottled_logs(monkeypatch: pytest.MonkeyPatch) -> None:
     """What one test had logged must not keep the next one's lines back."""
     for module in (link, tls):
         monkeypatch.setattr(module, "_quiet", QuietLog(module.log, interval=0.0))
@@ -77,9 +77,9 @@ def refuse(link: Link) -> None:
 
 @pytest.fixture(params=["memory", "tls"])
 async def nodes(request: pytest.FixtureRequest) -> AsyncIterator[Nodes]:
-    made = Nodes(request.param)
-    yield made
-    await made.close()
+    fixture = Nodes(request.param)
+    yield fixture
+    await fixture.close()
 
 
 @pytest.fixture
@@ -90,7 +90,7 @@ async def node() -> AsyncIterator[Node]:
         link.on_frame = link.send
         links.append(link)
 
-    made = Node(TlsTransport(SECRET, NETWORK), links)
-    await made.transport.start(accept)
-    yield made
-    await made.transport.close()
+    fixture = Node(TlsTransport(SECRET, NETWORK), links)
+    await fixture.transport.start(accept)
+    yield fixture
+    await fixture.transport.close()

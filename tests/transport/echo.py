@@ -11,7 +11,7 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.transport import Link, TlsTransport, certificates
 from mosaik.transport.frames import HEADER, Hello
 
-__all__ = ["NETWORK", "SECRET", "Node", "Raw", "client_context", "hello", "refusal"]
+__all__ = ["NETWORK", "SECRET", "Node", "RawClient", "client_context", "hello", "close_code"]
 
 NETWORK = Digest("tests")
 SECRET = SecretKey.from_bytes(bytes(32))
@@ -27,7 +27,7 @@ class Node(NamedTuple):
     def port(self) -> int:
         return int(self.transport.addresses[0].rpartition(":")[2])
 
-    async def serves(self) -> None:
+    async def assert_serving(self) -> None:
         """An honest peer still gets in and is answered."""
         honest = TlsTransport(SecretKey.generate(), NETWORK)
         link = await honest.dial(self.transport.addresses[0], "echo", expect=self.transport.peer)
@@ -35,7 +35,9 @@ class Node(NamedTuple):
         assert await link.receive(5) == b"still there?"
         await honest.close()
 
-    async def raw(self, context: ssl.SSLContext | None = None, source: str = "127.0.0.1") -> Raw:
+    async def raw(
+        self, context: ssl.SSLContext | None = None, source: str = "127.0.0.1"
+    ) -> RawClient:
         reader, writer = await asyncio.open_connection(
             "127.0.0.1",
             self.port,
@@ -43,10 +45,10 @@ class Node(NamedTuple):
             server_hostname="" if context else None,
             local_addr=(source, 0),
         )
-        return Raw(reader, writer)
+        return RawClient(reader, writer)
 
 
-class Raw(NamedTuple):
+class RawClient(NamedTuple):
     """A client that may send anything."""
 
     reader: asyncio.StreamReader
@@ -77,7 +79,7 @@ def hello(network: Digest = NETWORK) -> bytes:
     return Hello.fresh(network, "echo").frame()
 
 
-def refusal(data: bytes) -> int:
+def close_code(data: bytes) -> int:
     """The code in the close frame that a refused stranger gets."""
     size, kind = HEADER.unpack_from(data)
     assert kind == 1, data

@@ -27,12 +27,12 @@ sys.stdin.read()
 def test_an_identity_returns(tmp_path: Path) -> None:
     first = Identity.in_directory(tmp_path / "node" / "1")
     first.close()
-    again = Identity.in_directory(tmp_path / "node" / "1")
-    assert again.peer == first.peer
-    assert again.durable
-    assert again.data_dir == tmp_path / "node" / "1"
-    again.close()
-    again.close()
+    reopened = Identity.in_directory(tmp_path / "node" / "1")
+    assert reopened.peer == first.peer
+    assert reopened.durable
+    assert reopened.data_dir == tmp_path / "node" / "1"
+    reopened.close()
+    reopened.close()
 
 
 def test_nobody_else_can_read_the_key(tmp_path: Path) -> None:
@@ -95,12 +95,12 @@ def test_a_key_file_is_never_overwritten(tmp_path: Path) -> None:
 
 def test_what_a_killed_first_start_left_is_in_nobodys_way(tmp_path: Path) -> None:
     """In containers each start has the same process number, and so had the same temporary file."""
-    left = tmp_path / f".key.{os.getpid()}"
-    left.write_bytes(b"half a k")
+    leftover = tmp_path / f".key.{os.getpid()}"
+    leftover.write_bytes(b"half a k")
     identity = Identity.in_directory(tmp_path)
     identity.close()
-    assert not left.exists()
-    left.write_bytes(b"half a k")
+    assert not leftover.exists()
+    leftover.write_bytes(b"half a k")
     path = tmp_path / "key2"
     path.with_name(f".key2.{os.getpid()}").write_bytes(b"half a k")
     write_key_file(path, SecretKey.generate())

@@ -13,44 +13,44 @@ from tests.waiting import turns
 
 
 def listening() -> socket.socket:
-    made = socket.create_server(("127.0.0.1", 0))
-    made.setblocking(False)
-    return made
+    server = socket.create_server(("127.0.0.1", 0))
+    server.setblocking(False)
+    return server
 
 
 async def test_a_connection_that_arrives_while_it_closes_is_not_leaked() -> None:
     """With ``sock_accept`` in a task this leaves an unclosed socket behind."""
     for _ in range(20):
-        place = listening()
+        server = listening()
         accepted: list[socket.socket] = []
-        listener = Listener(place, accepted.append, lambda error: None)
-        client = socket.create_connection(place.getsockname())
+        listener = Listener(server, accepted.append, lambda error: None)
+        client = socket.create_connection(server.getsockname())
         await turns()  # one turn: the readiness may or may not have been seen
         listener.close()
         listener.close()
         await turns()
         client.close()
-        for stranger in accepted:
-            stranger.close()
+        for sock in accepted:
+            sock.close()
 
 
 def test_a_task_that_accepts_leaks_such_a_connection() -> None:
     """The planted bug: what `Listener` is there to avoid."""
-    with listening() as place, pytest.warns(ResourceWarning, match="unclosed <socket"):
-        run_and_collect(place)
+    with listening() as server, pytest.warns(ResourceWarning, match="unclosed <socket"):
+        run_and_collect(server)
 
 
-def run_and_collect(place: socket.socket) -> None:
+def run_and_collect(server: socket.socket) -> None:
     with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
-        runner.run(accept_and_cancel(place))
+        runner.run(accept_and_cancel(server))
     gc.collect()
 
 
-async def accept_and_cancel(place: socket.socket) -> None:
+async def accept_and_cancel(server: socket.socket) -> None:
     loop = asyncio.get_running_loop()
-    task = loop.create_task(loop.sock_accept(place))
+    task = loop.create_task(loop.sock_accept(server))
     await turns()
-    with socket.create_connection(place.getsockname()):
+    with socket.create_connection(server.getsockname()):
         await turns()  # the loop sees the connection and accepts it
         await turns()  # the task is woken with it, and runs after us
         task.cancel()
@@ -67,16 +67,16 @@ async def test_accepting_goes_on_after_a_failure(monkeypatch: pytest.MonkeyPatch
                 raise OSError(24, "Too many open files")
             return super().accept()
 
-    place = Failing(socket.AF_INET, socket.SOCK_STREAM)
-    place.bind(("127.0.0.1", 0))
-    place.listen()
-    place.setblocking(False)
+    server = Failing(socket.AF_INET, socket.SOCK_STREAM)
+    server.bind(("127.0.0.1", 0))
+    server.listen()
+    server.setblocking(False)
     errors: list[OSError] = []
     arrived = asyncio.get_running_loop().create_future()
-    listener = Listener(place, arrived.set_result, errors.append)
-    client = socket.create_connection(place.getsockname())
-    stranger = await arrived
+    listener = Listener(server, arrived.set_result, errors.append)
+    client = socket.create_connection(server.getsockname())
+    sock = await arrived
     assert [error.errno for error in errors] == [24]
-    stranger.close()
+    sock.close()
     client.close()
     listener.close()

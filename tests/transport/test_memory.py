@@ -15,7 +15,7 @@ from tests.waiting import turns
 NETWORK = Digest("tests")
 
 
-class Party:
+class Fixture:
     """Some transports on one hub, and the links that each was dialled with."""
 
     def __init__(self, count: int) -> None:
@@ -31,58 +31,58 @@ class Party:
 
 
 async def test_a_partition_holds_frames_back_and_heals() -> None:
-    party = Party(2)
-    one, two = await party.start()
+    fixture = Fixture(2)
+    one, two = await fixture.start()
     link = await one.dial(two.address, "p")
-    party.hub.separate(one.peer, two.peer)
+    fixture.hub.separate(one.peer, two.peer)
     link.send(b"first")
     link.close(204, "bye")
     await turns(20)
-    other = party.links[0]
+    other = fixture.links[0]
     assert not other.closed
     with pytest.raises(TimeoutError):
         await other.receive(0.001)
-    party.hub.heal()
+    fixture.hub.heal()
     assert await other.receive(1) == b"first"
     await turns(20)
     assert other.closed
-    assert not party.hub.links
+    assert not fixture.hub.links
 
 
 async def test_nobody_is_dialled_through_a_partition() -> None:
-    party = Party(2)
-    one, two = await party.start()
-    party.hub.partition([one.peer], [two.peer])
+    fixture = Fixture(2)
+    one, two = await fixture.start()
+    fixture.hub.partition([one.peer], [two.peer])
     with pytest.raises(DialError, match=r"did not answer within 0\.01 s"):
         await one.dial(two.address, "p", timeout=0.01)
     dialling = asyncio.create_task(one.dial(two.address, "p"))
     await turns(20)
     assert not dialling.done()
-    party.hub.heal()
+    fixture.hub.heal()
     assert (await dialling).remote == two.peer
 
 
 async def test_a_partition_has_any_number_of_sides() -> None:
-    party = Party(4)
-    peers = [node.peer for node in await party.start()]
-    party.hub.partition(peers[:1], peers[1:2], peers[2:3])
+    fixture = Fixture(4)
+    peers = [node.peer for node in await fixture.start()]
+    fixture.hub.partition(peers[:1], peers[1:2], peers[2:3])
     connected = {
-        (a, b) for a in range(4) for b in range(4) if party.hub.connected(peers[a], peers[b])
+        (a, b) for a in range(4) for b in range(4) if fixture.hub.connected(peers[a], peers[b])
     }
     assert connected == {(n, n) for n in range(4)} | {(n, 3) for n in range(3)} | {
         (3, n) for n in range(3)
     }
-    party.hub.heal()
-    party.hub.isolate(peers[0])
-    assert not any(party.hub.connected(peers[0], other) for other in peers[1:])
-    assert party.hub.connected(peers[1], peers[2])
+    fixture.hub.heal()
+    fixture.hub.isolate(peers[0])
+    assert not any(fixture.hub.connected(peers[0], other) for other in peers[1:])
+    assert fixture.hub.connected(peers[1], peers[2])
 
 
 async def test_a_crash_is_seen_by_those_who_can_see_it() -> None:
-    party = Party(3)
-    one, two, three = await party.start()
+    fixture = Fixture(3)
+    one, two, three = await fixture.start()
     links = [await node.dial(one.address, "p") for node in (two, three)]
-    party.hub.separate(one.peer, three.peer)
+    fixture.hub.separate(one.peer, three.peer)
     ends: list[tuple[int, bool]] = []
     for number, link in enumerate(links):
 
@@ -90,12 +90,12 @@ async def test_a_crash_is_seen_by_those_who_can_see_it() -> None:
             ends.append((number, died))
 
         link.on_close = on_close
-    party.hub.crash(one.peer)
+    fixture.hub.crash(one.peer)
     await turns(20)
     assert ends == [(0, True)]
     with pytest.raises(DialError, match="nobody listens"):
         await two.dial(one.address, "p")
-    party.hub.heal()
+    fixture.hub.heal()
     await turns(20)
     assert ends == [(0, True), (1, True)]
 
@@ -103,9 +103,9 @@ async def test_a_crash_is_seen_by_those_who_can_see_it() -> None:
 def test_the_same_happens_each_time() -> None:
     """No clock, no chance: two runs with the same keys leave the same trace."""
 
-    async def story() -> list[tuple[str, bytes, bytes]]:
-        party = Party(3)
-        nodes = await party.start()
+    async def run() -> list[tuple[str, bytes, bytes]]:
+        fixture = Fixture(3)
+        nodes = await fixture.start()
         trace: list[tuple[str, bytes, bytes]] = []
 
         def listen(name: str, link: Link) -> None:
@@ -121,12 +121,12 @@ def test_the_same_happens_each_time() -> None:
                 if a is not b:
                     link = await a.dial(b.address, "p")
                     listen("dialled", link)
-                    listen("accepted", party.links[-1])
+                    listen("accepted", fixture.links[-1])
                     link.send(b"x")
-        party.hub.separate(nodes[0].peer, nodes[1].peer)
+        fixture.hub.separate(nodes[0].peer, nodes[1].peer)
         await turns(20)
-        party.hub.heal()
+        fixture.hub.heal()
         await turns(300)
         return trace
 
-    assert asyncio.run(story()) == asyncio.run(story())
+    assert asyncio.run(run()) == asyncio.run(run())

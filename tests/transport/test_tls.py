@@ -39,9 +39,9 @@ async def test_links_are_bounded_per_peer(node: Node, monkeypatch: pytest.Monkey
     links = [await client.dial(address, "echo") for _ in range(2)]
     with pytest.raises(DialError, match="too many links"):
         await client.dial(address, "echo")
-    await node.serves()
+    await node.assert_serving()
     links[0].close()
-    await until(lambda: node.transport._count[client.peer] != 2)
+    await until(lambda: node.transport._links_per_peer[client.peer] != 2)
     await client.dial(address, "echo")
     await client.close()
 
@@ -59,7 +59,7 @@ async def test_a_python_that_knows_no_memory_files(monkeypatch: pytest.MonkeyPat
 
 
 @contextlib.asynccontextmanager
-async def answering(context: ssl.SSLContext | None, answer: bytes) -> AsyncGenerator[str]:
+async def fixed_reply_server(context: ssl.SSLContext | None, answer: bytes) -> AsyncGenerator[str]:
     """A server that answers whatever it is sent with the same bytes; gives its address."""
     served: dict[asyncio.StreamWriter, asyncio.Task[object] | None] = {}
 
@@ -101,7 +101,7 @@ def reply_of_another_protocol() -> bytes:
 async def test_a_server_that_answers_nonsense_or_nothing(answer: bytes, with_tls: bool) -> None:
     context = certificates.server_context(SecretKey.generate()) if with_tls else None
     client = TlsTransport(SecretKey.generate(), NETWORK)
-    async with answering(context, answer) as address:
+    async with fixed_reply_server(context, answer) as address:
         with pytest.raises(DialError, match="could not be reached"):
             await client.dial(address, "echo", timeout=0.3)
         await client.close()
@@ -109,7 +109,7 @@ async def test_a_server_that_answers_nonsense_or_nothing(answer: bytes, with_tls
 
 async def test_a_dial_that_is_cancelled_leaves_nothing_behind() -> None:
     client = TlsTransport(SecretKey.generate(), NETWORK)
-    async with answering(None, b"") as address:
+    async with fixed_reply_server(None, b"") as address:
         task = asyncio.create_task(client.dial(address, "echo"))
         await leave_time(0.02)
         task.cancel()
@@ -123,11 +123,11 @@ async def test_a_node_does_not_dial_itself(node: Node) -> None:
         await node.transport.dial(node.transport.addresses[0], "echo")
 
 
-UNKNOWABLE = ["a..b:1", f"{'a' * 64}:1", "x\0y:1", f"{'a.' * 127}a:1", f"h:{'1' * 5000}"]
+UNRESOLVABLE = ["a..b:1", f"{'a' * 64}:1", "x\0y:1", f"{'a.' * 127}a:1", f"h:{'1' * 5000}"]
 
 
 @pytest.mark.parametrize(
-    "address", ["", "nonsense", "host:", ":1", "h:65536", "::1:80", "h:-1", *UNKNOWABLE]
+    "address", ["", "nonsense", "host:", ":1", "h:65536", "::1:80", "h:-1", *UNRESOLVABLE]
 )
 async def test_an_address_that_is_none(address: str) -> None:
     client = TlsTransport(SecretKey.generate(), NETWORK)
@@ -158,7 +158,7 @@ async def test_an_address_of_another_machine() -> None:
 # Death, and slowness.
 
 
-def ending(link: Link) -> asyncio.Future[tuple[int, bool]]:
+def close_future(link: Link) -> asyncio.Future[tuple[int, bool]]:
     ended: asyncio.Future[tuple[int, bool]] = asyncio.get_running_loop().create_future()
 
     def on_close(code: int, reason: str, died: bool) -> None:
@@ -172,7 +172,7 @@ async def test_a_peer_that_dies_is_told_from_one_that_closes(node: Node) -> None
     client = TlsTransport(SecretKey.generate(), NETWORK)
     for dies in (True, False):
         link = await client.dial(node.transport.addresses[0], "echo")
-        ended = ending(node.links[-1])
+        ended = close_future(node.links[-1])
         if dies:
             # As the kernel does for a process that was killed: the socket goes, without a word.
             link._connection.transport.abort()  # type: ignore[attr-defined]  # a TlsLink
@@ -186,9 +186,9 @@ async def test_a_peer_that_does_not_read_is_cut_off(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(connection, "MAX_BACKLOG", 8 << 20)
-    stranger = await node.raw(client_context())
-    stranger.writer.write(hello())
-    await stranger.reader.readexactly(len(hello()))
+    client = await node.raw(client_context())
+    client.writer.write(hello())
+    await client.reader.readexactly(len(hello()))
     link = node.links[0]
     for _ in range(200):
         link.send(bytes(1 << 20))
@@ -197,8 +197,8 @@ async def test_a_peer_that_does_not_read_is_cut_off(
             break
     assert link.closed
     assert "too slow" in caplog.text
-    stranger.writer.transport.abort()
-    await node.serves()
+    client.writer.transport.abort()
+    await node.assert_serving()
 
 
 @pytest.mark.parametrize("lingers", [True, False], ids=["", "with the planted bug"])
@@ -207,9 +207,9 @@ async def test_a_peer_that_does_not_read_keeps_no_closed_link(
 ) -> None:
     """What was queued is sent before the end, but not waited for without end."""
     monkeypatch.setattr(connection, "LINGER", 0.1 if lingers else 1e9)
-    stranger = await node.raw(client_context())
-    stranger.writer.write(hello())
-    await stranger.reader.readexactly(len(hello()))
+    client = await node.raw(client_context())
+    client.writer.write(hello())
+    await client.reader.readexactly(len(hello()))
     link = node.links[0]
     link.send(bytes(16 << 20))
     assert isinstance(link, tls.TlsLink)
@@ -217,7 +217,7 @@ async def test_a_peer_that_does_not_read_keeps_no_closed_link(
     link.close()
     done, _ = await asyncio.wait([lost], timeout=5.0 if lingers else 0.5)
     assert bool(done) == lingers
-    stranger.writer.transport.abort()
+    client.writer.transport.abort()
     await lost
 
 
@@ -290,12 +290,14 @@ def test_a_certificate_is_valid_at_any_time_and_the_same_everywhere() -> None:
 
 
 def binding(**changes: bytes) -> Digest:
-    from mosaik.transport.frames import binding_of
+    from mosaik.transport.frames import compute_binding
 
     parts = {"a": bytes(32), "b": b"b" * 32, "n1": b"1" * 32, "n2": b"2" * 32, "net": b"n" * 32}
     parts |= changes
     ours, theirs = Hello(parts["net"], parts["n1"], "p"), Hello(parts["net"], parts["n2"], "p")
-    return binding_of(PeerId.from_bytes(parts["a"]), PeerId.from_bytes(parts["b"]), ours, theirs)
+    return compute_binding(
+        PeerId.from_bytes(parts["a"]), PeerId.from_bytes(parts["b"]), ours, theirs
+    )
 
 
 @pytest.mark.parametrize("part", ["a", "b", "n1", "n2", "net"])
@@ -313,30 +315,30 @@ def test_a_listener_socket_is_closed_when_it_cannot_listen() -> None:
 # The same with the bugs that these tests are there for.
 
 
-class Trusting(TlsTransport):
+class UncheckedTransport(TlsTransport):
     """The planted bugs: whoever answers is taken for whom we dialled; any network is ours."""
 
-    def _check_who(
+    def _check_peer(
         self, remote: PeerId, expect: PeerId | None, avoid: Container[PeerId]
     ) -> None: ...
 
-    def _greeted(self, connection: connection.Connection, body: bytes) -> tls.TlsLink:
+    def _on_initiator_hello(self, connection: connection.Connection, body: bytes) -> tls.TlsLink:
         theirs, _ = tls._parse(connection, body)
         self._network = Digest.from_bytes(theirs.network)
-        return super()._greeted(connection, body)
+        return super()._on_initiator_hello(connection, body)
 
 
 async def test_without_the_check_somebody_else_would_be_believed(node: Node) -> None:
-    client = Trusting(SecretKey.generate(), NETWORK)
-    somebody = SecretKey.generate().peer
-    link = await client.dial(node.transport.addresses[0], "echo", expect=somebody)
-    assert link.remote != somebody
+    client = UncheckedTransport(SecretKey.generate(), NETWORK)
+    expected = SecretKey.generate().peer
+    link = await client.dial(node.transport.addresses[0], "echo", expect=expected)
+    assert link.remote != expected
     await client.close()
 
 
 async def test_without_the_check_another_network_would_get_in() -> None:
     links: list[Link] = []
-    server = Trusting(SecretKey.generate(), NETWORK)
+    server = UncheckedTransport(SecretKey.generate(), NETWORK)
     await server.start(links.append)
     client = TlsTransport(SecretKey.generate(), Digest("elsewhere"))
     await client.dial(server.addresses[0], "echo")

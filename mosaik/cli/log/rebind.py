@@ -13,7 +13,7 @@ import msgspec
 from mosaik.admin.rebind import rebind as rebind_log
 from mosaik.cli.node.run import group_parts, load_config
 from mosaik.cli.options import json_option
-from mosaik.discovery.node_tickets import validator_of
+from mosaik.discovery.node_tickets import build_validator
 from mosaik.errors import CodecError, ConfigError
 from mosaik.groups import ConsensusConfig
 from mosaik.groups.config import GroupConfig
@@ -72,7 +72,7 @@ def rebind(
         )
     key, machine = group_parts(config)
     consensus = ConsensusConfig.from_mapping(config.consensus.settings())
-    validator = validator_of(config.group, allow_group_access=allow_group_access)
+    validator = build_validator(config.group, allow_group_access=allow_group_access)
     group = GroupConfig(key, consensus, machine.signature(), [validator] if validator else [])
     with closing(
         Identity.in_directory(directory, allow_group_access=allow_group_access)

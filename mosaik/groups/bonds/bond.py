@@ -203,7 +203,7 @@ class Bond:
     def _look(self) -> None:
         """Notices that a long frame is arriving. Both ends have to know: neither is silent, and whoever takes
         the other for dead would have to hear, or to say, the whole of it again."""
-        before, self._awaited = self._awaited, self._link.awaited
+        before, self._awaited = self._awaited, self._link.missing_bytes
         if not self._heartbeat.heard and self._awaited not in (0, before):
             self._heartbeat.heard = True
             self.send(Listening())

@@ -81,13 +81,13 @@ class BootstrapGuard:
     def gate(self) -> BootstrapGate:
         """The gate for the next step of a replica without a log."""
         now, status = self._loop.time(), self._node.bootstrap_status()
-        unreached = bool(status.addresses) and not status.reached
+        unreached = bool(status.addresses) and not status.is_reached
         if self._reached is None and not unreached:
             self._reached = now
         early = now < max(self._began, self._reached or self._began) + CLAIM_TIMEOUT
         self._mismatch = self._mismatch or self._mesh.comparisons.mismatch()
         self._claimants = self._claims(status, early=early)
-        dialling = early and unreached and status.dialling
+        dialling = early and unreached and status.is_dialling
         self._gate = BootstrapGate(
             closed=dialling or bool(self._claimants) or self._mismatch is not None,
             isolated=unreached and self._config.consensus.bootstrap_expect is None,

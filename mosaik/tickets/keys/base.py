@@ -23,8 +23,8 @@ from typing import Any, ClassVar, Final, NoReturn, Self
 from mosaik._util.secret_file import KeptFile, write_new_file
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import Digest
-from mosaik.tickets.canonical import framed
 from mosaik.tickets.keys.encoding import MAX_KEY_TEXT, jwk_members, unhex
+from mosaik.tickets.strict_json import encode_tlv
 
 __all__ = [
     "FILE_KIND",
@@ -73,19 +73,19 @@ class Key(ABC):
     _form: ClassVar[str]
 
     def __init__(self, raw: bytes, *, kid: str | None = None) -> None:
-        given: Any = raw
-        if not isinstance(given, bytes):
+        untyped: Any = raw
+        if not isinstance(untyped, bytes):
             raise ConfigError(
-                f"{self._name()} takes {self._size} bytes, not {type(given).__name__}; "
+                f"{self._name()} takes {self._size} bytes, not {type(untyped).__name__}; "
                 "hex(), pem(), jwk() and from_file() take other forms"
             )
-        if len(given) != self._size:
+        if len(untyped) != self._size:
             raise ConfigError(
-                f"{self._name()} takes {self._form} of {self._size} bytes, not {len(given)}"
+                f"{self._name()} takes {self._form} of {self._size} bytes, not {len(untyped)}"
             )
         self.kid: Final = _checked_kid(kid)
-        named_by = self._take(bytes(given))
-        self.fingerprint: Final = Digest.hash(_FINGERPRINT, framed((self.algorithm, named_by)))
+        named_by = self._take(bytes(untyped))
+        self.fingerprint: Final = Digest.hash(_FINGERPRINT, encode_tlv((self.algorithm, named_by)))
 
     @abstractmethod
     def _take(self, raw: bytes) -> bytes:

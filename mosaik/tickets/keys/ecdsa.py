@@ -10,7 +10,13 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from mosaik.errors import ConfigError
 from mosaik.tickets.keys.base import Key, SecretKeyMixin, SigningKey, VerifyingKey, restored
-from mosaik.tickets.keys.encoding import base64url, jwk_bytes, pem_key, private_pem, public_pem
+from mosaik.tickets.keys.encoding import (
+    encode_base64url,
+    encode_private_pem,
+    encode_public_pem,
+    jwk_bytes,
+    pem_key,
+)
 
 __all__ = [
     "Es256",
@@ -81,7 +87,7 @@ class EsVerifyingKey(VerifyingKey, _EsKey):
 
     def to_pem(self) -> str:
         """The key as PEM (SubjectPublicKeyInfo)."""
-        return public_pem(self._key)
+        return encode_public_pem(self._key)
 
     def to_jwk(self) -> dict[str, str]:
         """The members of the key's JWK."""
@@ -146,12 +152,12 @@ class EsSigningKey(SecretKeyMixin, SigningKey, _EsKey):
 
     def to_pem(self) -> str:
         """The key as PEM (PKCS 8, not encrypted): a secret."""
-        return private_pem(self._key)
+        return encode_private_pem(self._key)
 
     def to_jwk(self) -> dict[str, str]:
         """The members of the key's JWK, with the secret ``d``."""
         point = _coordinates(self._key.public_key())
-        return {**self._jwk_head(), **point, "d": base64url(self.reveal())}
+        return {**self._jwk_head(), **point, "d": encode_base64url(self.reveal())}
 
     @classmethod
     def _of_pem(cls, text: str | bytes) -> bytes:
@@ -260,4 +266,6 @@ def _compressed(key: ec.EllipticCurvePublicKey) -> bytes:
 def _coordinates(key: ec.EllipticCurvePublicKey) -> dict[str, str]:
     numbers = key.public_numbers()
     size = (key.curve.key_size + 7) // 8
-    return {name: base64url(getattr(numbers, name).to_bytes(size, "big")) for name in ("x", "y")}
+    return {
+        name: encode_base64url(getattr(numbers, name).to_bytes(size, "big")) for name in ("x", "y")
+    }

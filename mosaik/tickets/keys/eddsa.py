@@ -9,7 +9,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 
 from mosaik.errors import ConfigError
 from mosaik.tickets.keys.base import Key, SecretKeyMixin, SigningKey, VerifyingKey, restored
-from mosaik.tickets.keys.encoding import base64url, jwk_bytes, pem_key, private_pem, public_pem
+from mosaik.tickets.keys.encoding import (
+    encode_base64url,
+    encode_private_pem,
+    encode_public_pem,
+    jwk_bytes,
+    pem_key,
+)
 
 __all__ = ["EdDsa", "EdDsaSigningKey"]
 
@@ -56,11 +62,11 @@ class EdDsa(VerifyingKey, _EdKey):
 
     def to_pem(self) -> str:
         """The key as PEM (SubjectPublicKeyInfo)."""
-        return public_pem(self._key)
+        return encode_public_pem(self._key)
 
     def to_jwk(self) -> dict[str, str]:
         """The members of the key's JWK."""
-        return {**self._jwk_head(), "x": base64url(self.to_bytes())}
+        return {**self._jwk_head(), "x": encode_base64url(self.to_bytes())}
 
     @classmethod
     def _of_pem(cls, text: str | bytes) -> bytes:
@@ -120,12 +126,12 @@ class EdDsaSigningKey(SecretKeyMixin, SigningKey, _EdKey):
 
     def to_pem(self) -> str:
         """The key as PEM (PKCS 8, not encrypted): a secret."""
-        return private_pem(self._key)
+        return encode_private_pem(self._key)
 
     def to_jwk(self) -> dict[str, str]:
         """The members of the key's JWK, with the secret ``d``."""
-        public = base64url(self._key.public_key().public_bytes_raw())
-        return {**self._jwk_head(), "x": public, "d": base64url(self.reveal())}
+        public = encode_base64url(self._key.public_key().public_bytes_raw())
+        return {**self._jwk_head(), "x": public, "d": encode_base64url(self.reveal())}
 
     @classmethod
     def _of_pem(cls, text: str | bytes) -> bytes:

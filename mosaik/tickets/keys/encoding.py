@@ -14,17 +14,17 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 
 from mosaik.errors import ConfigError
-from mosaik.tickets.canonical import strict_object
+from mosaik.tickets.strict_json import parse_strict_object
 
 __all__ = [
     "MAX_KEY_TEXT",
-    "base64url",
+    "encode_base64url",
     "jwk_bytes",
     "jwk_members",
     "pem_key",
-    "private_pem",
-    "public_pem",
-    "unbase64url",
+    "encode_private_pem",
+    "encode_public_pem",
+    "decode_base64url",
     "unhex",
 ]
 
@@ -34,13 +34,13 @@ MAX_KEY_TEXT: Final = 16 * 1024
 _BASE64URL: Final = re.compile(r"[A-Za-z0-9_-]*", re.ASCII)
 
 
-def base64url(raw: bytes) -> str:
+def encode_base64url(raw: bytes) -> str:
     """The bytes in base64url without padding (RFC 7515 §2)."""
     return base64.urlsafe_b64encode(raw).rstrip(b"=").decode("ascii")
 
 
-def unbase64url(text: str) -> bytes:
-    """The bytes that `base64url` wrote, and nothing else: each has one text only.
+def decode_base64url(text: str) -> bytes:
+    """The bytes that `encode_base64url` wrote, and nothing else: each has one text only.
 
     Raises:
         ValueError: it is not that text of any bytes.
@@ -51,7 +51,7 @@ def unbase64url(text: str) -> bytes:
         raw = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
     except ValueError:
         raise ValueError("it is not base64url: of no whole number of bytes") from None
-    if base64url(raw) != text:
+    if encode_base64url(raw) != text:
         raise ValueError("it is not base64url: its last bits are not zero")
     return raw
 
@@ -62,11 +62,11 @@ def unhex(what: str, text: str) -> bytes:
     Raises:
         ConfigError: it is something else.
     """
-    given: Any = text
-    if not isinstance(given, str):
-        raise ConfigError(f"{what}.hex takes text, not {type(given).__name__}")
+    untyped: Any = text
+    if not isinstance(untyped, str):
+        raise ConfigError(f"{what}.hex takes text, not {type(untyped).__name__}")
     try:
-        return bytes.fromhex(given.strip())
+        return bytes.fromhex(untyped.strip())
     except ValueError:
         raise ConfigError(f"{what}.hex takes an even number of hexadecimal digits") from None
 
@@ -80,10 +80,10 @@ def pem_key(what: str, text: str | bytes) -> Any:
     Raises:
         ConfigError: it is none, is encrypted, or of an unknown kind.
     """
-    given: Any = text
-    if not isinstance(given, str | bytes):
-        raise ConfigError(f"{what}.pem takes a PEM text, not {type(given).__name__}")
-    raw = given.encode(errors="replace") if isinstance(given, str) else given
+    untyped: Any = text
+    if not isinstance(untyped, str | bytes):
+        raise ConfigError(f"{what}.pem takes a PEM text, not {type(untyped).__name__}")
+    raw = untyped.encode(errors="replace") if isinstance(untyped, str) else untyped
     if len(raw) > MAX_KEY_TEXT:
         raise ConfigError(f"{what}: a PEM key has at most {MAX_KEY_TEXT} bytes, not {len(raw)}")
     if len(_PEM_KEY.findall(raw)) > 1:
@@ -106,14 +106,14 @@ def pem_key(what: str, text: str | bytes) -> Any:
         ) from None
 
 
-def public_pem(key: Any) -> str:
+def encode_public_pem(key: Any) -> str:
     """A public key of `cryptography`'s as PEM (SubjectPublicKeyInfo)."""
     form = serialization.PublicFormat.SubjectPublicKeyInfo
     pem: bytes = key.public_bytes(serialization.Encoding.PEM, form)
     return pem.decode("ascii")
 
 
-def private_pem(key: Any) -> str:
+def encode_private_pem(key: Any) -> str:
     """A private key of `cryptography`'s as PEM (PKCS 8, not encrypted)."""
     pem: bytes = key.private_bytes(
         serialization.Encoding.PEM,
@@ -129,19 +129,19 @@ def jwk_members(what: str, value: str | bytes | Mapping[str, Any]) -> dict[str, 
     Raises:
         ConfigError: it is not a JSON object, a name stands twice in it, or it is not there to sign.
     """
-    given: Any = value
-    if isinstance(given, Mapping):
+    untyped: Any = value
+    if isinstance(untyped, Mapping):
         members: dict[str, Any] = dict(value)  # type: ignore[arg-type]  # a mapping, as was just asked
-    elif isinstance(given, str | bytes):
-        raw = given.encode(errors="replace") if isinstance(given, str) else given
+    elif isinstance(untyped, str | bytes):
+        raw = untyped.encode(errors="replace") if isinstance(untyped, str) else untyped
         if len(raw) > MAX_KEY_TEXT:
             raise ConfigError(f"{what}: a JWK has at most {MAX_KEY_TEXT} bytes, not {len(raw)}")
         try:
-            members = strict_object(raw)
+            members = parse_strict_object(raw)
         except ValueError as error:
             raise ConfigError(f"{what}: this is no JWK: {error}") from None
     else:
-        raise ConfigError(f"{what}.jwk takes JSON or a mapping, not {type(given).__name__}")
+        raise ConfigError(f"{what}.jwk takes JSON or a mapping, not {type(untyped).__name__}")
     if "keys" in members:
         raise ConfigError(f"{what}: this is a set of JWKs; give one of its keys")
     if members.get("use", "sig") != "sig":
@@ -159,7 +159,7 @@ def jwk_bytes(what: str, members: Mapping[str, Any], name: str, size: int) -> by
     if not isinstance(text, str):
         raise ConfigError(f"{what}: the JWK has no text {name!r}")
     try:
-        raw = unbase64url(text)
+        raw = decode_base64url(text)
     except ValueError as error:
         raise ConfigError(f"{what}: {name!r} of the JWK: {error}") from None
     if len(raw) != size:

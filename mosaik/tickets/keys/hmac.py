@@ -9,7 +9,7 @@ from typing import Any, ClassVar, NoReturn, Self
 
 from mosaik.errors import ConfigError
 from mosaik.tickets.keys.base import SecretKeyMixin, SigningKey, VerifyingKey
-from mosaik.tickets.keys.encoding import base64url, jwk_bytes
+from mosaik.tickets.keys.encoding import encode_base64url, jwk_bytes
 
 __all__ = ["Hs256", "Hs384", "Hs512", "HsKey"]
 
@@ -71,7 +71,7 @@ class HsKey(SecretKeyMixin, VerifyingKey, SigningKey):
 
     def to_jwk(self) -> dict[str, str]:
         """The members of the key's JWK, with the secret."""
-        return {**self._jwk_head(), "k": base64url(self._secret)}
+        return {**self._jwk_head(), "k": encode_base64url(self._secret)}
 
     def _written(self) -> str:
         return json.dumps(self.to_jwk(), indent=2) + "\n"

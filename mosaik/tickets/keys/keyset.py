@@ -22,7 +22,7 @@ from typing import Any, Final, NoReturn, Self
 from mosaik.errors import ConfigError
 from mosaik.tickets.keys.base import SigningKey, VerifyingKey
 
-__all__ = ["MAX_KEYS", "KeySet", "checked_key"]
+__all__ = ["MAX_KEYS", "KeySet", "check_verifying_key"]
 
 log = logging.getLogger("mosaik.tickets")
 
@@ -44,9 +44,9 @@ class KeySet:
     __slots__ = ("_keys", "_watchers", "name")
 
     def __init__(self, name: str, *keys: VerifyingKey) -> None:
-        given: Any = name
-        if not isinstance(given, str) or not given.isprintable() or not given:
-            raise ConfigError(f"a key set's name is printable text, not {given!r}")
+        untyped: Any = name
+        if not isinstance(untyped, str) or not untyped.isprintable() or not untyped:
+            raise ConfigError(f"a key set's name is printable text, not {untyped!r}")
         self.name: Final = name
         self._keys = _checked(name, keys)
         self._watchers: list[Callable[[], None]] = []
@@ -109,7 +109,7 @@ class _Watcher:
         self._changed()
 
 
-def checked_key(key: Any) -> VerifyingKey:
+def check_verifying_key(key: Any) -> VerifyingKey:
     """The key, if it verifies.
 
     Raises:
@@ -125,7 +125,7 @@ def checked_key(key: Any) -> VerifyingKey:
 
 
 def _checked(name: str, keys: tuple[VerifyingKey, ...]) -> tuple[VerifyingKey, ...]:
-    unique = tuple(dict.fromkeys(map(checked_key, keys)))
+    unique = tuple(dict.fromkeys(map(check_verifying_key, keys)))
     if not unique:
         raise ConfigError(f"the key set {name!r} has no keys, so nobody could be let in")
     if len(unique) > MAX_KEYS:

@@ -32,7 +32,7 @@ class Settings:
         self.names("old.pub")
         self.give(self.old)
         self.tickets = NodeTickets(self.group)
-        self.tickets.show(node.discovery)
+        self.tickets.publish(node.discovery)
 
     def names(self, *keys: str) -> None:
         paths = tuple(str(self.directory / key) for key in keys)
@@ -43,7 +43,7 @@ class Settings:
         self.ticket.write_bytes(builder.build(self.node.peer).data)
 
     def renew(self) -> None:
-        self.tickets.renew(self.node.discovery, lambda: self.group)
+        self.tickets.reload(self.node.discovery, lambda: self.group)
 
     @property
     def shown(self) -> bytes:
@@ -52,7 +52,7 @@ class Settings:
 
     def counts(self) -> bool:
         """Whether the node's ticket counts by the node's own keys."""
-        return not self.tickets._refusal(self.shown, self.node.discovery.me())
+        return not self.tickets._rejection_reason(self.shown, self.node.discovery.me())
 
 
 @pytest.fixture

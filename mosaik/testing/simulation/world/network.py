@@ -179,14 +179,14 @@ class SimLink(BaseLink):
         if self._end is None:
             self._stopped = True
             self._held.append(_Closing(code, reason, died=False))
-            self._ended(code, reason, died=False)
+            self._mark_closed(code, reason, died=False)
             self.flush()
             self._transport.links.pop(self, None)
 
     def broken(self, *, died: bool) -> None:
         """This end notices that the link is gone, or that the process at the other end is."""
         if self._end is None:
-            self._ended(CloseReason.UNEXPECTED_CLOSE, "the connection was lost", died)
+            self._mark_closed(CloseReason.UNEXPECTED_CLOSE, "the connection was lost", died)
         self._transport.links.pop(self, None)
         self._wires.drop(self)
 
@@ -220,7 +220,7 @@ class SimLink(BaseLink):
         if self._end is not None:
             return
         if isinstance(item, _Closing):
-            self._ended(item.code, item.reason, item.died)
+            self._mark_closed(item.code, item.reason, item.died)
             self._transport.links.pop(self, None)
             self._wires.drop(self)
             return

@@ -7,21 +7,21 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from mosaik.discovery.config import DiscoveryConfig
-from mosaik.discovery.pacing import SENDERS_SHARE, Budget, News, Outbox, size_of
-from mosaik.discovery.wire import CatalogEnd, Departure, Pull, codec, packed
+from mosaik.discovery.rate_limit import SENDER_SHARE, TokenBucket, Update, UpdateQueue, update_size
+from mosaik.discovery.wire import CatalogEnd, DepartureMessage, Pull, codec, encode_batches
 from mosaik.errors import LinkClosed, ProtocolViolation
 from mosaik.primitives.ids import PeerId
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["Neighbour"]
+__all__ = ["GossipPeer"]
 
 #: Unsent bytes above which a neighbour counts as too slow. Above two whole catalogs.
 _MAX_BACKLOG: Final = 40 * 1024 * 1024
 #: News that had to wait leave in bundles, so many seconds apart at least.
-_BUNDLE: Final = 0.05
+_FLUSH_INTERVAL: Final = 0.05
 
 
-class Neighbour:
+class GossipPeer:
     """A peer with which news is exchanged.
 
     Attributes:
@@ -34,14 +34,14 @@ class Neighbour:
     def __init__(self, link: Link, config: DiscoveryConfig) -> None:
         self._loop = asyncio.get_running_loop()
         self.link: Final = link
-        self.since: Final = self._loop.time()
-        self.heard = self.since
+        self.created_at: Final = self._loop.time()
+        self.last_heard = self.created_at
         self.has_synced = False
         self._synced: asyncio.Future[None] | None = None
-        self._lost: tuple[int, str] | None = None
-        self._may_send = Budget(config, self.since)
-        self._pace = Budget(config, self.since, SENDERS_SHARE)
-        self._untold = Outbox(config)
+        self._close_info: tuple[int, str] | None = None
+        self._receive_limit = TokenBucket(config, self.created_at)
+        self._send_limit = TokenBucket(config, self.created_at, SENDER_SHARE)
+        self._pending = UpdateQueue(config)
         self._timer: asyncio.TimerHandle | None = None
 
     @property
@@ -51,7 +51,7 @@ class Neighbour:
 
     def age(self) -> float:
         """Seconds since the link was made."""
-        return self._loop.time() - self.since
+        return self._loop.time() - self.created_at
 
     def charge(self, entries: int, size: int) -> None:
         """Counts what it sends against what it may.
@@ -59,35 +59,35 @@ class Neighbour:
         Raises:
             ProtocolViolation: it is too much.
         """
-        self.heard = self._loop.time()
-        if not self._may_send.spend(entries, size, self.heard):
+        self.last_heard = self._loop.time()
+        if not self._receive_limit.spend(entries, size, self.last_heard):
             raise ProtocolViolation(
                 "sends more entries, or larger ones, than any honest node has news"
             )
 
-    def tell(self, peer: PeerId, news: News) -> None:
+    def enqueue(self, peer: PeerId, update: Update) -> None:
         """Has news of a peer sent with the next bundle."""
-        self._untold.put(peer, news)
+        self._pending.put(peer, update)
 
-    def send_bundle(self) -> None:
+    def flush(self) -> None:
         """Sends what it was not told, as fast as it takes it from an honest node."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         now = self._loop.time()
         entries: list[bytes] = []
-        goodbyes: list[bytes] = []
-        while self._untold and not self._pace.wait(now):
-            news = self._untold.take()
-            self._pace.spend(1, size_of(news), now)
-            if isinstance(news, Departure):
-                goodbyes.append(codec.encode(news))
+        departures: list[bytes] = []
+        while self._pending and not self._send_limit.delay(now):
+            update = self._pending.pop()
+            self._send_limit.spend(1, update_size(update), now)
+            if isinstance(update, DepartureMessage):
+                departures.append(codec.encode(update))
             else:
-                entries.append(news)
-        self.send([*packed(entries), *goodbyes])
-        if self._untold and not self.link.closed:
-            wait = max(self._pace.wait(now), _BUNDLE)
-            self._timer = self._loop.call_later(wait, self.send_bundle)
+                entries.append(update)
+        self.send([*encode_batches(entries), *departures])
+        if self._pending and not self.link.closed:
+            wait = max(self._send_limit.delay(now), _FLUSH_INTERVAL)
+            self._timer = self._loop.call_later(wait, self.flush)
 
     def send(self, frames: Iterable[bytes]) -> None:
         """Sends, unless it has left too much unread; then the link ends."""
@@ -99,23 +99,23 @@ class Neighbour:
 
     def send_catalog(self, raws: Sequence[bytes]) -> None:
         """Sends a whole catalog at once, and that it is whole. News wait for the budget to recover."""
-        self._pace.spend(len(raws) + 1, sum(map(len, raws)), self._loop.time())
-        self.send(packed(raws))
+        self._send_limit.spend(len(raws) + 1, sum(map(len, raws)), self._loop.time())
+        self.send(encode_batches(raws))
         self.send([codec.encode(CatalogEnd())])
 
     def send_pull(self, raws: Sequence[bytes]) -> None:
         """Asks for its catalog, which it counts as if it had been sent it; ours is as large as that."""
-        self._pace.spend(len(raws), sum(map(len, raws)), self._loop.time())
+        self._send_limit.spend(len(raws), sum(map(len, raws)), self._loop.time())
         self.send([codec.encode(Pull())])
 
-    async def synced(self) -> None:
+    async def wait_synced(self) -> None:
         """Waits for the end of the next catalog that it sends.
 
         Raises:
             LinkClosed: it went away instead.
         """
-        if self._lost is not None:
-            raise LinkClosed(*self._lost)
+        if self._close_info is not None:
+            raise LinkClosed(*self._close_info)
         if self._synced is None:
             self._synced = self._loop.create_future()
         await asyncio.shield(self._synced)
@@ -127,9 +127,9 @@ class Neighbour:
         if future is not None and not future.done():
             future.set_result(None)
 
-    def lost(self, code: int, reason: str) -> None:
+    def link_lost(self, code: int, reason: str) -> None:
         """The link ended."""
-        self._lost = self._lost or (code, reason)
+        self._close_info = self._close_info or (code, reason)
         if self._timer is not None:
             self._timer.cancel()
         future, self._synced = self._synced, None

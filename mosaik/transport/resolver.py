@@ -18,21 +18,23 @@ from typing import Final
 
 from mosaik.transport.address import HostPort
 
-__all__ = ["Lookup"]
+__all__ = ["Resolver"]
 
 #: Names that are looked up at the same time; others wait.
-_AT_ONCE: Final = 16
+_MAX_CONCURRENT_LOOKUPS: Final = 16
 #: Addresses of one name that are tried in one dial.
-_MOST_HOSTS: Final = 8
+_MAX_HOSTS: Final = 8
 
 
-class Lookup:
+class Resolver:
     """Looks up names; its threads begin with the first."""
 
     def __init__(self) -> None:
-        self._threads = ThreadPoolExecutor(_AT_ONCE, thread_name_prefix="mosaik-lookup")
+        self._threads = ThreadPoolExecutor(
+            _MAX_CONCURRENT_LOOKUPS, thread_name_prefix="mosaik-lookup"
+        )
 
-    async def hosts(self, address: HostPort) -> list[str]:
+    async def resolve(self, address: HostPort) -> list[str]:
         """The numeric hosts that an address names, or some of them, in the order in which to try them.
 
         Raises:
@@ -45,15 +47,15 @@ class Lookup:
         else:
             return [address.host]
         loop = asyncio.get_running_loop()
-        found = await loop.run_in_executor(self._threads, _look_up, address)
-        hosts = list(dict.fromkeys(found))
-        return random.sample(hosts, min(len(hosts), _MOST_HOSTS))
+        results = await loop.run_in_executor(self._threads, _getaddrinfo, address)
+        hosts = list(dict.fromkeys(results))
+        return random.sample(hosts, min(len(hosts), _MAX_HOSTS))
 
     def close(self) -> None:
         """Looks nothing up any more. Closing twice does nothing."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
 
-def _look_up(address: HostPort) -> list[str]:
-    found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    return [str(where[0]) for *_, where in found]
+def _getaddrinfo(address: HostPort) -> list[str]:
+    results = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+    return [str(sockaddr[0]) for *_, sockaddr in results]

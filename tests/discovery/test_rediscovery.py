@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from mosaik.discovery import Discovery, DiscoveryConfig, discovery
-from mosaik.discovery.address_book import MOST, AddressBook
+from mosaik.discovery.address_book import MAX_ENTRIES, AddressBook
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
-from mosaik.transport import TlsTransport, lookup
+from mosaik.transport import TlsTransport, resolver
 from mosaik.transport.address import HostPort
-from tests.discovery.conftest import NETWORK, Clock, Enemy, Net
+from tests.discovery.conftest import NETWORK, Attacker, Clock, Net
 from tests.waiting import until
 
 GROUP = Digest("a group")
@@ -35,12 +35,14 @@ async def test_two_members_find_each_other_when_the_bootstrap_node_is_gone(
     await first.crash()
     await restarted.close()
     await until(lambda: not other.knows(restarted.peer))
-    again = await net.node([first], secret=secret, address_book=tmp_path / "peers")
-    await until(lambda: again.knows(other.peer) and other.knows(again.peer))
+    restarted_node = await net.node([first], secret=secret, address_book=tmp_path / "peers")
+    await until(lambda: restarted_node.knows(other.peer) and other.knows(restarted_node.peer))
 
 
-@pytest.mark.parametrize("strangers", [0, MOST])
-async def test_two_members_find_each_other_after_a_long_partition(net: Net, strangers: int) -> None:
+@pytest.mark.parametrize("unverified_count", [0, MAX_ENTRIES])
+async def test_two_members_find_each_other_after_a_long_partition(
+    net: Net, unverified_count: int
+) -> None:
     """Neither was restarted. Each has forgotten the other, for it was not renewed.
 
     Before that, strangers have said that they are in the group, too.
@@ -52,15 +54,15 @@ async def test_two_members_find_each_other_after_a_long_partition(net: Net, stra
     await until(lambda: one.knows(other.peer) and other.knows(one.peer))
     one.discovery.feed(other.discovery.catalog().local())  # as their bond does
     other.discovery.feed(one.discovery.catalog().local())
-    for _ in range(strangers):
-        stranger = Enemy(net).signed(addresses=("memory:nobody",), groups=frozenset({GROUP}))
-        first.discovery.feed(stranger)
-    known = 2 + strangers
+    for _ in range(unverified_count):
+        unverified = Attacker(net).signed(addresses=("memory:nobody",), groups=frozenset({GROUP}))
+        first.discovery.feed(unverified)
+    known = 2 + unverified_count
     await until(lambda: all(len(node.discovery.catalog()) == known for node in (one, other)))
     await first.crash()
     net.hub.isolate(one.peer)
     for node in (one, other):
-        for peer in node.discovery._registry.purge(net.clock.ms + HOUR):
+        for peer in node.discovery._table.purge(net.clock.ms + HOUR):
             node.discovery.peer_departed(peer)
         for neighbour in list(node.discovery._gossip.neighbours.values()):
             neighbour.link.close()
@@ -80,36 +82,38 @@ def entry(number: int, now_ms: int = 0, host: str = "a") -> PeerEntry:
 
 async def test_an_address_book_has_an_end() -> None:
     book = AddressBook(None)
-    for number in range(MOST + 3):
-        book.met(entry(number))
-    held = [peer for peer, _ in book.absent((), 0)]
-    assert held == [PeerId.from_int(number) for number in range(3, MOST + 3)]
-    assert not list(book.absent((), 31 * 24 * HOUR)), "who was not seen for a month is given up"
+    for number in range(MAX_ENTRIES + 3):
+        book.record(entry(number))
+    peers = [peer for peer, _ in book.absent_peers((), 0)]
+    assert peers == [PeerId.from_int(number) for number in range(3, MAX_ENTRIES + 3)]
+    assert not list(book.absent_peers((), 31 * 24 * HOUR)), (
+        "who was not seen for a month is given up"
+    )
 
 
 async def test_who_has_proven_to_be_a_member_makes_room_last() -> None:
     book = AddressBook(None)
-    book.met(entry(0), proven=True)
-    for number in range(1, MOST + 3):
-        book.met(entry(number))
-    book.met(entry(0, host="b"))
-    assert (PeerId.from_int(0), ("b:1",)) in list(book.absent((), 0)), "it may still move"
-    for number in range(100, 100 + MOST):
-        book.met(entry(number), proven=True)
-    book.met(entry(1))
-    held = [peer for peer, _ in book.absent((), 0)]
-    assert held == [PeerId.from_int(number) for number in range(100, 100 + MOST)]
+    book.record(entry(0), verified=True)
+    for number in range(1, MAX_ENTRIES + 3):
+        book.record(entry(number))
+    book.record(entry(0, host="b"))
+    assert (PeerId.from_int(0), ("b:1",)) in list(book.absent_peers((), 0)), "it may still move"
+    for number in range(100, 100 + MAX_ENTRIES):
+        book.record(entry(number), verified=True)
+    book.record(entry(1))
+    peers = [peer for peer, _ in book.absent_peers((), 0)]
+    assert peers == [PeerId.from_int(number) for number in range(100, 100 + MAX_ENTRIES)]
 
 
 async def test_an_address_book_outlives_its_node(tmp_path: Path) -> None:
     path = tmp_path / "peers"
     book = AddressBook(path)
-    book.met(entry(1))
-    book.met(entry(1, host="b"))
+    book.record(entry(1))
+    book.record(entry(1, host="b"))
     await book.save()
     later = AddressBook(path)
     await later.load()
-    assert list(later.absent((), 0)) == [(PeerId.from_int(1), ("b:1",))]
+    assert list(later.absent_peers((), 0)) == [(PeerId.from_int(1), ("b:1",))]
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff", b'{"x": 1}', b'{"x": {"addresses": []}}', b"[]"])
@@ -119,7 +123,7 @@ async def test_a_damaged_address_book_is_left_aside(
     (tmp_path / "peers").write_bytes(content)
     book = AddressBook(tmp_path / "peers")
     await book.load()
-    assert not list(book.absent((), 0))
+    assert not list(book.absent_peers((), 0))
     assert "is left aside" in caplog.text
 
 
@@ -129,7 +133,7 @@ async def test_a_damaged_address_book_is_left_aside(
 async def test_who_started_with_a_clock_ahead_is_heard_once_it_is_right(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(discovery, "_LOOK", 0.01)
+    monkeypatch.setattr(discovery, "_CLOCK_CHECK_INTERVAL", 0.01)
     early = Clock()
     early.ms += 8 * HOUR
     one = await net.node(now_ms=early)
@@ -147,7 +151,7 @@ async def test_who_started_with_a_clock_behind_is_heard_once_it_is_right(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As a small computer whose clock begins anew with each start, until the network tells it the time."""
-    monkeypatch.setattr(discovery, "_LOOK", 0.01)
+    monkeypatch.setattr(discovery, "_CLOCK_CHECK_INTERVAL", 0.01)
     late = Clock()
     late.ms -= 8 * HOUR
     one = await net.node()
@@ -168,23 +172,23 @@ async def test_who_said_goodbye_by_a_clock_ahead_comes_back_once_it_is_right(net
     await other.close()
     await until(lambda: not one.knows(other.peer))
     net.clock.ms = right
-    again = await net.node([one], secret=secret)
-    await until(lambda: one.knows(again.peer))
+    restarted_node = await net.node([one], secret=secret)
+    await until(lambda: one.knows(restarted_node.peer))
 
 
 # -- names that stand for several nodes ------------------------------------------------------------
 
 
-class Named:
+class NamedNodes:
     """Nodes on loopback that know nothing but a name. ``answers`` is what the name server says."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.answers: dict[str, list[int]] = {}
         self.port = 0
         self._stack = AsyncExitStack()
-        monkeypatch.setattr(lookup, "_look_up", self._look_up)
+        monkeypatch.setattr(resolver, "_getaddrinfo", self._getaddrinfo)
 
-    def _look_up(self, address: HostPort) -> list[str]:
+    def _getaddrinfo(self, address: HostPort) -> list[str]:
         return [f"127.0.0.{number}" for number in self.answers[address.host]]
 
     async def node(self, number: int, name: str) -> Discovery:
@@ -194,7 +198,7 @@ class Named:
         await transport.start(lambda link: discovery.accept(link) if discovery else link.close())
         self.port = int(transport.addresses[0].rpartition(":")[2])
         config = DiscoveryConfig(
-            first_backoff=0.01, max_backoff=0.05, announce_interval=0.2, dial_timeout=1.0
+            initial_backoff=0.01, max_backoff=0.05, announce_interval=0.2, dial_timeout=1.0
         )
         names = [f"{name}:{self.port}"]
         discovery = Discovery(secret, NETWORK, transport, bootstrap=names, config=config)
@@ -208,19 +212,19 @@ class Named:
 
 
 @pytest.fixture
-async def named(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Named]:
-    made = Named(monkeypatch)
-    yield made
-    await made.close()
+async def named(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[NamedNodes]:
+    fixture = NamedNodes(monkeypatch)
+    yield fixture
+    await fixture.close()
 
 
-async def test_nodes_that_know_nothing_but_their_common_name_meet(named: Named) -> None:
+async def test_nodes_that_know_nothing_but_their_common_name_meet(named: NamedNodes) -> None:
     named.answers = {"nodes": [1, 2, 3]}
     nodes = [await named.node(number, "nodes") for number in (1, 2, 3)]
     await until(lambda: all(len(node.catalog()) == 2 for node in nodes))
 
 
-async def test_halves_that_formed_apart_meet_by_their_common_name(named: Named) -> None:
+async def test_halves_that_formed_apart_meet_by_their_common_name(named: NamedNodes) -> None:
     """Each name server knew half of them; somebody of the own half has answered at the name."""
     named.answers = {"here": [1, 2], "there": [3, 4]}
     nodes = [await named.node(number, "here") for number in (1, 2)]

@@ -29,7 +29,7 @@ from mosaik.tickets import (
     SigningKey,
     VerifyingKey,
 )
-from mosaik.tickets.keys.encoding import private_pem, public_pem
+from mosaik.tickets.keys.encoding import encode_private_pem, encode_public_pem
 from tests.tickets.forge import KEYS, b64
 
 SYMMETRIC: list[Any] = [Hs256, Hs384, Hs512]
@@ -63,7 +63,7 @@ def signing_of(kind: Any) -> Any:
     return SIGNING[VERIFYING.index(kind)]
 
 
-def a_key(kind: Any, kid: str | None = None) -> Any:
+def random_key(kind: Any, kid: str | None = None) -> Any:
     if kind in VERIFYING:
         return signing_of(kind).random(kid=kid).verifying_key()
     return kind.random(kid=kid)
@@ -80,10 +80,10 @@ def raw_of(key: Any) -> bytes:
 @pytest.mark.parametrize("kind", SIZES)
 def test_every_form_is_read_as_it_was_written(kind: Any) -> None:
     for kid in (None, "2031-a"):
-        key = a_key(kind, kid)
+        key = random_key(kind, kid)
         raw = raw_of(key)
         assert len(raw) == SIZES[kind]
-        again = [
+        decoded = [
             kind(raw, kid=kid),
             kind.from_bytes(raw, kid=kid),
             kind.hex(raw.hex(), kid=kid),
@@ -93,10 +93,10 @@ def test_every_form_is_read_as_it_was_written(kind: Any) -> None:
             kind.jwk(json.dumps(key.to_jwk()).encode()),
         ]
         if kind not in SYMMETRIC:
-            again += [kind.pem(key.to_pem(), kid=kid), kind.pem(key.to_pem().encode(), kid=kid)]
-        assert all(one == key and hash(one) == hash(key) for one in again)
-        assert {one.fingerprint for one in again} == {key.fingerprint}
-        assert key != a_key(kind, kid)
+            decoded += [kind.pem(key.to_pem(), kid=kid), kind.pem(key.to_pem().encode(), kid=kid)]
+        assert all(one == key and hash(one) == hash(key) for one in decoded)
+        assert {one.fingerprint for one in decoded} == {key.fingerprint}
+        assert key != random_key(kind, kid)
 
 
 @pytest.mark.parametrize("kind", SIGNING)
@@ -156,7 +156,7 @@ def test_algorithms_have_the_names_of_the_registry() -> None:
 
 @pytest.mark.parametrize("kind", SIZES)
 def test_only_the_exact_size_is_a_key(kind: Any) -> None:
-    raw = raw_of(a_key(kind))
+    raw = raw_of(random_key(kind))
     for wrong in (b"", raw[:-1], raw + b"\0", raw[:16], raw * 2, bytes(4096)):
         with pytest.raises(ConfigError, match=f"{kind.__name__} takes .* {SIZES[kind]} bytes, not"):
             kind(wrong)
@@ -187,7 +187,7 @@ def test_zero_is_no_secret(kind: Any) -> None:
 @pytest.mark.parametrize("kind", CURVES)
 def test_a_point_is_on_its_curve(kind: Any) -> None:
     size = SIZES[kind] - 1
-    point = raw_of(a_key(kind))
+    point = raw_of(random_key(kind))
     off = next(x for x in range(100) if not on_curve(kind, x))
     wrongs = [
         b"\2" + off.to_bytes(size, "big"),
@@ -289,8 +289,8 @@ def other_pems() -> dict[str, str]:
     ed: Any = ed448.Ed448PrivateKey.generate()
     made: dict[str, str] = {}
     for name, key in {"rsa": private, "k1": curve, "ed448": ed}.items():
-        made[f"{name} private"] = private_pem(key)
-        made[f"{name} public"] = public_pem(key.public_key())
+        made[f"{name} private"] = encode_private_pem(key)
+        made[f"{name} public"] = encode_public_pem(key.public_key())
     return made
 
 
@@ -309,18 +309,18 @@ def test_a_pem_of_another_curve_or_half_is_refused(kind: Any) -> None:
     for other in [*VERIFYING, *SIGNING]:
         if other is not kind:
             with pytest.raises(ConfigError, match=kind.__name__):
-                kind.pem(a_key(other).to_pem())
+                kind.pem(random_key(other).to_pem())
     if kind in SIGNING:
         with pytest.raises(ConfigError, match="cannot sign"):
-            kind.pem(a_key(public_of(kind)).to_pem())
+            kind.pem(random_key(public_of(kind)).to_pem())
     else:
         with pytest.raises(ConfigError, match="this is a signing key"):
-            kind.pem(a_key(signing_of(kind)).to_pem())
+            kind.pem(random_key(signing_of(kind)).to_pem())
 
 
 @pytest.mark.parametrize("kind", [*VERIFYING, *SIGNING])
 def test_a_damaged_pem_is_refused(kind: Any) -> None:
-    good = a_key(kind).to_pem()
+    good = random_key(kind).to_pem()
     wrongs: list[Any] = [
         *("", "no PEM", good[:60], good[:-40], good.replace("A", "!"), good.upper()),
         *(b"\xff" * 100, "\ud800", good + "x" * 20_000, None, 5),
@@ -361,7 +361,7 @@ def test_an_hmac_key_has_no_pem(kind: Any) -> None:
     with pytest.raises(ConfigError, match="JWK"):
         key.to_pem()
     with pytest.raises(ConfigError, match=kind.algorithm):
-        kind.pem(a_key(Es256).to_pem())
+        kind.pem(random_key(Es256).to_pem())
 
 
 # -- JWK -------------------------------------------------------------------------------------------
@@ -369,7 +369,7 @@ def test_an_hmac_key_has_no_pem(kind: Any) -> None:
 
 @pytest.mark.parametrize("kind", SIZES)
 def test_a_jwk_of_another_kind_is_refused(kind: Any) -> None:
-    good = a_key(kind).to_jwk()
+    good = random_key(kind).to_jwk()
     wrongs: list[Any] = [
         *({**good, "kty": "RSA"}, {**good, "kty": None}, {**good, "alg": "none"}),
         *({**good, "crv": "secp256k1"}, {**good, "use": "enc"}, {**good, "kid": 5}),
@@ -388,7 +388,7 @@ def test_a_jwk_of_another_kind_is_refused(kind: Any) -> None:
 
 @pytest.mark.parametrize("kind", SIZES)
 def test_a_jwk_of_damaged_members_is_refused(kind: Any) -> None:
-    good = a_key(kind).to_jwk()
+    good = random_key(kind).to_jwk()
     members = {"k", "x", "y", "d"} & good.keys()
     for name in members:
         raw = b64(b"\1" * 10).decode()
@@ -402,14 +402,14 @@ def test_a_jwk_of_damaged_members_is_refused(kind: Any) -> None:
 
 @pytest.mark.parametrize("kind", CURVES)
 def test_the_coordinates_of_a_jwk_are_a_point_of_the_curve(kind: Any) -> None:
-    good, other = a_key(kind).to_jwk(), a_key(kind).to_jwk()
+    good, other = random_key(kind).to_jwk(), random_key(kind).to_jwk()
     with pytest.raises(ConfigError, match=f"no point of {kind.crv}"):
         kind.jwk({**good, "y": other["y"]})
 
 
 @pytest.mark.parametrize("kind", SIGNING)
 def test_the_halves_of_a_jwk_belong_together(kind: Any) -> None:
-    good, other = a_key(kind).to_jwk(), a_key(kind).to_jwk()
+    good, other = random_key(kind).to_jwk(), random_key(kind).to_jwk()
     with pytest.raises(ConfigError, match="does not belong"):
         kind.jwk({**good, "d": other["d"]})
     with pytest.raises(ConfigError, match="cannot sign"):
@@ -464,7 +464,7 @@ def test_a_secret_key_is_silent(kind: Any) -> None:
 
 @pytest.mark.parametrize("kind", VERIFYING)
 def test_a_public_key_may_be_pickled(kind: Any) -> None:
-    key = a_key(kind, "name")
+    key = random_key(kind, "name")
     assert pickle.loads(pickle.dumps(key)) == key
     assert copy.deepcopy(key) == key
     assert key.kid in repr(key)
@@ -472,7 +472,7 @@ def test_a_public_key_may_be_pickled(kind: Any) -> None:
 
 @pytest.mark.parametrize("kind", [*SYMMETRIC, *SIGNING])
 def test_an_error_keeps_no_secret(kind: Any) -> None:
-    good = a_key(kind).to_jwk()
+    good = random_key(kind).to_jwk()
     name = "k" if kind in SYMMETRIC else "d"
     secret = good[name]
     attempts: list[Any] = [

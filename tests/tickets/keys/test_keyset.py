@@ -74,13 +74,13 @@ def test_whoever_watches_is_told_once_for_each_exchange() -> None:
     def changed() -> None:
         calls.append((accepts(validator, HS), accepts(validator, ES)))
 
-    unwatch, again = validator.watch(changed), validator.watch(changed)
+    unwatch, unwatch_second = validator.watch(changed), validator.watch(changed)
     validator.replace_keys(ES.verifying_key())
     assert calls == [(False, True)] * 2, "the new keys count when it is told"
     validator.replace_keys(ES.verifying_key(), ES.verifying_key())
     assert len(calls) == 2, "nothing changed"
-    again()
-    again()
+    unwatch_second()
+    unwatch_second()
     validator.replace_keys(HS)
     assert len(calls) == 3
     unwatch()

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mosaik.tickets.canonical import MAX_DEPTH, canonical_json, framed, strict_object
-from mosaik.tickets.keys.encoding import base64url, unbase64url
+from mosaik.tickets.keys.encoding import decode_base64url, encode_base64url
+from mosaik.tickets.strict_json import MAX_DEPTH, canonical_json, encode_tlv, parse_strict_object
 
 PLAIN = st.recursive(
     st.none()
@@ -32,13 +32,13 @@ PLAIN = st.recursive(
 @given(st.dictionaries(st.text(st.characters(codec="utf-8")), PLAIN, max_size=4))
 def test_what_is_written_is_read(value: dict[str, Any]) -> None:
     text = canonical_json(value)
-    assert strict_object(text.encode()) == value
+    assert parse_strict_object(text.encode()) == value
     assert canonical_json(json.loads(text)) == text
-    assert strict_object(json.dumps(value, indent=1, ensure_ascii=False).encode()) == value
+    assert parse_strict_object(json.dumps(value, indent=1, ensure_ascii=False).encode()) == value
 
 
 @pytest.mark.parametrize(
-    ("raw", "why"),
+    ("raw", "reason"),
     [
         (b'{"a":1,"a":2}', "twice"),
         (b'{"a":1,"\\u0061":2}', "twice"),
@@ -70,29 +70,29 @@ def test_what_is_written_is_read(value: dict[str, Any]) -> None:
         (b'{"a":' * 10**5, "deep"),
     ],
 )
-def test_json_in_doubt_is_refused(raw: bytes, why: str) -> None:
-    with pytest.raises(ValueError, match=why):
-        strict_object(raw)
+def test_json_in_doubt_is_refused(raw: bytes, reason: str) -> None:
+    with pytest.raises(ValueError, match=reason):
+        parse_strict_object(raw)
 
 
 def test_brackets_in_text_are_not_depth() -> None:
     value = {"a": "[[[{" * 100, 'b\\"[': ["[" * 50, '"[' * 50, "\\"]}
-    assert strict_object(json.dumps(value).encode()) == value
+    assert parse_strict_object(json.dumps(value).encode()) == value
     inner = "[" * (MAX_DEPTH - 1) + "]" * (MAX_DEPTH - 1)
-    assert strict_object(f'{{"a":{inner}}}'.encode())
+    assert parse_strict_object(f'{{"a":{inner}}}'.encode())
 
 
 @pytest.mark.parametrize("raw", [b'"' * 8000, b'\\"' * 4000, b'{"a":"' + b'\\"' * 4000])
 def test_no_text_is_slow_to_refuse(raw: bytes) -> None:
     started = time.process_time()
     with pytest.raises(ValueError):
-        strict_object(raw)
+        parse_strict_object(raw)
     assert time.process_time() - started < 0.5, "quadratic: it took seconds before"
 
 
 def test_an_error_does_not_keep_what_it_read() -> None:
     with pytest.raises(ValueError) as error:
-        strict_object(b'{"k": "a secret",')
+        parse_strict_object(b'{"k": "a secret",')
     assert error.value.__cause__ is None
     assert "secret" not in str(error.value)
     assert type(error.value) is ValueError
@@ -167,7 +167,7 @@ def exactly(value: Any) -> Any:
 @settings(deadline=None)
 @given(FRAMES, FRAMES)
 def test_frames_are_equal_only_for_equal_values(one: Any, two: Any) -> None:
-    assert (framed(one) == framed(two)) == (exactly(one) == exactly(two))
+    assert (encode_tlv(one) == encode_tlv(two)) == (exactly(one) == exactly(two))
 
 
 def test_named_frames_differ() -> None:
@@ -175,16 +175,16 @@ def test_named_frames_differ() -> None:
         *(None, "", b"", 0, False, (), ((),), ("",), ("", "")),
         *(("a", "b"), ("a,b",), ("ab", ""), ("a", ("b",)), (("a", "b"),), "1", 1, True, b"1"),
     ]
-    assert len({framed(value) for value in values}) == len(values)
+    assert len({encode_tlv(value) for value in values}) == len(values)
     with pytest.raises(TypeError, match="float"):
-        framed(1.0)
+        encode_tlv(1.0)
 
 
 @settings(deadline=None)
 @given(st.binary(max_size=40))
 def test_base64url_has_one_text_for_each_bytes(raw: bytes) -> None:
-    text = base64url(raw)
-    assert unbase64url(text) == raw
+    text = encode_base64url(raw)
+    assert decode_base64url(text) == raw
     assert "=" not in text
 
 
@@ -192,5 +192,5 @@ def test_base64url_has_one_text_for_each_bytes(raw: bytes) -> None:
     "text", ["A", "AB", "AAB", "AA==", "AA=", "A A", "A+A/", "AAAA\n", "é", "AAAAA"]
 )
 def test_base64url_is_strict(text: str) -> None:
-    with pytest.raises(ValueError, match="base64url"):
-        unbase64url(text)
+    with pytest.raises(ValueError, match="encode_base64url"):
+        decode_base64url(text)

@@ -12,14 +12,14 @@ import msgspec
 
 from mosaik.errors import InvalidTicket
 from mosaik.primitives.peer import PeerEntry
-from mosaik.tickets.canonical import canonical_json
 from mosaik.tickets.expiration import MAX_TIME, Expiration
-from mosaik.tickets.token import Claims, Header, shown
+from mosaik.tickets.strict_json import canonical_json
+from mosaik.tickets.token import JwtClaims, JwtHeader, quote
 
-__all__ = ["Rules"]
+__all__ = ["ClaimsPolicy"]
 
 
-class Rules(msgspec.Struct, frozen=True, kw_only=True):
+class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """The configuration of a `Jwt` besides its keys; see there for what each means.
 
     Attributes:
@@ -41,7 +41,7 @@ class Rules(msgspec.Struct, frozen=True, kw_only=True):
     max_age: float | None = None
     leeway: float = 0.0
 
-    def fields(self) -> tuple[Any, ...]:
+    def signature_fields(self) -> tuple[Any, ...]:
         """All that changes the meaning, in one order: that of a set's members has none."""
         return (
             tuple(sorted(self.issuers)),
@@ -55,9 +55,9 @@ class Rules(msgspec.Struct, frozen=True, kw_only=True):
             _micros(self.leeway),
         )
 
-    def described(self) -> list[str]:
+    def describe(self) -> list[str]:
         """What it asks, for people; of required claims the names only."""
-        asked: dict[str, Any] = {
+        settings: dict[str, Any] = {
             "issuers": sorted(self.issuers) or None,
             "audiences": sorted(self.audiences) or None,
             "types": sorted(self.types) or None,
@@ -68,9 +68,11 @@ class Rules(msgspec.Struct, frozen=True, kw_only=True):
             "max_age": self.max_age,
             "leeway": self.leeway or None,
         }
-        return [f"{name}={value!r}" for name, value in asked.items() if value is not None]
+        return [f"{name}={value!r}" for name, value in settings.items() if value is not None]
 
-    def judge(self, header: Header, claims: Claims, entry: PeerEntry, now: float) -> Expiration:
+    def validate(
+        self, header: JwtHeader, claims: JwtClaims, entry: PeerEntry, now: float
+    ) -> Expiration:
         """Until when the ticket is valid.
 
         Raises:
@@ -84,39 +86,39 @@ class Rules(msgspec.Struct, frozen=True, kw_only=True):
         self.check_expiry(claims, now)
         self.check_age(claims, now)
         self.check_not_before(claims, now)
-        self.check_issued(claims, now)
+        self.check_issued_at(claims, now)
         self.check_lifetime(claims, now)
         return self.expiration(claims)
 
-    def check_type(self, header: Header) -> None:
+    def check_type(self, header: JwtHeader) -> None:
         """``typ`` is one of the allowed, if any are named."""
-        _one_of("typ", header.type, self.types)
+        _check_allowed("typ", header.type, self.types)
 
-    def check_issuer(self, claims: Claims) -> None:
+    def check_issuer(self, claims: JwtClaims) -> None:
         """``iss`` is one of the allowed, if any are named."""
-        _one_of("iss", claims.iss, self.issuers)
+        _check_allowed("iss", claims.iss, self.issuers)
 
-    def check_subject(self, claims: Claims, entry: PeerEntry) -> None:
+    def check_subject(self, claims: JwtClaims, entry: PeerEntry) -> None:
         """``sub`` is the peer that shows it, or what is required instead."""
-        wanted = entry.peer.hex() if self.subject is None else self.subject
+        expected = entry.peer.hex() if self.subject is None else self.subject
         if claims.sub is None:
-            raise InvalidTicket(f"it has no sub; it should be {shown(wanted)}")
-        if claims.sub != wanted:
-            raise InvalidTicket(f"its sub is {shown(claims.sub)}, not {shown(wanted)}")
+            raise InvalidTicket(f"it has no sub; it should be {quote(expected)}")
+        if claims.sub != expected:
+            raise InvalidTicket(f"its sub is {quote(claims.sub)}, not {quote(expected)}")
 
-    def check_audience(self, claims: Claims) -> None:
+    def check_audience(self, claims: JwtClaims) -> None:
         """``aud`` is one of the allowed, if any are named."""
-        _one_of("aud", claims.aud, self.audiences)
+        _check_allowed("aud", claims.aud, self.audiences)
 
-    def check_claims(self, claims: Claims) -> None:
+    def check_claims(self, claims: JwtClaims) -> None:
         """Each required claim is there and exactly equal."""
-        for name, wanted in self.claims.items():
+        for name, expected in self.claims.items():
             if name not in claims.private:
-                raise InvalidTicket(f"it has no {shown(name)}")
-            if canonical_json(claims.private[name]) != wanted:
-                raise InvalidTicket(f"its {shown(name)} is not what is required")
+                raise InvalidTicket(f"it has no {quote(name)}")
+            if canonical_json(claims.private[name]) != expected:
+                raise InvalidTicket(f"its {quote(name)} is not what is required")
 
-    def check_expiry(self, claims: Claims, now: float) -> None:
+    def check_expiry(self, claims: JwtClaims, now: float) -> None:
         """``exp`` has not come, and is there unless it may be missing."""
         if claims.exp is None:
             if not self.non_expiring:
@@ -124,7 +126,7 @@ class Rules(msgspec.Struct, frozen=True, kw_only=True):
         elif claims.exp + self.leeway <= now:
             raise InvalidTicket(f"it expired at {Expiration.at(claims.exp)}")
 
-    def check_age(self, claims: Claims, now: float) -> None:
+    def check_age(self, claims: JwtClaims, now: float) -> None:
         """It was made less than the highest age ago."""
         if self.max_age is None:
             return
@@ -133,7 +135,7 @@ class Rules(msgspec.Struct, frozen=True, kw_only=True):
         if claims.iat + self.max_age + self.leeway <= now:
             raise InvalidTicket(f"it was made at {Expiration.at(claims.iat)}, too long ago")
 
-    def check_not_before(self, claims: Claims, now: float) -> None:
+    def check_not_before(self, claims: JwtClaims, now: float) -> None:
         """``nbf`` has come."""
         if claims.nbf is not None and claims.nbf - self.leeway > now:
             raise InvalidTicket(
@@ -141,7 +143,7 @@ class Rules(msgspec.Struct, frozen=True, kw_only=True):
                 retry_at=claims.nbf - self.leeway,
             )
 
-    def check_issued(self, claims: Claims, now: float) -> None:
+    def check_issued_at(self, claims: JwtClaims, now: float) -> None:
         """It was not made in the future, where its age counts: it would be older than it says."""
         if self.max_age is not None and claims.iat is not None and claims.iat - self.leeway > now:
             raise InvalidTicket(
@@ -149,7 +151,7 @@ class Rules(msgspec.Struct, frozen=True, kw_only=True):
                 retry_at=claims.iat - self.leeway,
             )
 
-    def check_lifetime(self, claims: Claims, now: float) -> None:
+    def check_lifetime(self, claims: JwtClaims, now: float) -> None:
         """It is not valid for longer than the limit from now on, by the issuer's clock."""
         if self.max_lifetime is None or claims.exp is None:
             return
@@ -161,7 +163,7 @@ class Rules(msgspec.Struct, frozen=True, kw_only=True):
                 retry_at=begins,
             )
 
-    def expiration(self, claims: Claims) -> Expiration:
+    def expiration(self, claims: JwtClaims) -> Expiration:
         """When the first of ``exp`` and the highest age comes."""
         ends = [Expiration.never()]
         if claims.exp is not None:
@@ -171,9 +173,9 @@ class Rules(msgspec.Struct, frozen=True, kw_only=True):
         return min(ends)
 
 
-def _one_of(name: str, value: str | None, allowed: frozenset[str]) -> None:
+def _check_allowed(name: str, value: str | None, allowed: frozenset[str]) -> None:
     if allowed and value not in allowed:
-        has = f"has no {name}" if value is None else f"has {name} {shown(value)}"
+        has = f"has no {name}" if value is None else f"has {name} {quote(value)}"
         raise InvalidTicket(f"it {has}, which is not one of the allowed")
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from mosaik.errors import DialError
 from mosaik.primitives.peer import SecretKey
-from mosaik.transport import TlsTransport, lookup
+from mosaik.transport import TlsTransport, resolver
 from mosaik.transport.address import HostPort
 from tests.transport.echo import NETWORK, Node
 
@@ -23,15 +23,15 @@ async def test_each_address_of_a_name_is_tried(node: Node, monkeypatch: pytest.M
     def two(_: HostPort) -> list[str]:
         return ["127.0.0.2", host]
 
-    monkeypatch.setattr(lookup, "_look_up", two)
+    monkeypatch.setattr(resolver, "_getaddrinfo", two)
     client = TlsTransport(SecretKey.generate(), NETWORK)
     link = await client.dial(f"somewhere.example:{port}", "echo")
     link.close()
     await client.close()
 
 
-def in_order(found: list[str], _: int) -> list[str]:
-    return found
+def in_order(hosts: list[str], _: int) -> list[str]:
+    return hosts
 
 
 def answer(*hosts: str) -> Callable[[HostPort], list[str]]:
@@ -51,7 +51,7 @@ async def test_of_a_name_with_several_nodes_the_wrong_ones_are_passed_over(
     with socket.create_server(("127.0.0.4", int(port))):  # answers nothing
         hosts = ["127.0.0.2", "127.0.0.3", "127.0.0.4", host]
         monkeypatch.setattr(random, "sample", in_order)
-        monkeypatch.setattr(lookup, "_look_up", answer(*hosts))
+        monkeypatch.setattr(resolver, "_getaddrinfo", answer(*hosts))
         link = await own.dial(f"nodes.example:{port}", "echo", avoid={known.peer}, timeout=1)
         assert link.remote == node.transport.peer
         link = await own.dial(
@@ -64,19 +64,19 @@ async def test_of_a_name_with_several_nodes_the_wrong_ones_are_passed_over(
 
 async def test_whoever_is_far_away_has_time_to_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     """However many addresses a name has."""
-    given: list[float] = []
+    timeouts: list[float] = []
 
     async def reach(*arguments: object) -> None:
-        given.append(cast("float", arguments[-1]))
+        timeouts.append(cast("float", arguments[-1]))
         raise DialError("planted")
 
     hosts = [f"127.0.0.{number}" for number in range(1, 9)]
-    monkeypatch.setattr(lookup, "_look_up", answer(*hosts))
-    monkeypatch.setattr(TlsTransport, "_reach", reach)
+    monkeypatch.setattr(resolver, "_getaddrinfo", answer(*hosts))
+    monkeypatch.setattr(TlsTransport, "_dial_host", reach)
     client = TlsTransport(SecretKey.generate(), NETWORK)
     with pytest.raises(DialError):
         await client.dial("nodes.example:1", "echo", timeout=4)
-    assert min(given) >= 2
+    assert min(timeouts) >= 2
     await client.close()
 
 

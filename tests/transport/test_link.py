@@ -24,16 +24,16 @@ from tests.waiting import until
 if TYPE_CHECKING:
     from tests.transport.conftest import Nodes
 
-Ending = tuple[int, str, bool]
+CloseInfo = tuple[int, str, bool]
 
 
 def ignore(link: Link) -> None:
     """Accepts a link and leaves it alone."""
 
 
-def ending(link: Link) -> asyncio.Future[Ending]:
+def close_future(link: Link) -> asyncio.Future[CloseInfo]:
     """How the link ends; a second report would raise InvalidStateError."""
-    future: asyncio.Future[Ending] = asyncio.get_running_loop().create_future()
+    future: asyncio.Future[CloseInfo] = asyncio.get_running_loop().create_future()
 
     def on_close(code: int, reason: str, died: bool) -> None:
         future.set_result((code, reason, died))
@@ -90,11 +90,11 @@ async def test_frames_arrive_whole_and_in_order(nodes: Nodes) -> None:
 
 async def test_frames_cross_both_ways_at_once(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
-    there, back = collect(theirs, 2000), collect(ours, 2000)
+    remote_result, local_result = collect(theirs, 2000), collect(ours, 2000)
     for n in range(2000):
         ours.send(n.to_bytes(4, "big"))
         theirs.send(n.to_bytes(4, "big"))
-    assert await there == await back == [n.to_bytes(4, "big") for n in range(2000)]
+    assert await remote_result == await local_result == [n.to_bytes(4, "big") for n in range(2000)]
 
 
 async def test_the_backlog_grows_and_goes(nodes: Nodes) -> None:
@@ -119,7 +119,7 @@ async def test_receive_then_callback_loses_nothing(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
     for n in range(100):
         ours.send(bytes([n]))
-    ended = ending(theirs)
+    ended = close_future(theirs)
     first = await theirs.receive(5)
     second = await theirs.receive(5)
     rest = collect(theirs, 98)
@@ -164,7 +164,7 @@ async def test_receive_hears_of_the_end(nodes: Nodes) -> None:
 
 async def test_close_sends_what_was_queued_and_says_why(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
-    received, ended, closed = collect(theirs, 50), ending(theirs), ending(ours)
+    received, ended, closed = collect(theirs, 50), close_future(theirs), close_future(ours)
     for n in range(50):
         ours.send(bytes([n]) * 50_000)
     ours.close(CloseReason.NOT_ALLOWED, "go away")
@@ -185,7 +185,7 @@ async def test_closing_from_within_a_frame_handler(nodes: Nodes) -> None:
         theirs.close(CloseReason.TIMEOUT, "enough")
 
     theirs.on_frame = on_frame
-    ended = ending(ours)
+    ended = close_future(ours)
     for _ in range(10):
         ours.send(b"x")
     assert await ended == (CloseReason.TIMEOUT, "enough", False)
@@ -202,7 +202,7 @@ async def test_a_handler_that_refuses_a_frame_ends_the_link(
         raise error
 
     theirs.on_frame = on_frame
-    ended = ending(ours)
+    ended = close_future(ours)
     ours.send(b"x")
     assert await ended == (CloseReason.PROTOCOL_VIOLATION, "nonsense", False)
     assert "broke the protocol: nonsense" in caplog.text
@@ -220,7 +220,7 @@ async def test_a_bug_in_a_handler_is_reported_and_ends_the_link(nodes: Nodes) ->
         raise bug
 
     theirs.on_frame = on_frame
-    ended = ending(ours)
+    ended = close_future(ours)
     ours.send(b"x")
     assert (await ended)[0] == CloseReason.UNEXPECTED_CLOSE
     assert reported == [bug]
@@ -270,10 +270,10 @@ async def test_an_address_is_listened_on_once(nodes: Nodes) -> None:
 
 async def test_closing_the_transport_ends_its_links(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
-    here, there = ending(ours), ending(theirs)
+    local_result, remote_result = close_future(ours), close_future(theirs)
     await nodes.started[0].close()
-    assert (await here) == (CloseReason.GRACEFUL_SHUTDOWN, "the node shut down", False)
-    assert (await there)[0] == CloseReason.GRACEFUL_SHUTDOWN
+    assert (await local_result) == (CloseReason.GRACEFUL_SHUTDOWN, "the node shut down", False)
+    assert (await remote_result)[0] == CloseReason.GRACEFUL_SHUTDOWN
     await nodes.started[0].close()
 
 

@@ -11,7 +11,7 @@ import math
 import re
 from typing import Any, Final, NoReturn
 
-__all__ = ["MAX_DEPTH", "canonical_json", "framed", "strict_object"]
+__all__ = ["MAX_DEPTH", "canonical_json", "encode_tlv", "parse_strict_object"]
 
 #: How deep objects and lists may be nested: a fixed number, since what the stack has room for is not.
 MAX_DEPTH: Final = 32
@@ -23,7 +23,7 @@ _STRING: Final = re.compile(r'"(?:[^"\\]|\\.)*"?', re.DOTALL)
 _BRACKET: Final = re.compile(r"[\[\]{}]")
 
 
-def strict_object(raw: bytes) -> dict[str, Any]:
+def parse_strict_object(raw: bytes) -> dict[str, Any]:
     """The JSON object in these bytes, if there is no doubt about what it says.
 
     Raises:
@@ -63,7 +63,7 @@ def canonical_json(value: Any) -> str:
     return json.dumps(value, sort_keys=True, separators=(",", ":"), allow_nan=False)
 
 
-def framed(value: Any) -> bytes:
+def encode_tlv(value: Any) -> bytes:
     """Nested tuples of text, bytes, whole numbers, booleans and None as bytes, no two alike.
 
     Each value is its type, the length of what follows as four big-endian bytes, and what follows; a
@@ -83,7 +83,7 @@ def framed(value: Any) -> bytes:
     elif isinstance(value, bytes):
         kind, content = b"b", bytes(value)
     elif isinstance(value, tuple):
-        kind, content = b"t", b"".join(map(framed, value))  # pyright: ignore[reportUnknownArgumentType]  # anything
+        kind, content = b"t", b"".join(map(encode_tlv, value))  # pyright: ignore[reportUnknownArgumentType]  # anything
     else:
         raise TypeError(f"{type(value).__name__} has no framed form")
     return kind + len(content).to_bytes(4, "big") + content

@@ -19,18 +19,18 @@ from typing import Final, NamedTuple
 from mosaik._util.logging import QuietLog
 from mosaik.discovery.catalog import Catalog
 from mosaik.discovery.config import DiscoveryConfig
-from mosaik.discovery.neighbour import Neighbour
+from mosaik.discovery.gossip_peer import GossipPeer
 from mosaik.errors import ConfigError, DialCause, DialError
 from mosaik.primitives.ids import PeerId
 from mosaik.transport.address import HostPort
 
-__all__ = ["BootstrapStatus", "Seeker"]
+__all__ = ["BootstrapStatus", "NeighbourDialer"]
 
 #: A link that lasted so many seconds wipes out the failures before it.
-_LASTING: Final = 10.0
+_STABLE_LINK_AGE: Final = 10.0
 #: After choosing whom to dial for so long, nobody does it for so many times as long: strangers decide how
 #: many there are to look through, and how often a dial fails.
-_IDLE: Final = 9
+_IDLE_FACTOR: Final = 9
 
 log = logging.getLogger("mosaik.discovery")
 
@@ -49,8 +49,8 @@ class BootstrapStatus(NamedTuple):
     """
 
     addresses: tuple[str, ...] = ()
-    reached: bool = False
-    dialling: bool = False
+    is_reached: bool = False
+    is_dialling: bool = False
     peers: frozenset[PeerId] = frozenset()
 
 
@@ -68,11 +68,11 @@ class _Target(NamedTuple):
     key: _Key
     addresses: tuple[str, ...]
     expect: PeerId | None = None
-    wanted: bool = True
-    others: bool = False
+    is_required: bool = True
+    unknown_only: bool = False
 
 
-class Seeker:
+class NeighbourDialer:
     """Dials until there are enough neighbours.
 
     Args:
@@ -90,27 +90,27 @@ class Seeker:
         config: DiscoveryConfig,
         *,
         connect: Connect,
-        linked: Callable[[], Collection[PeerId]],
-        known: Callable[[], Catalog],
-        absent: Callable[[], Iterable[tuple[PeerId, tuple[str, ...]]]],
-        own: Callable[[], Collection[str]],
+        neighbours: Callable[[], Collection[PeerId]],
+        catalog: Callable[[], Catalog],
+        absent_peers: Callable[[], Iterable[tuple[PeerId, tuple[str, ...]]]],
+        own_addresses: Callable[[], Collection[str]],
         bootstrap: Collection[str],
     ) -> None:
         self._config = config
         self._connect = connect
-        self._linked = linked
-        self._known = known
-        self._absent = absent
-        self._own = own
+        self._neighbours = neighbours
+        self._catalog = catalog
+        self._absent_peers = absent_peers
+        self._own_addresses = own_addresses
         self._bootstrap: Final = tuple(dict.fromkeys(bootstrap))
-        self._names: Final = {address for address in self._bootstrap if _is_name(address)}
-        self._who: dict[str, PeerId] = {}  # who answered at a bootstrap address
+        self._hostnames: Final = {address for address in self._bootstrap if _is_hostname(address)}
+        self._bootstrap_peers: dict[str, PeerId] = {}  # who answered at a bootstrap address
         #: The bootstrap addresses that have been dialled, and whether this node itself answered last time.
         self._is_own: dict[str, bool] = {}
         self._failures: dict[_Key, int] = {}
         self._not_before: dict[_Key, float] = {}
         self._dialling: dict[_Target, asyncio.Task[None]] = {}
-        self._awake = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._quiet = QuietLog(log)
 
@@ -118,14 +118,14 @@ class Seeker:
         """Seeks until it is cancelled."""
         try:
             while True:
-                self._awake.clear()
+                self._wakeup.clear()
                 began = self._loop.time()
-                wait = self._begin()
+                wait = self._start_due_dials()
                 # The loop belongs to others, too, however often strangers wake this up.
-                await asyncio.sleep(_IDLE * (self._loop.time() - began))
+                await asyncio.sleep(_IDLE_FACTOR * (self._loop.time() - began))
                 try:
                     async with asyncio.timeout(wait):
-                        await self._awake.wait()
+                        await self._wakeup.wait()
                 except TimeoutError:
                     pass  # some pause is over
         finally:
@@ -135,95 +135,99 @@ class Seeker:
             if tasks:
                 await asyncio.wait(tasks)
 
-    def status(self, neighbours: Mapping[PeerId, Neighbour]) -> BootstrapStatus:
+    def status(self, neighbours: Mapping[PeerId, GossipPeer]) -> BootstrapStatus:
         """How far the node has got, given its present neighbours."""
-        own = self._own()
-        addresses = tuple(a for a in self._bootstrap if a not in own and not self._is_own.get(a))
-        peers = frozenset(peer for peer in self._who.values() if peer in neighbours)
+        own_addresses = self._own_addresses()
+        addresses = tuple(
+            a for a in self._bootstrap if a not in own_addresses and not self._is_own.get(a)
+        )
+        peers = frozenset(peer for peer in self._bootstrap_peers.values() if peer in neighbours)
         # A bootstrap node may have gone since, or have had no room and referred this node to others.
         synced = any(neighbours[peer].has_synced for peer in peers or neighbours)
-        reached = bool(self._who) and synced
+        reached = bool(self._bootstrap_peers) and synced
         untried = any(address not in self._is_own for address in addresses)
         return BootstrapStatus(addresses, reached, untried or (bool(peers) and not synced), peers)
 
     def wake(self) -> None:
         """Something changed: look again."""
-        self._awake.set()
+        self._wakeup.set()
 
-    def lost(self, neighbour: Neighbour) -> None:
+    def link_lost(self, neighbour: GossipPeer) -> None:
         """A link ended. Dialling again at once is right after a long life and wrong after a short one."""
-        if neighbour.age() > _LASTING:
+        if neighbour.age() > _STABLE_LINK_AGE:
             self._failures.pop(neighbour.peer, None)
-        self._failed(neighbour.peer)
-        for address, peer in self._who.items():
+        self._back_off(neighbour.peer)
+        for address, peer in self._bootstrap_peers.items():
             if peer == neighbour.peer:
                 self._not_before[address] = self._not_before[neighbour.peer]
-        self._awake.set()
+        self._wakeup.set()
 
-    def forgive(self, peer: PeerId) -> None:
+    def reset_backoff(self, peer: PeerId) -> None:
         """The peer has started anew: earlier failures say nothing."""
         self._failures.pop(peer, None)
         self._not_before.pop(peer, None)
-        self._awake.set()
+        self._wakeup.set()
 
     def forget(self, peer: PeerId) -> None:
         """The peer is gone."""
         self._failures.pop(peer, None)
         self._not_before.pop(peer, None)
 
-    def _begin(self) -> float | None:
+    def _start_due_dials(self) -> float | None:
         """Starts what is due; returns in how many seconds the next attempt is."""
         now = self._loop.time()
-        linked = self._linked()
-        free = self._config.neighbours - len(linked)
-        free -= sum(not target.wanted for target in self._dialling)
+        neighbours = self._neighbours()
+        free = self._config.min_neighbours - len(neighbours)
+        free -= sum(not target.is_required for target in self._dialling)
         next_due: float | None = None
-        for target in self._targets(linked, strangers=free > 0):
-            if not target.wanted and free <= 0:
+        for target in self._targets(neighbours, include_catalog=free > 0):
+            if not target.is_required and free <= 0:
                 break
             due = self._not_before.get(target.key, 0.0)
             if due > now:
                 next_due = due if next_due is None else min(due, next_due)
                 continue
-            free -= not target.wanted
+            free -= not target.is_required
             task = asyncio.create_task(self._attempt(target), name=f"mosaik seek {target.key}")
             self._dialling[target] = task
         return None if next_due is None else next_due - now
 
-    def _targets(self, linked: Collection[PeerId], *, strangers: bool) -> Iterator[_Target]:
+    def _targets(
+        self, neighbours: Collection[PeerId], *, include_catalog: bool
+    ) -> Iterator[_Target]:
         busy = {target.key for target in self._dialling}
-        own = self._own()
+        own_addresses = self._own_addresses()
         for address in self._bootstrap:
-            if address in own:
+            if address in own_addresses:
                 continue
-            if self._who.get(address) not in linked:
+            if self._bootstrap_peers.get(address) not in neighbours:
                 target = _Target(address, (address,))
-            elif address in self._names:
-                target = _Target(f"others at {address}", (address,), others=True)
+            elif address in self._hostnames:
+                target = _Target(f"others at {address}", (address,), unknown_only=True)
             else:
                 continue
             if target.key not in busy:
                 yield target
-        for peer, addresses in self._absent():
-            if peer not in linked and peer not in busy:
+        for peer, addresses in self._absent_peers():
+            if peer not in neighbours and peer not in busy:
                 yield _Target(peer, addresses, peer)
-        if not strangers:
+        if not include_catalog:
             return
         others = [
             entry
-            for entry in self._known().peers()
-            if entry.peer not in linked and entry.peer not in busy
+            for entry in self._catalog().peers()
+            if entry.peer not in neighbours and entry.peer not in busy
         ]
         random.shuffle(others)  # spreads the load; no secret depends on it
         for entry in others:
-            yield _Target(entry.peer, entry.addresses, entry.peer, wanted=False)
+            yield _Target(entry.peer, entry.addresses, entry.peer, is_required=False)
 
     async def _attempt(self, target: _Target) -> None:
         try:
             for address in target.addresses:
                 is_own = False
                 try:
-                    avoid = self._known() if target.others else ()
+                    avoid = self._catalog() if target.unknown_only else ()
                     peer = await self._connect(address, target.expect, avoid)
                 except DialError as error:  # `connect` has logged it
                     # An own address is dialled again, too: a name may come to stand for other nodes.
@@ -232,36 +236,38 @@ class Seeker:
                     self._quiet.warning("dialling %r raised %r; trying on", address, error)
                 else:
                     if target.expect is None:
-                        self._who[address] = peer
-                    if not target.others:
+                        self._bootstrap_peers[address] = peer
+                    if not target.unknown_only:
                         return
                 finally:
                     if target.key in self._bootstrap:
                         self._is_own[address] = is_own
-            if target.others:
-                self._pause(target.key, self._config.announce_interval)
+            if target.unknown_only:
+                self._postpone(target.key, self._config.announce_interval)
             else:
-                self._failed(target.key)
+                self._back_off(target.key)
         finally:
             del self._dialling[target]
-            self._awake.set()
+            self._wakeup.set()
 
-    def _failed(self, key: _Key) -> None:
+    def _back_off(self, key: _Key) -> None:
         if len(self._failures) > 2 * self._config.max_peers:
             # Strangers that came and went; who is still there is merely dialled a little early.
             self._failures.clear()
             self._not_before.clear()
         failures = self._failures.get(key, 0)
         self._failures[key] = failures + 1
-        pause = min(self._config.max_backoff, self._config.first_backoff * 2.0 ** min(failures, 32))
-        self._pause(key, pause)
+        backoff = min(
+            self._config.max_backoff, self._config.initial_backoff * 2.0 ** min(failures, 32)
+        )
+        self._postpone(key, backoff)
 
-    def _pause(self, key: _Key, seconds: float) -> None:
+    def _postpone(self, key: _Key, seconds: float) -> None:
         spread = random.uniform(0.5, 1.5)  # noqa: S311 - no secret
         self._not_before[key] = self._loop.time() + seconds * spread
 
 
-def _is_name(address: str) -> bool:
+def _is_hostname(address: str) -> bool:
     """Whether an address may stand for several nodes."""
     try:
         ip_address(HostPort.parse(address).host)

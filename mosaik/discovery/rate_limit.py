@@ -10,23 +10,23 @@ from __future__ import annotations
 from typing import Final
 
 from mosaik.discovery.config import DiscoveryConfig
-from mosaik.discovery.wire import Departure
+from mosaik.discovery.wire import DepartureMessage
 from mosaik.primitives.ids import PeerId
 
-__all__ = ["SENDERS_SHARE", "Budget", "News", "Outbox", "size_of"]
+__all__ = ["SENDER_SHARE", "TokenBucket", "Update", "UpdateQueue", "update_size"]
 
 #: News of one peer: its signed entry, or its goodbye.
-News = bytes | Departure
+Update = bytes | DepartureMessage
 
 #: Entries and bytes a second that may pass in the long run, or more where catalogs are larger.
-_ENTRIES: Final = 200.0
-_BYTES: Final = 1024.0 * 1024
+_ENTRIES_PER_SECOND: Final = 200.0
+_BYTES_PER_SECOND: Final = 1024.0 * 1024
 #: Of what the receiver allows a sender uses so much. The rest is for a network that holds messages up and
 #: then brings them together: some ten seconds' worth.
-SENDERS_SHARE: Final = 0.75
+SENDER_SHARE: Final = 0.75
 
 
-class Budget:
+class TokenBucket:
     """What one side of a link may send: two catalogs at once, and two in each announce interval.
 
     Args:
@@ -39,62 +39,62 @@ class Budget:
         entries, size = 2.0 * config.max_peers, 2.0 * config.max_bytes
         self._capacity: Final = (share * entries, share * size)
         self._rate: Final = (
-            share * max(_ENTRIES, entries / config.announce_interval),
-            share * max(_BYTES, size / config.announce_interval),
+            share * max(_ENTRIES_PER_SECOND, entries / config.announce_interval),
+            share * max(_BYTES_PER_SECOND, size / config.announce_interval),
         )
-        self._credit = self._capacity
-        self._at = now
+        self._tokens = self._capacity
+        self._refilled_at = now
 
     def spend(self, entries: int, size: int, now: float) -> bool:
         """Counts entries and their bytes; whether there was enough left for them."""
-        self._earn(now)
-        self._credit = (self._credit[0] - entries, self._credit[1] - size)
-        return min(self._credit) >= 0
+        self._refill(now)
+        self._tokens = (self._tokens[0] - entries, self._tokens[1] - size)
+        return min(self._tokens) >= 0
 
-    def wait(self, now: float) -> float:
+    def delay(self, now: float) -> float:
         """Seconds until something may be sent: 0 when it may."""
-        self._earn(now)
+        self._refill(now)
         return max(
-            0.0 if credit > 0 else (1 - credit) / rate
-            for credit, rate in zip(self._credit, self._rate, strict=True)
+            0.0 if tokens > 0 else (1 - tokens) / rate
+            for tokens, rate in zip(self._tokens, self._rate, strict=True)
         )
 
-    def _earn(self, now: float) -> None:
-        passed, self._at = now - self._at, now
+    def _refill(self, now: float) -> None:
+        elapsed, self._refilled_at = now - self._refilled_at, now
         entries, size = (
-            min(capacity, credit + passed * rate)
-            for capacity, credit, rate in zip(self._capacity, self._credit, self._rate, strict=True)
+            min(capacity, tokens + elapsed * rate)
+            for capacity, tokens, rate in zip(self._capacity, self._tokens, self._rate, strict=True)
         )
-        self._credit = (entries, size)
+        self._tokens = (entries, size)
 
 
-class Outbox:
+class UpdateQueue:
     """News that wait for their turn: of each peer the newest, and of all no more than a catalog."""
 
     def __init__(self, config: DiscoveryConfig) -> None:
         self._config = config
-        self._news: dict[PeerId, News] = {}
+        self._updates: dict[PeerId, Update] = {}
         self._size = 0
 
     def __len__(self) -> int:
-        return len(self._news)
+        return len(self._updates)
 
-    def put(self, peer: PeerId, news: News) -> None:
+    def put(self, peer: PeerId, update: Update) -> None:
         """Adds news of a peer, in the place of older ones of it."""
-        before = self._news.get(peer, b"")
-        self._news[peer] = news
-        self._size += size_of(news) - size_of(before)
-        most, largest = self._config.max_peers, self._config.max_bytes
-        while len(self._news) > 1 and (len(self._news) > most or self._size > largest):
-            self.take()  # the oldest: its peer announces itself again before the others do
+        before = self._updates.get(peer, b"")
+        self._updates[peer] = update
+        self._size += update_size(update) - update_size(before)
+        max_count, max_size = self._config.max_peers, self._config.max_bytes
+        while len(self._updates) > 1 and (len(self._updates) > max_count or self._size > max_size):
+            self.pop()  # the oldest: its peer announces itself again before the others do
 
-    def take(self) -> News:
+    def pop(self) -> Update:
         """The news that waited for longest."""
-        news = self._news.pop(next(iter(self._news)))
-        self._size -= size_of(news)
-        return news
+        update = self._updates.pop(next(iter(self._updates)))
+        self._size -= update_size(update)
+        return update
 
 
-def size_of(news: News) -> int:
+def update_size(update: Update) -> int:
     """The bytes that news take of a budget."""
-    return len(news.raw if isinstance(news, Departure) else news)
+    return len(update.raw if isinstance(update, DepartureMessage) else update)

@@ -24,7 +24,7 @@ from tests.waiting import until
 FAST = ConsensusConfig(heartbeat_interval=0.1, election_timeout=0.4, bootstrap_delay=0.1)
 
 
-class Calendar:
+class FixedClock:
     """The time at which the attacks' tokens are what their names say."""
 
     @staticmethod
@@ -32,7 +32,7 @@ class Calendar:
         return NOW
 
 
-class Credulous:
+class AcceptAll:
     """An attacker's validator: it names the victim's rules, or he would be in another group, and has none."""
 
     def __init__(self, named: TicketValidator) -> None:
@@ -60,27 +60,27 @@ def ticket_of(node: Network) -> Ticket:
     return Ticket(Jwt.class_, forged(HS, claims(sub=node.peer.hex())))
 
 
-class Door(NamedTuple):
+class Target(NamedTuple):
     """A victim, and the attacker whose id the tokens name; each knows the other."""
 
     victim: Network
     attacker: Network
 
-    async def opens(self, attack: Attack) -> bool:
+    async def admits(self, attack: Attack) -> bool:
         """Whether the attacker gets a bond, once the victim has decided."""
         key = GroupKey.generate()  # a group for each attack, and so a count of its own
         self.attacker.discovery().replace_ticket(Ticket(Jwt.class_, attack.token))
         async with join(self.victim, key, attack.validator) as group:
             bonds = group.bonds()
-            async with join(self.attacker, key, Credulous(attack.validator)):
+            async with join(self.attacker, key, AcceptAll(attack.validator)):
                 await until(lambda: bonds.refused or not bonds.is_empty)
                 assert not (bonds.refused.keys() - {"NOT_ALLOWED"})
                 return not bonds.is_empty
 
 
 @pytest.fixture
-async def door(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Door]:
-    monkeypatch.setattr(admission, "time", Calendar)
+async def target(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Target]:
+    monkeypatch.setattr(admission, "time", FixedClock)
     async with (
         Network("attacks") as victim,
         Network(
@@ -90,20 +90,20 @@ async def door(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Door]:
         assert attacker.peer == PEER
         victim.discovery().add_ticket(ticket_of(victim))
         await attacker.discovery().dial(*victim.addresses)
-        yield Door(victim, attacker)
+        yield Target(victim, attacker)
 
 
 FITTING = {name: each for name, each in ATTACKS.items() if len(each.token) <= MAX_TICKET_SIZE}
 
 
-async def test_no_attack_gets_a_bond_and_an_honest_node_does(door: Door) -> None:
+async def test_no_attack_gets_a_bond_and_an_honest_node_does(target: Target) -> None:
     key, validator = GroupKey.generate(), Jwt.with_key(HS)
-    async with Network("attacks", bootstrap=door.victim.addresses) as honest:
+    async with Network("attacks", bootstrap=target.victim.addresses) as honest:
         honest.discovery().add_ticket(ticket_of(honest))
-        async with join(door.victim, key, validator) as group, join(honest, key, validator):
+        async with join(target.victim, key, validator) as group, join(honest, key, validator):
             await until(lambda: group.bonds().contains_peer(honest.peer))
-            let_in = [name for name, attack in FITTING.items() if await door.opens(attack)]
-            assert let_in == []
+            admitted = [name for name, attack in FITTING.items() if await target.admits(attack)]
+            assert admitted == []
             assert group.bonds().contains_peer(honest.peer)
             assert (await group.execute(Counter.Increment(1))).result == 1
 
@@ -111,11 +111,11 @@ async def test_no_attack_gets_a_bond_and_an_honest_node_does(door: Door) -> None
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [*FITTING][::10])
 async def test_it_would_get_one_if_its_rule_were_forgotten(
-    name: str, door: Door, monkeypatch: pytest.MonkeyPatch
+    name: str, target: Target, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The planted bugs: it is the rule that keeps the attacker out, and nothing before it."""
     FITTING[name].bug(monkeypatch)
-    assert await door.opens(FITTING[name])
+    assert await target.admits(FITTING[name])
 
 
 def test_a_token_that_fits_no_entry_gets_nowhere() -> None:

@@ -18,9 +18,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import CloseReason, Link, certificates, connection, tls
-from mosaik.transport.address import source_of
+from mosaik.transport.address import source_key
 from mosaik.transport.frames import DATA, HEADER, HELLO, close_frame
-from tests.transport.echo import NETWORK, Node, client_context, hello, refusal
+from tests.transport.echo import NETWORK, Node, client_context, close_code, hello
 from tests.waiting import until
 
 # Strangers without TLS.
@@ -30,15 +30,15 @@ from tests.waiting import until
 async def test_a_client_that_speaks_no_tls(
     node: Node, garbage: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
-    stranger = await node.raw()
-    address = stranger.address
-    stranger.writer.write(garbage)
+    client = await node.raw()
+    address = client.address
+    client.writer.write(garbage)
     if garbage == bytes(5):
-        stranger.writer.write_eof()
-    await stranger.end()
+        client.writer.write_eof()
+    await client.end()
     assert node.links == []
     assert f"{address} was not admitted" in caplog.text
-    await node.serves()
+    await node.assert_serving()
 
 
 async def test_who_leaves_in_the_handshake_is_no_warning(
@@ -46,9 +46,9 @@ async def test_who_leaves_in_the_handshake_is_no_warning(
 ) -> None:
     """So does each node that looks for another one, where that one's address has a new owner."""
     caplog.set_level(logging.DEBUG, logger="mosaik.transport")
-    stranger = await node.raw()
-    address = stranger.address
-    stranger.writer.close()
+    client = await node.raw()
+    address = client.address
+    client.writer.close()
     await until(lambda: address in caplog.text)
     assert f"{address} left without a word" in caplog.text
 
@@ -57,11 +57,11 @@ async def test_who_stalls_before_tls_is_closed(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(tls, "HANDSHAKE_TIMEOUT", 0.2)
-    stranger = await node.raw()
-    address = stranger.address
-    await stranger.end()
+    client = await node.raw()
+    address = client.address
+    await client.end()
     assert re.search(rf"{address} (stalled in the handshake|was not admitted)", caplog.text)
-    await node.serves()
+    await node.assert_serving()
 
 
 @pytest.mark.slow
@@ -70,11 +70,11 @@ async def test_half_open_connections_are_bounded(
 ) -> None:
     monkeypatch.setattr(tls, "MAX_HALF_OPEN", 4)
     flood = [await node.raw() for _ in range(12)]
-    ends = [asyncio.create_task(stranger.end()) for stranger in flood]
+    ends = [asyncio.create_task(client.end()) for client in flood]
     for end in itertools.islice(asyncio.as_completed(ends), 8):
         await end
     assert "half-open" in caplog.text
-    await node.serves()
+    await node.assert_serving()
     await asyncio.gather(*ends)
 
 
@@ -88,8 +88,8 @@ async def test_a_flood_does_not_keep_out_who_comes_from_elsewhere(
     await distant.writer.start_tls(client_context(), server_hostname="")
     distant.writer.write(hello())
     assert len(await distant.reader.readexactly(len(hello()))) == len(hello())
-    for stranger in (distant, *flood):
-        stranger.writer.transport.abort()
+    for client in (distant, *flood):
+        client.writer.transport.abort()
 
 
 async def test_of_one_source_it_is_not_always_the_oldest_that_goes(
@@ -97,12 +97,12 @@ async def test_of_one_source_it_is_not_always_the_oldest_that_goes(
 ) -> None:
     monkeypatch.setattr(tls, "MAX_HALF_OPEN", 32)
     flood = [await node.raw() for _ in range(64)]
-    ends = [asyncio.create_task(stranger.end()) for stranger in flood]
+    ends = [asyncio.create_task(client.end()) for client in flood]
     for end in itertools.islice(asyncio.as_completed(ends), 32):
         await end
     assert not all(end.done() for end in ends[:32])
-    for stranger in flood:
-        stranger.writer.transport.abort()
+    for client in flood:
+        client.writer.transport.abort()
     await asyncio.gather(*ends)
 
 
@@ -118,7 +118,7 @@ async def test_of_one_source_it_is_not_always_the_oldest_that_goes(
     ],
 )
 def test_a_source_is_an_address_or_the_network_of_one(one: str, other: str, same: bool) -> None:
-    assert (source_of(one) == source_of(other)) is same
+    assert (source_key(one) == source_key(other)) is same
 
 
 async def test_without_the_bound_a_flood_is_kept(
@@ -128,8 +128,8 @@ async def test_without_the_bound_a_flood_is_kept(
     monkeypatch.setattr(tls, "MAX_HALF_OPEN", 1 << 30)
     flood = [await node.raw() for _ in range(12)]
     await until(lambda: len(node.transport._half_open) >= 12)
-    for stranger in flood:
-        stranger.writer.transport.abort()
+    for client in flood:
+        client.writer.transport.abort()
 
 
 # Strangers with TLS and without the right certificate.
@@ -139,11 +139,11 @@ async def test_a_client_without_a_certificate(node: Node) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    stranger = await node.raw(context)
-    stranger.writer.write(hello())
-    assert await stranger.end() == b""
+    client = await node.raw(context)
+    client.writer.write(hello())
+    assert await client.end() == b""
     assert node.links == []
-    await node.serves()
+    await node.assert_serving()
 
 
 def self_signed(
@@ -152,8 +152,8 @@ def self_signed(
     authority, issuer = certificates._authority()
     certificate = (
         x509.CertificateBuilder()
-        .subject_name(certificates._named("me"))
-        .issuer_name(issuer.subject if by_authority else certificates._named("me"))
+        .subject_name(certificates._x509_name("me"))
+        .issuer_name(issuer.subject if by_authority else certificates._x509_name("me"))
         .public_key(key.public_key())
         .serial_number(3)
         .not_valid_before(certificates._NOT_BEFORE)
@@ -180,23 +180,21 @@ def self_signed(
 
 
 async def test_a_certificate_of_another_authority(node: Node, tmp_path: Path) -> None:
-    stranger = await node.raw(
-        self_signed(tmp_path, Ed25519PrivateKey.generate(), by_authority=False)
-    )
-    stranger.writer.write(hello())
-    assert await stranger.end() == b""
+    client = await node.raw(self_signed(tmp_path, Ed25519PrivateKey.generate(), by_authority=False))
+    client.writer.write(hello())
+    assert await client.end() == b""
     assert node.links == []
-    await node.serves()
+    await node.assert_serving()
 
 
 async def test_a_key_that_is_no_peer_id(node: Node, tmp_path: Path) -> None:
     """The public authority signs anything, so a certificate may carry any key: only Ed25519 names a peer."""
     key = ec.generate_private_key(ec.SECP256R1())
-    stranger = await node.raw(self_signed(tmp_path, key, by_authority=True))
-    stranger.writer.write(hello())
-    assert refusal(await stranger.end()) == CloseReason.PROTOCOL_VIOLATION
+    client = await node.raw(self_signed(tmp_path, key, by_authority=True))
+    client.writer.write(hello())
+    assert close_code(await client.end()) == CloseReason.PROTOCOL_VIOLATION
     assert node.links == []
-    await node.serves()
+    await node.assert_serving()
 
 
 async def test_a_certificate_of_a_version_that_is_none(node: Node, tmp_path: Path) -> None:
@@ -217,11 +215,11 @@ async def test_a_certificate_of_a_version_that_is_none(node: Node, tmp_path: Pat
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.load_cert_chain(path)
-    stranger = await node.raw(context)
-    stranger.writer.write(hello())
-    assert refusal(await stranger.end()) == CloseReason.PROTOCOL_VIOLATION
+    client = await node.raw(context)
+    client.writer.write(hello())
+    assert close_code(await client.end()) == CloseReason.PROTOCOL_VIOLATION
     assert node.links == []
-    await node.serves()
+    await node.assert_serving()
 
 
 async def test_nobody_can_show_a_certificate_without_its_key(tmp_path: Path) -> None:
@@ -244,7 +242,7 @@ async def test_older_tls_is_refused(node: Node) -> None:
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     with pytest.raises((ssl.SSLError, ConnectionError)):
         await node.raw(context)
-    await node.serves()
+    await node.assert_serving()
 
 
 # Strangers with a good certificate and a bad hello.
@@ -266,58 +264,58 @@ async def test_older_tls_is_refused(node: Node) -> None:
     ],
 )
 async def test_garbage_where_the_hello_belongs(node: Node, first: bytes) -> None:
-    stranger = await node.raw(client_context())
-    stranger.writer.write(first)
-    data = await stranger.end()
+    client = await node.raw(client_context())
+    client.writer.write(first)
+    data = await client.end()
     assert data, "the stranger is told why"
-    await node.serves()
+    await node.assert_serving()
 
 
 async def test_an_oversized_header_is_refused_before_anything_is_kept(node: Node) -> None:
-    stranger = await node.raw(client_context())
-    stranger.writer.write(hello() + HEADER.pack(21 << 20, DATA))
-    data = await stranger.end()
+    client = await node.raw(client_context())
+    client.writer.write(hello() + HEADER.pack(21 << 20, DATA))
+    data = await client.end()
     answer = len(hello())
-    assert refusal(data[answer:]) == CloseReason.PROTOCOL_VIOLATION
+    assert close_code(data[answer:]) == CloseReason.PROTOCOL_VIOLATION
     assert node.links[0].closed
-    await node.serves()
+    await node.assert_serving()
 
 
 async def test_garbage_after_the_hello(node: Node, caplog: pytest.LogCaptureFixture) -> None:
-    stranger = await node.raw(client_context())
-    stranger.writer.write(hello() + HEADER.pack(3, 77) + b"abc")
-    data = await stranger.end()
-    assert refusal(data[len(hello()) :]) == CloseReason.PROTOCOL_VIOLATION
+    client = await node.raw(client_context())
+    client.writer.write(hello() + HEADER.pack(3, 77) + b"abc")
+    data = await client.end()
+    assert close_code(data[len(hello()) :]) == CloseReason.PROTOCOL_VIOLATION
     assert "broke the protocol: a frame of kind 77" in caplog.text
-    await node.serves()
+    await node.assert_serving()
 
 
 async def test_another_network_learns_nothing(node: Node) -> None:
-    stranger = await node.raw(client_context())
-    stranger.writer.write(hello(Digest("elsewhere")))
-    data = await stranger.end()
-    assert refusal(data) == CloseReason.DIFFERENT_NETWORK
+    client = await node.raw(client_context())
+    client.writer.write(hello(Digest("elsewhere")))
+    data = await client.end()
+    assert close_code(data) == CloseReason.DIFFERENT_NETWORK
     assert bytes(NETWORK) not in data
     assert node.links == []
-    await node.serves()
+    await node.assert_serving()
 
 
 async def test_who_stalls_before_the_hello_is_closed(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(tls, "HANDSHAKE_TIMEOUT", 0.2)
-    stranger = await node.raw(client_context())
-    stranger.writer.write(hello()[:20])
-    await stranger.end()
+    client = await node.raw(client_context())
+    client.writer.write(hello()[:20])
+    await client.end()
     assert "stalled in the handshake" in caplog.text
-    await node.serves()
+    await node.assert_serving()
 
 
 async def test_a_close_frame_of_any_content(node: Node, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING)
-    stranger = await node.raw(client_context())
-    stranger.writer.write(close_frame(7, "\x1b[31mred\nalert\x00"))
-    await stranger.end()
+    client = await node.raw(client_context())
+    client.writer.write(close_frame(7, "\x1b[31mred\nalert\x00"))
+    await client.end()
     assert "?[31mred?alert?" in caplog.text
     assert "\x1b" not in caplog.text
 
@@ -330,12 +328,12 @@ async def test_without_the_limit_an_oversized_frame_would_be_gathered(
 ) -> None:
     """The planted bug: a frame's length is believed. The node would gather up to 4 GiB."""
     monkeypatch.setattr(tls, "MAX_FRAME", 1 << 32)
-    stranger = await node.raw(client_context())
-    stranger.writer.write(hello() + HEADER.pack(0xFFFFFFFF, DATA) + bytes(1 << 20))
-    await stranger.reader.readexactly(len(hello()))
+    client = await node.raw(client_context())
+    client.writer.write(hello() + HEADER.pack(0xFFFFFFFF, DATA) + bytes(1 << 20))
+    await client.reader.readexactly(len(hello()))
     await until(lambda: sum(map(len, connection_of(node.links[0])._parts)) >= 1 << 20)
     assert not node.links[0].closed
-    stranger.writer.transport.abort()
+    client.writer.transport.abort()
 
 
 def connection_of(link: Link) -> connection.Connection:

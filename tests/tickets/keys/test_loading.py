@@ -21,7 +21,7 @@ from mosaik.tickets import (
     load_verifying_key,
 )
 from tests.tickets.forge import KEYS
-from tests.tickets.test_keys import OTHER_PEMS
+from tests.tickets.keys.test_keys import OTHER_PEMS
 
 NAMES = [key.algorithm for key in KEYS]
 
@@ -36,9 +36,9 @@ def test_both_halves_are_kept_in_files(key: SigningKey, kid: str | None, tmp_pat
     key.verifying_key().write_file(public)
     assert stat.S_IMODE(secret.stat().st_mode) == 0o600
     assert kind.from_file(secret) == load_signing_key(secret) == key
-    again = load_verifying_key(public)
-    assert again == key.verifying_key() == type(again).from_file(public)
-    assert again.kid == kid
+    decoded = load_verifying_key(public)
+    assert decoded == key.verifying_key() == type(decoded).from_file(public)
+    assert decoded.kid == kid
     hmac = isinstance(key, Hs256 | Hs384) or key.algorithm == "HS512"
     assert stat.S_IMODE(public.stat().st_mode) == (0o600 if hmac else 0o644)
     assert secret.read_text().startswith("{" if kid or hmac else "-----BEGIN PRIVATE KEY-----")

@@ -13,8 +13,8 @@ import pytest
 
 from mosaik.discovery import Catalog, Event, PeerUpdated, gossip, wire
 from mosaik.discovery.gossip import Gossip
-from mosaik.discovery.neighbour import Neighbour
-from mosaik.discovery.wire import CatalogEnd, Departed, Departure, Entries, Pull
+from mosaik.discovery.gossip_peer import GossipPeer
+from mosaik.discovery.wire import CatalogEnd, DepartureMessage, Entries, Pull, SignedDeparture
 from mosaik.primitives import peer as peers
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
@@ -23,7 +23,7 @@ from mosaik.transport.memory import MemoryLink
 from tests.waiting import leave_time, turns, until
 
 if TYPE_CHECKING:
-    from tests.discovery.conftest import Enemy, Net, Node
+    from tests.discovery.conftest import Attacker, Net, Node
 
 NETWORK = Digest("tests")
 
@@ -37,17 +37,21 @@ def forged(victim: PeerEntry, forger: SecretKey, **changes: object) -> bytes:
 
 
 @pytest.fixture
-async def enemy(net: Net) -> Enemy:
-    from tests.discovery.conftest import Enemy  # a conftest is not imported as a package everywhere
+async def attacker(net: Net) -> Attacker:
+    from tests.discovery.conftest import (
+        Attacker,  # a conftest is not imported as a package everywhere
+    )
 
-    return Enemy(net)
+    return Attacker(net)
 
 
-async def test_nobody_speaks_for_another(net: Net, enemy: Enemy) -> None:
+async def test_nobody_speaks_for_another(net: Net, attacker: Attacker) -> None:
     one, two = await net.full(2)
-    await enemy.dial(one)
-    enemy.say(Entries((forged(two.discovery.me(), enemy.secret, groups=frozenset({NETWORK})),)))
-    code, reason, _ = await enemy.ending
+    await attacker.dial(one)
+    attacker.send(
+        Entries((forged(two.discovery.me(), attacker.secret, groups=frozenset({NETWORK})),))
+    )
+    code, reason, _ = await attacker.close_future
     assert code == CloseReason.PROTOCOL_VIOLATION
     assert "was not signed by that peer" in reason
     entry = one.discovery.catalog().get(two.peer)
@@ -56,31 +60,33 @@ async def test_nobody_speaks_for_another(net: Net, enemy: Enemy) -> None:
 
 
 async def test_without_the_check_a_forgery_would_be_believed(
-    net: Net, enemy: Enemy, monkeypatch: pytest.MonkeyPatch
+    net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The planted bug: entries are taken as `peek` shows them."""
 
-    def believe(raw: bytes) -> SignedPeerEntry:
+    def decode_unverified(raw: bytes) -> SignedPeerEntry:
         return SignedPeerEntry(SignedPeerEntry.peek(raw), raw)
 
     one, two = await net.full(2)
-    believed: list[Event] = []
-    one.discovery.subscribe(believed.append)
-    await enemy.dial(one)
-    monkeypatch.setattr(SignedPeerEntry, "decode", believe)
-    enemy.say(Entries((forged(two.discovery.me(), enemy.secret, groups=frozenset({NETWORK})),)))
+    events: list[Event] = []
+    one.discovery.subscribe(events.append)
+    await attacker.dial(one)
+    monkeypatch.setattr(SignedPeerEntry, "decode", decode_unverified)
+    attacker.send(
+        Entries((forged(two.discovery.me(), attacker.secret, groups=frozenset({NETWORK})),))
+    )
     # Not for long: its owner hears of an entry newer than its own, and goes beyond it.
-    await until(lambda: any(isinstance(e, PeerUpdated) and e.entry.groups for e in believed))
+    await until(lambda: any(isinstance(e, PeerUpdated) and e.entry.groups for e in events))
 
 
-async def test_what_came_after_a_forgery_is_void(net: Net, enemy: Enemy) -> None:
+async def test_what_came_after_a_forgery_is_void(net: Net, attacker: Attacker) -> None:
     one, two = await net.full(2)
     other = SecretKey.generate()
     version = PeerVersion(net.clock.ms, net.clock.ms)
     good = PeerEntry(network=NETWORK, version=version, peer=other.peer).sign(other)
-    await enemy.dial(one)
-    enemy.say(Entries((forged(two.discovery.me(), enemy.secret), good.raw)))
-    await enemy.ending
+    await attacker.dial(one)
+    attacker.send(Entries((forged(two.discovery.me(), attacker.secret), good.raw)))
+    await attacker.close_future
     await leave_time(0.01)
     assert other.peer not in one.discovery.catalog()
 
@@ -88,26 +94,28 @@ async def test_what_came_after_a_forgery_is_void(net: Net, enemy: Enemy) -> None
 @pytest.mark.parametrize(
     "junk", [b"", b"\xc1", b"\x93\x09\x01\x02", b"\x92\x01\x91\xc4\x01x", bytes(999)]
 )
-async def test_junk_ends_the_link_and_nothing_else(net: Net, enemy: Enemy, junk: bytes) -> None:
+async def test_junk_ends_the_link_and_nothing_else(
+    net: Net, attacker: Attacker, junk: bytes
+) -> None:
     one, two = await net.full(2)
-    await enemy.dial(one)
-    enemy.link.send(junk)
-    assert (await enemy.ending)[0] == CloseReason.PROTOCOL_VIOLATION
+    await attacker.dial(one)
+    attacker.link.send(junk)
+    assert (await attacker.close_future)[0] == CloseReason.PROTOCOL_VIOLATION
     two.discovery.add_groups(NETWORK)
     await until(lambda: one.discovery.catalog().members(NETWORK))
 
 
-async def test_a_message_has_a_longest_size(net: Net, enemy: Enemy) -> None:
+async def test_a_message_has_a_longest_size(net: Net, attacker: Attacker) -> None:
     (one,) = await net.full(1)
-    await enemy.dial(one)
-    enemy.link.send(bytes(wire.codec.limit + 1))
-    code, reason, _ = await enemy.ending
+    await attacker.dial(one)
+    attacker.link.send(bytes(wire.codec.limit + 1))
+    code, reason, _ = await attacker.close_future
     assert code == CloseReason.PROTOCOL_VIOLATION
     assert "at most" in reason
 
 
 async def test_a_link_is_told_how_long_a_message_may_be(
-    net: Net, enemy: Enemy, monkeypatch: pytest.MonkeyPatch
+    net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Unfinished messages of strangers wait in memory: no link may gather more than one message."""
     limits: list[int] = []
@@ -117,102 +125,108 @@ async def test_a_link_is_told_how_long_a_message_may_be(
 
     monkeypatch.setattr(MemoryLink, "limit_frames", limit)
     (one,) = await net.full(1)
-    await enemy.dial(one)
+    await attacker.dial(one)
     assert limits == [wire.codec.limit]
 
 
-async def test_an_entry_of_another_network_is_a_violation(net: Net, enemy: Enemy) -> None:
+async def test_an_entry_of_another_network_is_a_violation(net: Net, attacker: Attacker) -> None:
     (one,) = await net.full(1)
-    await enemy.dial(one)
-    enemy.say(Entries((enemy.signed(network=Digest("elsewhere")).raw,)))
-    assert (await enemy.ending)[0] == CloseReason.PROTOCOL_VIOLATION
+    await attacker.dial(one)
+    attacker.send(Entries((attacker.signed(network=Digest("elsewhere")).raw,)))
+    assert (await attacker.close_future)[0] == CloseReason.PROTOCOL_VIOLATION
     assert len(one.discovery.catalog()) == 0
 
 
-async def test_an_older_version_changes_nothing(net: Net, enemy: Enemy) -> None:
+async def test_an_older_version_changes_nothing(net: Net, attacker: Attacker) -> None:
     one, two = await net.full(2)
     before = two.discovery.catalog().local()
     two.discovery.add_groups(NETWORK)
     await until(lambda: one.discovery.catalog().members(NETWORK))
-    await enemy.dial(one)
-    enemy.say(Entries((before.raw,)), CatalogEnd())
+    await attacker.dial(one)
+    attacker.send(Entries((before.raw,)), CatalogEnd())
     await leave_time(0.01)
     assert one.discovery.catalog().members(NETWORK), "an old entry, though well signed, is no news"
-    assert not enemy.link.closed
+    assert not attacker.link.closed
 
 
 async def test_an_entry_dated_ahead_is_refused(
-    net: Net, enemy: Enemy, caplog: pytest.LogCaptureFixture
+    net: Net, attacker: Attacker, caplog: pytest.LogCaptureFixture
 ) -> None:
     (one,) = await net.full(1)
-    await enemy.dial(one)
-    enemy.say(Entries((enemy.signed(net.clock.ms + 60_000).raw,)))
+    await attacker.dial(one)
+    attacker.send(Entries((attacker.signed(net.clock.ms + 60_000).raw,)))
     await until(lambda: "dated ahead" in caplog.text)
-    assert enemy.peer not in one.discovery.catalog()
-    enemy.say(Entries((enemy.signed(net.clock.ms + 40_000).raw,)))
-    await until(lambda: one.knows(enemy.peer))
+    assert attacker.peer not in one.discovery.catalog()
+    attacker.send(Entries((attacker.signed(net.clock.ms + 40_000).raw,)))
+    await until(lambda: one.knows(attacker.peer))
 
 
-async def test_nobody_says_goodbye_for_another(net: Net, enemy: Enemy) -> None:
+async def test_nobody_says_goodbye_for_another(net: Net, attacker: Attacker) -> None:
     one, two = await net.full(2)
-    await enemy.dial(one)
+    await attacker.dial(one)
     version = two.discovery.me().version
-    mine = Departed.sign(enemy.secret, NETWORK, version, net.clock.ms)
+    mine = SignedDeparture.sign(attacker.secret, NETWORK, version, net.clock.ms)
     signed = wire._signed.decode(mine.raw)
     stolen = wire._signed.encode(
         wire._Signed(
             NETWORK, two.peer, version.start_ms, version.update_ms, net.clock.ms, signed.signature
         )
     )
-    enemy.say(Departure(stolen))
-    assert (await enemy.ending)[0] == CloseReason.PROTOCOL_VIOLATION
+    attacker.send(DepartureMessage(stolen))
+    assert (await attacker.close_future)[0] == CloseReason.PROTOCOL_VIOLATION
     assert two.peer in one.discovery.catalog()
 
 
 @pytest.mark.parametrize("seconds", [60, -301])
-async def test_a_goodbye_of_another_time_is_ignored(net: Net, enemy: Enemy, seconds: int) -> None:
+async def test_a_goodbye_of_another_time_is_ignored(
+    net: Net, attacker: Attacker, seconds: int
+) -> None:
     (one,) = await net.full(1)
-    await enemy.dial(one)
-    entry = enemy.signed()
-    enemy.say(Entries((entry.raw,)))
-    await until(lambda: one.knows(enemy.peer))
+    await attacker.dial(one)
+    entry = attacker.signed()
+    attacker.send(Entries((entry.raw,)))
+    await until(lambda: one.knows(attacker.peer))
     when = net.clock.ms + 1000 * seconds
-    enemy.say(Departure(Departed.sign(enemy.secret, NETWORK, entry.entry.version, when).raw))
+    attacker.send(
+        DepartureMessage(
+            SignedDeparture.sign(attacker.secret, NETWORK, entry.entry.version, when).raw
+        )
+    )
     await leave_time(0.01)
-    assert one.knows(enemy.peer)
+    assert one.knows(attacker.peer)
 
 
-async def test_a_goodbye_replayed_after_the_return_is_ignored(net: Net, enemy: Enemy) -> None:
+async def test_a_goodbye_replayed_after_the_return_is_ignored(net: Net, attacker: Attacker) -> None:
     one = await net.node()
     secret = SecretKey.generate()
     two = await net.node([one], secret=secret)
     await until(lambda: one.knows(two.peer))
-    farewell = Departed.sign(secret, NETWORK, two.discovery.me().version, net.clock.ms)
+    departure = SignedDeparture.sign(secret, NETWORK, two.discovery.me().version, net.clock.ms)
     await two.close()
     net.clock.ms += 100
-    again = await net.node([one], secret=secret)
-    await until(lambda: one.knows(again.peer))
-    await enemy.dial(one)
-    enemy.say(Departure(farewell.raw))
+    restarted_node = await net.node([one], secret=secret)
+    await until(lambda: one.knows(restarted_node.peer))
+    await attacker.dial(one)
+    attacker.send(DepartureMessage(departure.raw))
     await leave_time(0.01)
-    assert one.knows(again.peer)
+    assert one.knows(restarted_node.peer)
 
 
-async def test_who_sends_too_much_is_cut_off(net: Net, enemy: Enemy) -> None:
+async def test_who_sends_too_much_is_cut_off(net: Net, attacker: Attacker) -> None:
     (one,) = await net.full(1, max_peers=10)
-    await enemy.dial(one)
+    await attacker.dial(one)
     for n in range(30):
-        enemy.say(Entries((enemy.signed(net.clock.ms + n).raw,)))
-    code, reason, _ = await enemy.ending
+        attacker.send(Entries((attacker.signed(net.clock.ms + n).raw,)))
+    code, reason, _ = await attacker.close_future
     assert code == CloseReason.PROTOCOL_VIOLATION
     assert "more entries" in reason
 
 
-async def test_who_pulls_too_often_is_cut_off(net: Net, enemy: Enemy) -> None:
+async def test_who_pulls_too_often_is_cut_off(net: Net, attacker: Attacker) -> None:
     nodes = await net.full(4, max_peers=10)
-    await enemy.dial(nodes[0])
-    enemy.say(*[Pull() for _ in range(10)])
-    assert "more entries" in (await enemy.ending)[1]
+    await attacker.dial(nodes[0])
+    attacker.send(*[Pull() for _ in range(10)])
+    assert "more entries" in (await attacker.close_future)[1]
 
 
 def large_entries(net: Net, count: int) -> list[bytes]:
@@ -230,44 +244,44 @@ def entries(net: Net, count: int, tags: frozenset[Digest] = frozenset()) -> list
 
 
 async def test_who_sends_too_many_bytes_is_cut_off(
-    net: Net, enemy: Enemy, monkeypatch: pytest.MonkeyPatch
+    net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What is not looked at yet waits in memory: it is bounded, and goes with who sent it."""
-    monkeypatch.setattr(gossip, "_SLICE", -1.0)  # nothing is ever looked at
+    monkeypatch.setattr(gossip, "_TIME_SLICE", -1.0)  # nothing is ever looked at
     one = await net.node(max_bytes=20_000)
-    await enemy.dial(one)
+    await attacker.dial(one)
     waiting = one.discovery._gossip
     # All are made before the first is sent: with time it may send more.
     few, more = large_entries(net, 30), large_entries(net, 40)
     for raw in few:
-        enemy.say(Entries((raw,)))
+        attacker.send(Entries((raw,)))
     await until(lambda: len(waiting._work) == 30)
-    enemy.say(Entries(tuple(more)))
-    code, reason, _ = await asyncio.wait_for(enemy.ending, 5)
+    attacker.send(Entries(tuple(more)))
+    code, reason, _ = await asyncio.wait_for(attacker.close_future, 5)
     assert code == CloseReason.PROTOCOL_VIOLATION
     assert "larger ones, than any honest node has news" in reason
     assert not waiting._work
 
 
-async def test_two_whole_catalogs_at_once_are_no_offence(net: Net, enemy: Enemy) -> None:
+async def test_two_whole_catalogs_at_once_are_no_offence(net: Net, attacker: Attacker) -> None:
     one = await net.node(max_bytes=20_000)
-    await enemy.dial(one)
+    await attacker.dial(one)
     catalog = large_entries(net, 18)
-    enemy.say(Entries(tuple(catalog)), CatalogEnd(), Entries(tuple(catalog)), CatalogEnd())
+    attacker.send(Entries(tuple(catalog)), CatalogEnd(), Entries(tuple(catalog)), CatalogEnd())
     await until(lambda: len(one.discovery.catalog()) == 18)
-    assert not enemy.link.closed
+    assert not attacker.link.closed
 
 
-def unpaced(neighbour: Neighbour) -> None:
+def flush_unlimited(neighbour: GossipPeer) -> None:
     """The planted bug: news go on as fast as they come."""
-    while neighbour._untold:
-        news = neighbour._untold.take()
-        assert isinstance(news, bytes)
-        neighbour.send(wire.packed([news]))
+    while neighbour._pending:
+        updates = neighbour._pending.pop()
+        assert isinstance(updates, bytes)
+        neighbour.send(wire.encode_batches([updates]))
 
 
-def holds(node: Node, news: set[bytes]) -> bool:
-    return news.issubset(node.discovery._registry.raws())
+def has_entries(node: Node, updates: set[bytes]) -> bool:
+    return updates.issubset(node.discovery._table.raws())
 
 
 @pytest.mark.parametrize("paced", [True, False])
@@ -275,103 +289,105 @@ async def test_who_passes_a_flood_on_is_not_cut_off_for_it(
     net: Net, monkeypatch: pytest.MonkeyPatch, paced: bool
 ) -> None:
     """Several make each as much news as they may; nobody may pass on as much as all of them."""
-    from tests.discovery.conftest import Enemy, settle
+    from tests.discovery.conftest import Attacker, settle
 
     if not paced:
-        monkeypatch.setattr(Neighbour, "send_bundle", unpaced)
+        monkeypatch.setattr(GossipPeer, "flush", flush_unlimited)
     one, two = await net.full(2, max_peers=40)
     await settle()  # each may have dialled the other, and then one of the links goes
     link = two.discovery._gossip.neighbours[one.peer].link
-    enemies = [Enemy(net) for _ in range(6)]
-    for enemy in enemies:
-        await enemy.dial(one)
-    news: set[bytes] = set()
+    attackers = [Attacker(net) for _ in range(6)]
+    for attacker in attackers:
+        await attacker.dial(one)
+    updates: set[bytes] = set()
     for age in range(60, 0, -1):
-        said = [enemy.signed(net.clock.ms - age).raw for enemy in enemies]
-        for enemy, raw in zip(enemies, said, strict=True):
-            enemy.say(Entries((raw,)))
-        news = set(said)
-        await until(partial(holds, one, news))
-    assert not any(enemy.link.closed for enemy in enemies)
+        raws = [attacker.signed(net.clock.ms - age).raw for attacker in attackers]
+        for attacker, raw in zip(attackers, raws, strict=True):
+            attacker.send(Entries((raw,)))
+        updates = set(raws)
+        await until(partial(has_entries, one, updates))
+    assert not any(attacker.link.closed for attacker in attackers)
     if paced:
-        await until(partial(holds, two, news))
+        await until(partial(has_entries, two, updates))
     assert link.closed != paced
 
 
-class NoBudget(Neighbour):
+class NoRateLimit(GossipPeer):
     """The planted bug: a neighbour may send whatever it likes."""
 
     def charge(self, entries: int, size: int) -> None:
-        self.heard = self._loop.time()
+        self.last_heard = self._loop.time()
 
 
 async def test_without_the_budget_it_would_go_on(
-    net: Net, enemy: Enemy, monkeypatch: pytest.MonkeyPatch
+    net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gossip, "Neighbour", NoBudget)
+    monkeypatch.setattr(gossip, "GossipPeer", NoRateLimit)
     (one,) = await net.full(1, max_peers=10)
-    await enemy.dial(one)
+    await attacker.dial(one)
     for n in range(100):
-        enemy.say(Entries((enemy.signed(net.clock.ms + n).raw,)))
+        attacker.send(Entries((attacker.signed(net.clock.ms + n).raw,)))
     await leave_time(0.05)
-    assert not enemy.link.closed
+    assert not attacker.link.closed
 
 
-async def test_a_peer_that_stalls_holds_nobody_up(net: Net, enemy: Enemy) -> None:
+async def test_a_peer_that_stalls_holds_nobody_up(net: Net, attacker: Attacker) -> None:
     """It connects, says nothing, reads nothing: the others go on finding each other."""
     one, two = await net.full(2)
-    await enemy.dial(one)
-    net.hub.separate(enemy.peer, one.peer)
+    await attacker.dial(one)
+    net.hub.separate(attacker.peer, one.peer)
     two.discovery.add_groups(NETWORK)
     await until(lambda: one.discovery.catalog().members(NETWORK))
     net.hub.heal()
 
 
-async def test_a_peer_that_is_silent_for_long_is_dropped(net: Net, enemy: Enemy) -> None:
+async def test_a_peer_that_is_silent_for_long_is_dropped(net: Net, attacker: Attacker) -> None:
     one = await net.node(announce_interval=0.05)
-    await enemy.dial(one)
-    assert (await enemy.ending)[0] == CloseReason.TIMEOUT
+    await attacker.dial(one)
+    assert (await attacker.close_future)[0] == CloseReason.TIMEOUT
 
 
 async def test_a_peer_that_does_not_read_is_dropped(
-    net: Net, enemy: Enemy, monkeypatch: pytest.MonkeyPatch
+    net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from mosaik.discovery import neighbour
+    from mosaik.discovery import gossip_peer
 
-    monkeypatch.setattr(neighbour, "_MAX_BACKLOG", 4096)
+    monkeypatch.setattr(gossip_peer, "_MAX_BACKLOG", 4096)
     (one,) = await net.full(1)
-    await enemy.dial(one)
-    await until(lambda: enemy.heard)
-    net.hub.separate(enemy.peer, one.peer)
+    await attacker.dial(one)
+    await until(lambda: attacker.received)
+    net.hub.separate(attacker.peer, one.peer)
     for n in range(200):
         one.discovery.add_tags(Digest(str(n)))
         await turns()
     assert one.discovery.neighbours() == ()
     net.hub.heal()
-    assert (await enemy.ending)[0] == CloseReason.TOO_MANY
+    assert (await attacker.close_future)[0] == CloseReason.TOO_MANY
 
 
-async def test_a_full_node_turns_away_with_addresses_of_others(net: Net, enemy: Enemy) -> None:
-    nodes = await net.full(3, neighbours=2, max_neighbours=2)
+async def test_a_full_node_turns_away_with_addresses_of_others(
+    net: Net, attacker: Attacker
+) -> None:
+    nodes = await net.full(3, min_neighbours=2, max_neighbours=2)
     await until(lambda: len(nodes[0].discovery.neighbours()) == 2)
-    await enemy.dial(nodes[0])
-    code, _, died = await enemy.ending
+    await attacker.dial(nodes[0])
+    code, _, died = await attacker.close_future
     assert (code, died) == (CloseReason.TOO_MANY, False)
-    shown = {
+    referred = {
         SignedPeerEntry.decode(raw).entry.peer
-        for message in enemy.heard
+        for message in attacker.received
         if isinstance(message, Entries)
         for raw in message.raws
     }
-    assert shown == {node.peer for node in nodes}
+    assert referred == {node.peer for node in nodes}
 
 
-async def test_a_large_catalog_does_not_hold_up_the_loop(net: Net, enemy: Enemy) -> None:
+async def test_a_large_catalog_does_not_hold_up_the_loop(net: Net, attacker: Attacker) -> None:
     (one,) = await net.full(1)
     keys = [SecretKey.generate() for _ in range(600)]
     version = PeerVersion(net.clock.ms, net.clock.ms)
     raws = [PeerEntry(network=NETWORK, version=version, peer=k.peer).sign(k).raw for k in keys]
-    await enemy.dial(one)
+    await attacker.dial(one)
     loop = asyncio.get_running_loop()
     turns: list[float] = []
 
@@ -380,31 +396,31 @@ async def test_a_large_catalog_does_not_hold_up_the_loop(net: Net, enemy: Enemy)
         if len(one.discovery.catalog()) < 600:
             loop.call_soon(turn)
 
-    enemy.say(Entries(tuple(raws)))
+    attacker.send(Entries(tuple(raws)))
     turn()
     await until(lambda: len(one.discovery.catalog()) == 600)
     assert len(turns) > 20, "some 60 ms of signature checks, in slices of a millisecond"
 
 
 async def test_in_one_piece_it_would(
-    net: Net, enemy: Enemy, monkeypatch: pytest.MonkeyPatch
+    net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The planted bug: everything that arrived is worked off at once."""
-    monkeypatch.setattr(gossip, "_SLICE", 1e9)
+    monkeypatch.setattr(gossip, "_TIME_SLICE", 1e9)
     (one,) = await net.full(1)
     keys = [SecretKey.generate() for _ in range(200)]
     version = PeerVersion(net.clock.ms, net.clock.ms)
     raws = [PeerEntry(network=NETWORK, version=version, peer=k.peer).sign(k).raw for k in keys]
-    await enemy.dial(one)
-    enemy.say(Entries(tuple(raws)))
-    taken = 0
+    await attacker.dial(one)
+    attacker.send(Entries(tuple(raws)))
+    iterations = 0
     while len(one.discovery.catalog()) < 200:
         await turns()
-        taken += 1
-    assert taken < 10
+        iterations += 1
+    assert iterations < 10
 
 
-def flooded(node: Node) -> bool:
+def is_flooded(node: Node) -> bool:
     return len(node.discovery.catalog()) > 50 and not node.discovery._gossip._work
 
 
@@ -412,14 +428,14 @@ def flooded(node: Node) -> bool:
 async def test_who_fills_all_catalogs_does_not_keep_neighbours_apart(
     net: Net, limits: dict[str, Any]
 ) -> None:
-    from tests.discovery.conftest import Enemy
+    from tests.discovery.conftest import Attacker
 
     one, two = await net.node(**limits), await net.node(**limits)
     for node in (one, two):
-        enemy = Enemy(net)
-        await enemy.dial(node)
-        enemy.say(Entries(tuple(entries(net, 150))))
-        await until(partial(flooded, node))
+        attacker = Attacker(net)
+        await attacker.dial(node)
+        attacker.send(Entries(tuple(entries(net, 150))))
+        await until(partial(is_flooded, node))
     await one.discovery.dial(two.address)
     await until(lambda: one.knows(two.peer) and two.knows(one.peer))
     one.discovery.add_groups(NETWORK)
@@ -427,53 +443,53 @@ async def test_who_fills_all_catalogs_does_not_keep_neighbours_apart(
 
 
 @pytest.fixture
-def looks(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+def scans(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """When somebody looked through all strangers. It takes a while, as if there were thousands."""
     times: list[float] = []
     peers = Catalog.peers
 
-    def look(catalog: Catalog) -> Iterator[PeerEntry]:
+    def scan(catalog: Catalog) -> Iterator[PeerEntry]:
         times.append(time.monotonic())
         time.sleep(0.002)  # as long as it takes to look through thousands of strangers
         return peers(catalog)
 
-    monkeypatch.setattr(Catalog, "peers", look)
+    monkeypatch.setattr(Catalog, "peers", scan)
     return times
 
 
 async def test_to_choose_whom_to_dial_takes_a_tenth_of_the_loop_at_most(
-    net: Net, enemy: Enemy, looks: list[float]
+    net: Net, attacker: Attacker, scans: list[float]
 ) -> None:
     """After each dial in vain it looks at all of them again."""
     one = await net.node()
-    one.discovery.feed(enemy.signed(addresses=("memory:nobody",)))
-    await until(lambda: len(looks) > 10)
-    assert min(later - sooner for sooner, later in pairwise(looks)) >= 10 * 0.002
+    one.discovery.feed(attacker.signed(addresses=("memory:nobody",)))
+    await until(lambda: len(scans) > 10)
+    assert min(later - sooner for sooner, later in pairwise(scans)) >= 10 * 0.002
 
 
 async def test_who_has_enough_neighbours_looks_at_no_strangers(
-    net: Net, looks: list[float]
+    net: Net, scans: list[float]
 ) -> None:
-    one, _ = await net.full(2, neighbours=1)
+    one, _ = await net.full(2, min_neighbours=1)
     await until(one.discovery.neighbours)
     await leave_time(0.05)
-    looks.clear()
-    one.discovery._seeker.wake()
+    scans.clear()
+    one.discovery._dialer.wake()
     await leave_time(0.05)
-    assert not looks
+    assert not scans
 
 
-class Forgetful(Gossip):
+class NoTombstones(Gossip):
     """The planted bug: goodbyes leave no tombstone."""
 
-    def _departed(self, neighbour: Neighbour, raw: bytes) -> None:
-        super()._departed(neighbour, raw)
-        self._registry._tombstones.clear()
+    def _handle_departure(self, neighbour: GossipPeer, raw: bytes) -> None:
+        super()._handle_departure(neighbour, raw)
+        self._table._tombstones.clear()
 
 
-@pytest.mark.parametrize("kind", [Gossip, Forgetful])
+@pytest.mark.parametrize("kind", [Gossip, NoTombstones])
 async def test_an_older_entry_does_not_bring_the_departed_back(
-    net: Net, enemy: Enemy, monkeypatch: pytest.MonkeyPatch, kind: type[Gossip]
+    net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch, kind: type[Gossip]
 ) -> None:
     from mosaik.discovery import discovery
 
@@ -482,7 +498,7 @@ async def test_an_older_entry_does_not_bring_the_departed_back(
     last = two.discovery.catalog().local()
     await two.close()
     await until(lambda: two.peer not in one.discovery.catalog())
-    await enemy.dial(one)
-    enemy.say(Entries((last.raw, enemy.signed().raw)))
-    await until(lambda: one.knows(enemy.peer))
-    assert one.knows(PeerId.from_bytes(two.peer)) == (kind is Forgetful)
+    await attacker.dial(one)
+    attacker.send(Entries((last.raw, attacker.signed().raw)))
+    await until(lambda: one.knows(attacker.peer))
+    assert one.knows(PeerId.from_bytes(two.peer)) == (kind is NoTombstones)
