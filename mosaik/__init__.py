@@ -1,6 +1,6 @@
-"""Consensus groups for Python: durable, self-organising, with a log storage of your choice.
+"""An embedded Raft library with pluggable log storage.
 
-Names are loaded when they are first used, so that ``import mosaik`` costs next to nothing.
+The names below are imported on first use, so that `import mosaik` is fast.
 """
 
 from __future__ import annotations

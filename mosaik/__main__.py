@@ -1,4 +1,4 @@
-"""``python -m mosaik`` is the ``mosaik`` command."""
+"""Run the `mosaik` command as `python -m mosaik`."""
 
 from __future__ import annotations
 

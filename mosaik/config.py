@@ -1,24 +1,27 @@
-"""Settings of a node: a file, the environment and arguments become one typed value.
+"""Node settings, read from a TOML file, the environment and arguments.
 
-An argument goes over the environment, the environment over the file, the file over the default::
+Arguments override environment variables, which override the file, which overrides the defaults. The
+variable for a setting is `MOSAIK_<SECTION>__<NAME>`, and lists in variables are comma-separated.
 
-    [network]                         MOSAIK_NETWORK__NAME=my-app
-    name = "my-app"
-    data_dir = "node-1"               # relative to this file
-    listen = "127.0.0.1:4433"
-    bootstrap = ["10.0.0.1:4433"]     # in the environment: addresses with commas between them
+```toml
+[network]
+name = "my-app"
+data_dir = "node-1"  # relative to this file
+listen = "127.0.0.1:4433"
+bootstrap = ["10.0.0.1:4433"]
 
-    [storage]                         MOSAIK_STORAGE__URL=lmdb
-    url = "lmdb"
+[storage]
+url = "lmdb"
 
-    [group]
-    key_file = "group.key"
-    machine = "mosaik.machines:Counter"
+[group]
+key_file = "group.key"
+machine = "mosaik.machines:Counter"
 
-    [consensus]
-    heartbeat_interval = 0.5
+[consensus]
+heartbeat_interval = 0.5
+```
 
-A name that is not a setting is an error that says where it stands and which one is nearest.
+An unknown setting is an error. The message names its source and the most similar known setting.
 """
 
 from __future__ import annotations
@@ -36,34 +39,36 @@ from mosaik.errors import ConfigError
 
 __all__ = ["Config", "ConsensusSection", "GroupSection", "NetworkSection", "StorageSection"]
 
-#: The variable that names the file.
+#: The environment variable that names the configuration file.
 PATH_VARIABLE: Final = "MOSAIK_CONFIG"
 _PREFIX: Final = "MOSAIK_"
 _SEPARATOR: Final = "__"
-#: No sensible file of settings is longer.
+#: The maximum size of a configuration file in bytes.
 _MAX_FILE: Final = 1024 * 1024
-#: These name files; in a file of settings they are relative to it.
+#: Settings that are paths. In a configuration file they are relative to that file.
 _PATHS: Final = {
     ("network", "data_dir"),
     *(("group", name) for name in ("key_file", "issuer_keys", "ticket_file")),
 }
-#: These are lists; as text they have commas between them. Those of addresses may be empty.
+#: Settings that are lists, comma-separated in text form. Address lists may be empty.
 _ADDRESSES: Final = {"advertise", "bootstrap"}
 _LISTS: Final = {*_ADDRESSES, "issuer_keys"}
 
 
 class NetworkSection(msgspec.Struct, frozen=True, kw_only=True):
-    """Where a node lives.
+    """The `[network]` section: the node's directory and addresses.
 
     Attributes:
-        name: the network; nodes of different networks do not see each other.
-        data_dir: the directory of the node's key, lock and stores; None keeps nothing.
-        listen: the address to listen on, ``host:port``; port 0 lets the system choose.
-        advertise: what others shall dial, where it differs from what is listened on, as behind NAT.
-        source: the IP address to dial from, on a machine with several; None lets the system choose.
-        bootstrap: addresses of nodes to begin with.
-        allow_group_access: accept key files that their group can read or write, as on a Kubernetes volume
-            or secret with ``fsGroup``. Secrets that all users can access are still refused.
+        name: The name of the network. Nodes of different networks do not connect.
+        data_dir: The directory for the node's key, lock and stores. With None, nothing is
+            persisted.
+        listen: The `host:port` to listen on. Port 0 selects a free port.
+        advertise: The addresses that peers should dial, if they differ from `listen`, as behind
+            NAT.
+        source: The local IP address for outgoing connections. With None, the system selects one.
+        bootstrap: The addresses of nodes to contact first.
+        allow_group_access: Accept key files that their group can read or write, as on a Kubernetes
+            volume or secret with `fsGroup`. Secrets that all users can access are still refused.
     """
 
     name: str | None = None
@@ -76,28 +81,32 @@ class NetworkSection(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StorageSection(msgspec.Struct, frozen=True, kw_only=True):
-    """Where logs are kept.
+    """The `[storage]` section: the log store.
 
     Attributes:
-        url: a backend's name (then the store is in the data directory) or a URL; None is memory.
+        url: A storage URL, or the name of a backend for a store in the data directory. With None,
+            logs are kept in memory.
     """
 
     url: str | None = None
 
 
 class GroupSection(msgspec.Struct, frozen=True, kw_only=True):
-    """The group that ``mosaik node`` joins. What is said of tickets holds in programs, too.
+    """The `[group]` section: the group that `mosaik node` joins.
+
+    The ticket settings also apply to every group of an embedded `Network`.
 
     Attributes:
-        key_file: the file with the group's secret, readable by its owner alone.
-        machine: what makes the state machine, as ``package.module:name``; it is called without
-            arguments.
-        issuer_keys: files with the public keys of who issues tickets; with any, members have to show one.
-        issuer: only tickets of this issuer count (``iss``).
-        audience: only tickets for this audience count (``aud``).
-        ticket_file: the file with this node's own ticket.
-        leave_on_shutdown: on SIGTERM or SIGINT, ``mosaik node`` leaves the group and deletes its log. For
-            nodes whose data directory does not outlive them.
+        key_file: The file that holds the group key. Only its owner may have access to it.
+        machine: The state machine's class or factory, as `package.module:name`. It is called
+            without arguments.
+        issuer_keys: Files with the public keys of ticket issuers. If there are any, members must
+            present a ticket.
+        issuer: The required `iss` claim of tickets.
+        audience: The required `aud` claim of tickets.
+        ticket_file: The file that holds this node's ticket.
+        leave_on_shutdown: If True, `mosaik node` leaves the group and deletes its log on SIGTERM or
+            SIGINT. Use it for nodes whose data directory is discarded when they stop.
     """
 
     key_file: str | None = None
@@ -110,14 +119,15 @@ class GroupSection(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_tickets(self) -> bool:
-        """Whether anything is said of tickets."""
+        """True if any ticket setting is set."""
         return any((self.issuer_keys, self.issuer, self.audience, self.ticket_file))
 
 
 class ConsensusSection(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The group's parameters; those that are not set keep `mosaik.ConsensusConfig`'s defaults.
+    """The `[consensus]` section: the parameters of `mosaik.ConsensusConfig`, which documents them.
 
-    Times are seconds. ``leadership`` is this node's own matter, all others are the group's.
+    Durations are in seconds, and unset parameters keep their defaults. `leadership` applies to this
+    node only.
     """
 
     heartbeat_interval: float | None = None
@@ -135,14 +145,21 @@ class ConsensusSection(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     leadership: Literal["normal", "reluctant", "observer"] | None = None
 
     def settings(self) -> dict[str, Any]:
-        """Those that are set, by name."""
+        """Return the parameters that are set, by name."""
         return {
             name: value for name, value in msgspec.structs.asdict(self).items() if value is not None
         }
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything that can be set from outside a program."""
+    """All settings of a node.
+
+    Attributes:
+        network: The `[network]` section.
+        storage: The `[storage]` section.
+        group: The `[group]` section.
+        consensus: The `[consensus]` section.
+    """
 
     network: NetworkSection = NetworkSection()
     storage: StorageSection = StorageSection()
@@ -157,15 +174,18 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         environ: Mapping[str, str] | None = None,
         arguments: Mapping[str, Any] | None = None,
     ) -> Self:
-        """Reads the settings.
+        """Read and validate the settings.
 
         Args:
-            path: the file; when not given the one that ``MOSAIK_CONFIG`` names, if it names one.
-            environ: the environment; the process's own when not given.
-            arguments: settings as ``section.name``; None values are not set.
+            path: The TOML file. Defaults to the file that `MOSAIK_CONFIG` names, if any.
+            environ: The environment variables. Defaults to `os.environ`.
+            arguments: Overrides, keyed by `section.name`. None values are ignored.
+
+        Returns:
+            The merged settings.
 
         Raises:
-            ConfigError: the file cannot be read, or a setting is misspelt or of the wrong type.
+            ConfigError: The file cannot be read, or a setting is unknown or has the wrong type.
         """
         environ = os.environ if environ is None else environ
         path = path or environ.get(PATH_VARIABLE)
@@ -193,7 +213,8 @@ _TYPES: Final = {
 }
 
 
-#: Variables that somebody meant for a setting, which has two underscores. Others may begin alike.
+#: Variables with one underscore where a setting has two, mapped to the correct spelling. Other
+#: `MOSAIK_` variables are ignored.
 _SLIPS: Final = {
     f"{_PREFIX}{section}_{name}".upper(): f"{_PREFIX}{section}{_SEPARATOR}{name}".upper()
     for section, name in _TYPES
@@ -201,7 +222,7 @@ _SLIPS: Final = {
 
 
 class _Setting(NamedTuple):
-    """One value as it was found; ``source`` says where, ``text`` whether it must be read from text."""
+    """One unvalidated value. `source` says where it was found, and `text` whether it must be parsed."""
 
     section: str
     name: str
@@ -210,10 +231,10 @@ class _Setting(NamedTuple):
     text: bool = False
 
     def checked(self) -> Any:
-        """The value in its type.
+        """Return the value converted to the setting's type.
 
         Raises:
-            ConfigError: there is no such setting, or the value is not one for it.
+            ConfigError: The setting is unknown or the value is invalid.
         """
         if self.section not in _SECTIONS:
             hint = did_you_mean(self.section, _SECTIONS)
@@ -228,10 +249,11 @@ class _Setting(NamedTuple):
             )
         value = self.value
         if value == "" and self.name not in _ADDRESSES:
-            # An unset shell variable, most likely; a node must not become a volatile one by it, nor ask for
-            # no tickets.
+            # This is most likely an unset shell variable. It must not silently make the node
+            # volatile or turn off ticket validation.
             raise ConfigError(
-                f"{self.source}: [{self.section}] {self.name} is empty; give it a value, or leave it out"
+                f"{self.source}: [{self.section}] {self.name} is empty; set a value or "
+                "remove the setting"
             )
         if self.text and self.name in _LISTS:
             value = [each.strip() for each in value.split(",") if each.strip()]
@@ -254,19 +276,17 @@ def _from_file(path: Path) -> Iterator[_Setting]:
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         raise ConfigError(f"the configuration {path} is not TOML: {error}") from error
     except RecursionError as error:
-        raise ConfigError(
-            f"the configuration {path} has too many brackets in one another"
-        ) from error
+        raise ConfigError(f"the configuration {path} is nested too deeply") from error
     for section, values in document.items():
         if not isinstance(values, dict):
-            raise ConfigError(f"{path}: {section!r} stands outside a section such as [network]")
+            raise ConfigError(f"{path}: {section!r} is outside a section such as [network]")
         for name, value in cast("dict[str, Any]", values).items():
             placed = _beside(path, value) if (section, name) in _PATHS else value
             yield _Setting(section, name, placed, str(path))
 
 
 def _beside(path: Path, value: Any) -> Any:
-    """A path, or a list of them, as seen from the file's directory."""
+    """Resolve a path, or a list of paths, relative to the directory of the configuration file."""
     if isinstance(value, list):
         return [_joined(path, each) for each in value]  # pyright: ignore[reportUnknownVariableType]  # TOML may hold anything
     return _joined(path, value)
@@ -279,7 +299,7 @@ def _joined(path: Path, value: Any) -> Any:
 def _from_environment(environ: Mapping[str, str]) -> Iterator[_Setting]:
     for variable, value in sorted(environ.items()):
         if variable in _SLIPS:
-            raise ConfigError(f"{variable} sets nothing; did you mean {_SLIPS[variable]}?")
+            raise ConfigError(f"{variable} is not a setting; did you mean {_SLIPS[variable]}?")
         if variable.startswith(_PREFIX) and _SEPARATOR in variable:
             section, _, name = variable.removeprefix(_PREFIX).lower().partition(_SEPARATOR)
             yield _Setting(section, name, value, variable, text=True)

@@ -1,50 +1,50 @@
-"""Every error mosaik raises, in one tree.
+"""The errors that mosaik raises.
 
-::
+```text
+MosaikError
+├── ConfigError                   a setting is missing, misspelled or out of range
+├── CodecError                    bytes cannot be decoded, or a value cannot be encoded
+│   └── FrameTooLarge             a message or value exceeds its size limit
+├── StorageError
+│   ├── UnknownScheme             no backend is installed for the URL's scheme
+│   ├── StorageUnavailable        a driver, permission, directory or server is missing
+│   ├── InvalidBatch              the batch does not continue the log; nothing was written
+│   ├── CorruptEntry              an acknowledged entry is corrupt or missing
+│   ├── StorageFull               the disk is full; nothing was written
+│   ├── StorageLocked             the store is already open
+│   ├── StorageMismatch           the store belongs to another node, group or parameters
+│   │   └── UnexpectedStore       the data directory records a different store
+│   ├── StorageFormatTooNew       a newer version of mosaik wrote the store
+│   ├── StoragePoisoned           a write or sync failed; the store must be reopened
+│   │   └── StorageLost           the connection to the database server was lost
+│   └── StorageClosed             the store was used after close()
+├── NetworkError
+│   ├── BindError                 the listen address is in use or not local
+│   ├── DialError                 a connection could not be established
+│   ├── LinkClosed                the connection was closed
+│   └── ProtocolViolation         the peer sent an invalid message
+├── InvalidTicket                 a peer's ticket was rejected
+├── IdentityError                 the node's key or data directory cannot be used
+├── GroupError
+│   ├── CommandError
+│   │   ├── NoCommands            the batch of commands is empty
+│   │   ├── Offline               the commands were not applied; retrying is safe
+│   │   └── OutcomeUnknown        the commands may have been applied
+│   ├── SequenceConflict          the sequence number was used for another command
+│   ├── SessionExpired            the group no longer knows the session
+│   ├── SessionFull               the session has too many unanswered commands
+│   ├── QueryError
+│   │   └── QueryOffline          the query timed out; retrying is safe
+│   ├── ApplyError                the state machine raised an exception
+│   ├── JoinConflict              the group already runs here with another store or machine
+│   ├── GroupMismatch             a peer uses other parameters or validators
+│   ├── LastVoter                 the only voter tried to leave
+│   ├── ClusterLost               a volatile majority lost its log, or the store was rolled back
+│   └── GroupTerminated           the group has stopped on this node
+└── InternalError                 an invariant is broken: a bug in mosaik
+```
 
-    MosaikError
-    ├── ConfigError                   a setting is missing, misspelt or out of range
-    ├── CodecError                    bytes that do not decode, a value that does not encode
-    │   └── FrameTooLarge             longer than the limit of the place it arrived at
-    ├── StorageError                  carries ``url``, the store it happened in
-    │   ├── UnknownScheme             no backend is registered for the URL's scheme
-    │   ├── StorageUnavailable        missing driver, permission, directory or server
-    │   ├── InvalidBatch              the batch does not fit the log; nothing was written
-    │   ├── CorruptEntry              an entry is damaged or missing; carries ``index``, ``reason``
-    │   ├── StorageFull               refused before anything was written; may be retried
-    │   ├── StorageLocked             another opener holds the store
-    │   ├── StorageMismatch           the store belongs to another node, group or parameters
-    │   │   └── UnexpectedStore       it is not the store that the data directory records
-    │   ├── StorageFormatTooNew       written by a newer mosaik
-    │   ├── StoragePoisoned           a write or sync failed; this opening acknowledges nothing more
-    │   │   └── StorageLost           the connection to a store on a server was lost
-    │   └── StorageClosed             used after ``close()``
-    ├── NetworkError
-    │   ├── BindError                 the address is in use or not ours
-    │   ├── DialError                 no link was established; carries ``cause``
-    │   ├── LinkClosed                the other side closed; carries ``reason``
-    │   └── ProtocolViolation         the peer sent what the protocol does not allow
-    ├── InvalidTicket                 a peer's ticket is not accepted; carries ``reason``, ``retry_at``
-    ├── IdentityError                 the node's key or data directory cannot be used
-    ├── GroupError
-    │   ├── CommandError              carries ``commands``, as they were given
-    │   │   ├── NoCommands            an empty batch
-    │   │   ├── Offline               certainly not done; may be sent again
-    │   │   └── OutcomeUnknown        done or not done; nobody here can tell
-    │   ├── SequenceConflict               a session's number has been another command's; this one is not applied
-    │   ├── SessionExpired            the replicas forgot the session; nothing of it is applied now
-    │   ├── SessionFull               a number reserved long before has to be given first; not done
-    │   ├── QueryError                carries ``query``
-    │   │   └── QueryOffline          not answered; may be asked again
-    │   ├── ApplyError                the state machine's handler raised
-    │   ├── JoinConflict              this group is running here with other parts
-    │   ├── GroupMismatch             a peer has other parameters or validators; carries ``differences``
-    │   ├── LastVoter                 leaving would end the history
-    │   ├── ClusterLost               a majority of a volatile group forgot, or this store was rolled back
-    │   └── GroupTerminated           the group has ended; ``__cause__`` says why
-    └── InternalError                 a broken invariant: a bug in mosaik, please report it
-
-A message names what happened, where, and the cure. Nothing here is raised for control flow.
+Messages state the condition, where it occurred, and the remedy.
 """
 
 from __future__ import annotations
@@ -100,34 +100,34 @@ __all__ = [
 
 
 class MosaikError(Exception):
-    """The root of every error that mosaik raises on purpose."""
+    """The base class of all errors that mosaik raises."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _again, (type(self), self.args), self.__dict__
 
 
 def _again(of: type[MosaikError], args: tuple[Any, ...]) -> MosaikError:
-    """An error from a pickle, not initialised: that makes the message of what is not in ``args``."""
+    """Rebuild an unpickled error without `__init__`, which would format the message a second time."""
     return of.__new__(of, *args)
 
 
 class ConfigError(MosaikError, ValueError):
-    """A setting is missing, misspelt or out of range; the message names it and the nearest right one."""
+    """A setting is missing, misspelled or out of range. The message names the setting."""
 
 
 class CodecError(MosaikError, ValueError):
-    """Bytes that do not decode into what was expected, or a value that does not encode."""
+    """Bytes cannot be decoded as the expected type, or a value cannot be encoded."""
 
 
 class FrameTooLarge(CodecError):
-    """A message is longer than the place it arrived at allows."""
+    """A message or an encoded value exceeds its size limit."""
 
 
 class StorageError(MosaikError):
-    """Something went wrong in or with a store.
+    """A storage operation failed.
 
     Attributes:
-        url: the store, with any password hidden; empty where it is not known.
+        url: The store's URL with any password hidden, or empty if it is unknown.
     """
 
     def __init__(self, message: str, *, url: str = "") -> None:
@@ -136,46 +136,47 @@ class StorageError(MosaikError):
 
 
 class UnknownScheme(StorageError, ValueError):
-    """No installed backend answers to the scheme of a storage URL."""
+    """No installed backend handles the scheme of a storage URL."""
 
 
 class StorageUnavailable(StorageError):
-    """The store cannot be reached: a driver, permission, directory or server is missing."""
+    """The store cannot be opened because a driver, permission, directory or server is missing."""
 
 
 class InvalidBatch(StorageError, ValueError):
-    """A batch does not fit the log it was written to. Nothing was written."""
+    """A batch does not continue the log that it was written to. Nothing was written."""
 
 
 class CorruptEntry(StorageError):
-    """An acknowledged entry is damaged or missing.
+    """An acknowledged entry is corrupt or missing.
 
     Attributes:
-        index: the log index of the first entry that is not what was written; 0 when the store itself is
-            damaged and nobody can tell which entries are.
-        reason: what is wrong with it.
+        index: The log index of the first corrupt entry, or 0 if the store itself is corrupt and the
+            affected entries are unknown.
+        reason: The check that failed.
     """
 
     def __init__(self, index: int, reason: str, *, url: str = "") -> None:
         what = f"entry {index}" if index else "the store"
-        super().__init__(f"{what} is damaged: {reason}", url=url)
+        super().__init__(f"{what} is corrupt: {reason}", url=url)
         self.index = index
         self.reason = reason
 
 
 class StorageFull(StorageError):
-    """The disk, quota or map is full. Refused before anything was written; the write may be retried."""
+    """The disk, quota or LMDB map is full. Nothing was written, and the write may be retried."""
 
 
 class StorageLocked(StorageError):
-    """Another process, or another opening in this one, holds the store."""
+    """The store is already open in this or another process."""
 
 
 class StorageMismatch(StorageError):
-    """The store belongs to another node, another group, or the same group under other parameters.
+    """The store belongs to another node, another group, or the same group with other parameters.
 
     Attributes:
-        part: the named part that differs; empty when the whole store is somebody else's.
+        part: The component of the group id that differs, or empty if the whole store belongs to
+            another node.
     """
 
     def __init__(self, message: str, *, part: str = "", url: str = "") -> None:
@@ -187,8 +188,9 @@ class UnexpectedStore(StorageMismatch):
     """The store is missing, empty, or not the one that holds this node's log. No log was created.
 
     Attributes:
-        expected: the URL of the store that holds the log, without secrets; empty if it is not known.
-        found: what was found instead.
+        expected: The URL of the store that holds the log, without secrets, or empty if it is
+            unknown.
+        found: A description of what was found instead.
     """
 
     def __init__(
@@ -200,16 +202,18 @@ class UnexpectedStore(StorageMismatch):
 
 
 class StorageFormatTooNew(StorageError):
-    """The store was written by a newer version of mosaik than this one."""
+    """A newer version of mosaik wrote the store."""
 
 
 class StoragePoisoned(StorageError):
-    """A write or a sync failed, so what the disk holds is unknown until the store is opened again."""
+    """A write or sync failed. The contents of the disk are unknown until the store is reopened."""
 
 
 class StorageLost(StoragePoisoned):
-    """The connection to a store was lost, and with it the outcome of what was under way. Nothing says that
-    anything is wrong with the store itself."""
+    """The connection to a database server was lost, so the outcome of the current write is unknown.
+
+    The store itself is not known to be faulty.
+    """
 
 
 class StorageClosed(StorageError):
@@ -217,15 +221,15 @@ class StorageClosed(StorageError):
 
 
 class NetworkError(MosaikError):
-    """Something went wrong between two nodes."""
+    """Communication between two nodes failed."""
 
 
 class BindError(NetworkError):
-    """The address to listen on is in use, or does not belong to this machine."""
+    """The listen address is in use or does not belong to this machine."""
 
 
 class DialCause(StrEnum):
-    """Why a dial failed."""
+    """The reason why a connection attempt failed."""
 
     DNS = "dns"
     REFUSED = "refused"
@@ -234,16 +238,16 @@ class DialCause(StrEnum):
     TLS = "tls"
     OTHER_NETWORK = "other network"
     WRONG_PEER = "wrong peer"
-    #: The address leads to the dialling node itself.
+    #: The address belongs to the dialing node itself.
     SELF = "self"
     OTHER = "other"
 
 
 class DialError(NetworkError):
-    """No peer answered at an address in time, or a peer other than the expected one did.
+    """No peer answered at an address in time, or an unexpected peer answered.
 
     Attributes:
-        cause: the kind of failure. For a name with several hosts it is that of one of them.
+        cause: The kind of failure. If a name resolves to several hosts, it describes one of them.
     """
 
     def __init__(self, message: str, cause: DialCause = DialCause.OTHER) -> None:
@@ -252,11 +256,11 @@ class DialError(NetworkError):
 
 
 class LinkClosed(NetworkError):
-    """A link has ended.
+    """A connection to a peer was closed.
 
     Attributes:
-        code: the close reason's number (see ``mosaik.transport.CloseReason``).
-        reason: what the side that closed it said.
+        code: The numeric `mosaik.transport.CloseReason`.
+        reason: The explanation from the side that closed the connection.
     """
 
     def __init__(self, code: int, reason: str) -> None:
@@ -266,15 +270,17 @@ class LinkClosed(NetworkError):
 
 
 class ProtocolViolation(NetworkError):
-    """A peer sent something that the protocol does not allow; its link is closed."""
+    """A peer sent a message that the protocol does not allow. Its connection is closed."""
 
 
 class InvalidTicket(MosaikError):
-    """A ticket is not accepted, or a peer has none that is.
+    """A ticket was rejected, or a peer has no acceptable ticket.
 
     Attributes:
-        reason: what is wrong, for our own log. The peer is never told: it could search for a way in.
-        retry_at: when the same ticket may become valid, in seconds since 1970; None if it never will.
+        reason: The check that failed. It is logged locally and never sent to the peer, which could
+            use it to probe the validator.
+        retry_at: The Unix time in seconds at which the ticket may become valid, or None if it never
+            will.
     """
 
     def __init__(self, reason: str, *, retry_at: float | None = None) -> None:
@@ -284,18 +290,18 @@ class InvalidTicket(MosaikError):
 
 
 class IdentityError(MosaikError):
-    """The node's key or data directory is missing, readable by others, or belongs to another node."""
+    """The node's key or data directory is missing, readable by other users, or owned by another node."""
 
 
 class GroupError(MosaikError):
-    """Something went wrong in a consensus group."""
+    """An operation on a consensus group failed."""
 
 
 class CommandError(GroupError):
-    """Commands did not succeed.
+    """Commands failed. The subclass tells whether they may have been applied.
 
     Attributes:
-        commands: what was given, so that the caller may send it again.
+        commands: The commands as the caller submitted them.
     """
 
     def __init__(self, message: str, commands: Sequence[Any] = ()) -> None:
@@ -304,37 +310,41 @@ class CommandError(GroupError):
 
 
 class NoCommands(CommandError, ValueError):
-    """An empty batch of commands was given."""
+    """The batch of commands is empty."""
 
 
 class Offline(CommandError):
-    """The commands were certainly not done and will not be; they may be sent again."""
+    """The commands were not applied and never will be. Retrying is safe."""
 
 
 class OutcomeUnknown(CommandError):
-    """The leader changed or fell silent in flight: the commands may or may not have been applied."""
+    """The commands may or may not have been applied.
+
+    The leader changed or stopped responding while they were in flight. A retry can apply them
+    twice, unless they are sent in a session.
+    """
 
 
 class SequenceConflict(GroupError):
-    """The number that a session's command was given under has been another command's; it was not applied."""
+    """The session already used this sequence number for another command. This command was not applied."""
 
 
 class SessionExpired(GroupError):
-    """The replicas have forgotten a session; a command that was given in it now is not applied."""
+    """The group no longer knows the session. It applies no further commands of that session."""
 
 
 class SessionFull(GroupError):
-    """A session's command is too far ahead of one whose number was reserved and that was not given yet.
+    """The command's sequence number is too far ahead of one that was reserved and never submitted.
 
-    It was certainly not done.
+    The command was not applied.
     """
 
 
 class QueryError(GroupError):
-    """A query was not answered.
+    """A query failed.
 
     Attributes:
-        query: the question as it was given.
+        query: The query as the caller submitted it.
     """
 
     def __init__(self, message: str, query: Any = None) -> None:
@@ -343,14 +353,14 @@ class QueryError(GroupError):
 
 
 class QueryOffline(QueryError):
-    """No answer with the asked consistency could be had in time; the query may be repeated."""
+    """The query could not be served with the requested consistency in time. Retrying is safe."""
 
 
 class ApplyError(GroupError):
-    """The state machine's own code raised while it applied a committed command.
+    """The state machine raised an exception while it applied a committed command.
 
     Attributes:
-        index: the log index of the command.
+        index: The log index of the command.
     """
 
     def __init__(self, message: str, *, index: int) -> None:
@@ -363,12 +373,13 @@ class JoinConflict(GroupError):
 
 
 class GroupMismatch(GroupError):
-    """This node has no log, and a peer runs its machine under its key with other parameters or validators.
+    """This node has no log, and a peer with the same key and machine has other parameters or
+    validators.
 
     Attributes:
-        peer: the peer's id.
-        differences: for each differing component of the group id, the value on this node and on the peer.
-            Empty if the peer withheld its values because this node lacks a ticket that it requires.
+        peer: The peer's id.
+        differences: For each differing component of the group id, the value on this node and on the
+            peer. Empty if the peer withheld its values because this node lacks a required ticket.
     """
 
     def __init__(
@@ -380,17 +391,20 @@ class GroupMismatch(GroupError):
 
 
 class LastVoter(GroupError):
-    """The only voter cannot leave: that would end the history. See ``leave(end_cluster=True)``."""
+    """The only voter cannot leave, because that would end the cluster. See `leave(end_cluster=True)`."""
 
 
 class ClusterLost(GroupError):
-    """This node takes no more commands, as a history is lost: a majority of a volatile group forgot what had
-    been acknowledged, or this node's own store was rolled back."""
+    """This node accepts no more commands because acknowledged entries were lost.
+
+    Either a majority of a volatile group restarted and lost its log, or this node's store was
+    rolled back.
+    """
 
 
 class GroupTerminated(GroupError):
-    """The group has ended on this node; ``__cause__`` holds the error that ended it, if one did."""
+    """The group has stopped on this node. If an error stopped it, `__cause__` holds that error."""
 
 
 class InternalError(MosaikError, AssertionError):
-    """An invariant of mosaik itself is broken. This is a bug; please report it with the message."""
+    """An internal invariant is broken. This is a bug in mosaik; please report it with the message."""

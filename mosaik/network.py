@@ -1,4 +1,4 @@
-"""One node of one network: its identity, its transport, its discovery and its groups, tied together."""
+"""`Network`: one node, which owns an identity, a transport, peer discovery and the node's groups."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ if TYPE_CHECKING:
 
 __all__ = ["LocalNode", "Network", "TransportFactory"]
 
-#: Makes a node's transport from its key and its network's id, as ``MemoryHub().bind`` does.
+#: Creates a transport from the node's key and the network id. `MemoryHub().bind` is an example.
 TransportFactory = Callable[[SecretKey, Digest], Transport]
 
 Handler = Callable[[Link], None]
 
 
 class LocalNode(NamedTuple):
-    """This node, as others see it.
+    """This node as its peers see it.
 
     Attributes:
-        network_id: the network.
-        peer: its id.
-        addresses: where it can be dialled.
+        network_id: The id of the network.
+        peer: The node's id.
+        addresses: The addresses at which the node accepts connections.
     """
 
     network_id: Digest
@@ -47,29 +47,29 @@ class LocalNode(NamedTuple):
 
 
 class Network:
-    """One node of the network with this name. An asynchronous context manager.
+    """One node of a named network. Use it as an asynchronous context manager.
 
-    What is not given is taken from the environment (``MOSAIK_NETWORK__LISTEN`` and so on), from the
-    file that ``MOSAIK_CONFIG`` names, or is the default.
+    An omitted argument is taken from the environment (such as `MOSAIK_NETWORK__LISTEN`), then from
+    the file that `MOSAIK_CONFIG` names, then from the default.
 
     Args:
-        name: the network's name, or its id. Nodes of other networks are refused.
-        data_dir: the directory for the node's key, lock and stores. Without one, and without an
-            ``identity``, the node is somebody new each time.
-        identity: a key that is kept elsewhere: a key file's path, a `SecretKey`, or an `Identity`,
-            which then remains the caller's to close.
-        bootstrap: addresses of nodes to begin with, ``host:port``.
-        listen: the address to listen on; port 0 takes a free one.
-        advertise: what others shall dial, where it differs from what is listened on.
-        source: the IP address to dial from, on a machine with several.
-        allow_group_access: accept the node's key and the issuers' keys in files that their group can access,
-            as on a Kubernetes volume or secret with ``fsGroup``.
-        transport: makes the transport; TLS over TCP when not given.
-        discovery: limits and times of discovery.
-        config: settings that were loaded already.
+        name: The name or id of the network. Connections from other networks are refused.
+        data_dir: The directory for the node's key, lock and stores. Without it and without
+            `identity`, the node has a new peer id on every start.
+        identity: A key that is not kept in `data_dir`: the path of a key file, a `SecretKey`, or an
+            `Identity`. The caller remains responsible for closing an `Identity`.
+        bootstrap: The `host:port` addresses of nodes to contact first.
+        listen: The `host:port` to listen on. Port 0 selects a free port. Defaults to `127.0.0.1:0`.
+        advertise: The addresses that peers should dial, if they differ from `listen`.
+        source: The local IP address for outgoing connections.
+        allow_group_access: Accept the node's key and the issuers' keys in files that their group
+            can access, as on a Kubernetes volume or secret with `fsGroup`.
+        transport: Creates the transport. Defaults to TLS over TCP.
+        discovery: The limits and intervals of peer discovery.
+        config: Settings that are already loaded. The environment and file are then not read.
 
     Raises:
-        ConfigError: there is no name, a setting is wrong, or an address is not ``host:port``.
+        ConfigError: The name is missing, a setting is invalid, or an address is not `host:port`.
     """
 
     def __init__(
@@ -92,7 +92,7 @@ class Network:
         name = settings.name if name is None else name
         if not name:
             raise ConfigError(
-                "the network has no name; say Network('my-app') or set [network] name"
+                "the network has no name; pass one, as in Network('my-app'), or set [network] name"
             )
         self.name = str(name)
         self.network_id = name if isinstance(name, Digest) else Digest(name)
@@ -107,12 +107,13 @@ class Network:
             settings.allow_group_access if allow_group_access is None else allow_group_access
         )
         if transport is None:
-            # Checked now: later a wrong address would merely never answer.
+            # Validate the addresses now. Later, a malformed one would look like a peer that is
+            # down.
             HostPort.parse(self._listen)
             for address in (*self._bootstrap, *self._advertise):
                 if HostPort.parse(address).port == 0:
                     raise ConfigError(
-                        f"{address!r} cannot be dialled; name the port that is listened on"
+                        f"{address!r} cannot be dialed; specify the port that the node listens on"
                     )
         self._make_transport = transport or self._tls
         self._discovery_config = discovery
@@ -122,27 +123,28 @@ class Network:
 
     @classmethod
     def from_config(cls, path: str | os.PathLike[str] | None = None) -> Self:
-        """The node that a file of settings describes; without a path the one in ``MOSAIK_CONFIG``.
+        """Create a node from a configuration file and the environment.
+
+        Args:
+            path: The TOML file. Defaults to the file that `MOSAIK_CONFIG` names.
 
         Raises:
-            ConfigError: the file cannot be read, or a setting is wrong.
+            ConfigError: The file cannot be read, or a setting is invalid.
         """
         return cls(config=Config.load(path))
 
     @classmethod
     def from_settings(cls, config: Config) -> Self:
-        """The node that loaded settings describe.
+        """Create a node from settings that are already loaded.
 
         Raises:
-            ConfigError: there is no name.
+            ConfigError: The settings contain no network name.
         """
         return cls(config=config)
 
-    # What it is.
-
     @property
     def identity(self) -> Identity:
-        """Who this node is."""
+        """The node's key and data directory."""
         return self._started().identity
 
     @property
@@ -152,40 +154,48 @@ class Network:
 
     @property
     def durable(self) -> bool:
-        """Whether the same identity can return after the process has ended."""
+        """True if the node keeps its peer id across restarts."""
         return self._started().identity.durable
 
     @property
     def data_dir(self) -> Path | None:
-        """Where the node keeps its files; None when it keeps none."""
+        """The node's data directory, or None if it has none."""
         return self._directory
 
     @property
     def storage_url(self) -> str | None:
-        """The store that the settings name for groups that name none."""
+        """The configured storage URL, used by groups that do not call `with_log_storage`."""
         return self.config.storage.url
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Where this node can be dialled."""
+        """The addresses at which this node accepts connections."""
         return self._started().transport.addresses
 
     @property
     def local(self) -> LocalNode:
-        """This node, as others see it."""
+        """This node's network id, peer id and addresses."""
         return LocalNode(self.network_id, self.peer, self.addresses)
 
     @property
     def transport(self) -> Transport:
-        """What makes links."""
+        """The transport that opens and accepts connections."""
         return self._started().transport
 
     def discovery(self) -> Discovery:
-        """What this node knows of the others."""
+        """Return the discovery service, which tracks the other nodes of the network.
+
+        Raises:
+            NetworkError: The node is not running.
+        """
         return self._started().discovery
 
     def groups(self) -> Groups:
-        """The groups of this node; begins with ``with_key``."""
+        """Return the node's group manager. Call `with_key` on it to start joining a group.
+
+        Raises:
+            NetworkError: The node is not running.
+        """
         running = self._started()
         if running.groups is None:
             from mosaik.groups import Groups
@@ -197,12 +207,12 @@ class Network:
         return running.groups
 
     def renew_tickets(self, reread: Callable[[], Config] | None = None) -> None:
-        """Reads the node's ticket and the issuers' keys again, from the files that the settings name.
+        """Reload the node's ticket and the issuers' keys from the configured files.
 
-        What cannot be read, or would not count, changes nothing and is logged.
+        A file that is unreadable or invalid is logged, and the previous value stays in use.
 
         Args:
-            reread: loads the settings again, which may name other files by now.
+            reread: Loads the settings again, in case they now name other files.
         """
         running = self._started()
         if running.tickets is not None:
@@ -210,28 +220,29 @@ class Network:
             running.tickets.reload(running.discovery, group)
 
     def register(self, protocol: str, handler: Handler) -> None:
-        """Hands every link that arrives for a protocol to a handler.
+        """Register the handler for incoming connections of a protocol.
 
-        The handler sets the link's callbacks, or starts a task that does, before it returns.
+        Args:
+            protocol: The protocol name that the dialing peer requests.
+            handler: Called with each new link. Before it returns, it must set the link's callbacks
+                or start a task that sets them.
 
         Raises:
-            ConfigError: the protocol has a handler.
+            ConfigError: The protocol already has a handler.
         """
         self._handlers.add(protocol, handler)
 
-    # Its life.
-
     async def start(self) -> None:
-        """Opens the identity, listens, and begins to seek others. ``async with`` does it.
+        """Load the identity, listen for connections and start discovery. `async with` calls this.
 
         Raises:
-            IdentityError: the key or the data directory cannot be used.
-            ConfigError: the keys of a ticket's issuer cannot be used.
-            BindError: the address cannot be listened on.
-            NetworkError: it runs, or has been closed.
+            IdentityError: The key or the data directory cannot be used.
+            ConfigError: The keys of a ticket issuer cannot be used.
+            BindError: The listen address is unavailable.
+            NetworkError: The node was already started or closed.
         """
         if self._running is not None or self._closed:
-            raise NetworkError(f"{self!r} was started before; make another Network")
+            raise NetworkError(f"{self!r} was already started; create a new Network")
         async with AsyncExitStack() as undo:
             tickets = await asyncio.to_thread(
                 _tickets_of, self.config.group, self._allow_group_access
@@ -258,7 +269,10 @@ class Network:
             self._running = _Running(identity, transport, discovery, tickets, undo.pop_all())
 
     async def close(self) -> None:
-        """Pauses the groups, says goodbye, and releases everything. Closing twice does nothing."""
+        """Close the groups, notify peers and release all resources. A second call does nothing.
+
+        The node remains a member of its durable groups. To leave a group, call `Group.leave` first.
+        """
         running, self._running = self._running, None
         self._closed = True
         if running is not None and not running.inherited:
@@ -293,7 +307,7 @@ class Network:
 
     def _started(self) -> _Running:
         if self._running is None:
-            state = "is closed" if self._closed else "does not run yet; use 'async with'"
+            state = "is closed" if self._closed else "is not started; use 'async with'"
             raise NetworkError(f"the network {self.name!r} {state}")
         return self._running
 
@@ -327,7 +341,7 @@ class Network:
 def _tickets_of(group: GroupSection, allow_group_access: bool) -> NodeTickets | None:
     if not group.has_tickets:
         return None
-    # Only now: it takes as long to load as half of the rest.
+    # Imported lazily, because it adds half again to the import time.
     from mosaik.discovery.node_tickets import NodeTickets
 
     return NodeTickets(group, allow_group_access=allow_group_access)
@@ -342,20 +356,20 @@ def _list(addresses: Iterable[str], name: str) -> tuple[str, ...]:
 
 
 class _Handlers:
-    """Who takes which links. Holds no `Network`, so that a forgotten one can be collected."""
+    """The link handler of each protocol. It has no reference to `Network`, so `Network.__del__` can run."""
 
     def __init__(self) -> None:
         self._handlers: dict[str, Handler] = {}
 
     def add(self, protocol: str, handler: Handler) -> None:
         if protocol in self._handlers:
-            raise ConfigError(f"{protocol!r} has a handler")
+            raise ConfigError(f"{protocol!r} already has a handler")
         self._handlers[protocol] = handler
 
     def dispatch(self, link: Link) -> None:
         handler = self._handlers.get(link.protocol)
         if handler is None:
-            link.close(CloseReason.INVALID_PROTOCOL, f"nobody here speaks {link.protocol!r}")
+            link.close(CloseReason.INVALID_PROTOCOL, f"unsupported protocol {link.protocol!r}")
             return
         try:
             handler(link)
@@ -367,7 +381,7 @@ class _Handlers:
 
 
 class _GroupsNode:
-    """The node as its groups see it. Holds no `Network` either."""
+    """The interface through which groups use the node. It has no reference to `Network` either."""
 
     def __init__(self, network: Network, running: _Running, handlers: _Handlers) -> None:
         self.peer: Final = running.identity.peer
@@ -416,7 +430,7 @@ class _GroupsNode:
 
 
 class _Running:
-    """What a started network holds."""
+    """The resources of a started node."""
 
     def __init__(
         self,
@@ -438,7 +452,7 @@ class _Running:
 
     @property
     def inherited(self) -> bool:
-        """Whether this is a forked child's copy. The node is the parent's, and the parent closes it."""
+        """True in a forked child. The resources belong to the parent, which closes them."""
         return self._pid != os.getpid()
 
     async def close(self) -> None:
@@ -450,7 +464,7 @@ class _Running:
             _open.discard(self)
 
     def abandon(self) -> None:
-        """Closes what a forgotten network left behind, if its loop still runs."""
+        """Release the resources of a node that was garbage-collected without being closed."""
         if self._loop.is_running():
             self._loop.call_soon_threadsafe(_close_in_background, self)
         else:
@@ -458,12 +472,12 @@ class _Running:
             _open.discard(self)
 
 
-#: Keeps what a forgotten network must still close from being collected together with it.
+#: Keeps the resources of an unclosed node alive until `abandon` has closed them.
 _open: set[_Running] = set()
 _closing: set[asyncio.Task[None]] = set()
 
 
 def _close_in_background(running: _Running) -> None:
     task = asyncio.get_running_loop().create_task(running.close(), name="mosaik abandoned network")
-    _closing.add(task)  # the loop itself holds tasks only weakly
+    _closing.add(task)  # the loop holds tasks only weakly
     task.add_done_callback(_closing.discard)

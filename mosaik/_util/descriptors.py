@@ -57,14 +57,14 @@ _forks = 0
 
 
 def new_socket(family: int, *, protocol: int = 0) -> socket.socket:
-    """Creates a non-blocking stream socket that forked children do not keep.
+    """Create a non-blocking stream socket that forked children do not keep.
 
     Args:
-        family: the address family.
-        protocol: for TCP, name it: asyncio turns off Nagle's algorithm only if it is ``IPPROTO_TCP``.
+        family: The address family.
+        protocol: Pass `IPPROTO_TCP` for TCP. Only then does asyncio disable Nagle's algorithm.
 
     Raises:
-        OSError: the system refuses it.
+        OSError: The socket cannot be created.
     """
     with tracking:
         made = socket.socket(family, socket.SOCK_STREAM, protocol)
@@ -74,32 +74,32 @@ def new_socket(family: int, *, protocol: int = 0) -> socket.socket:
 
 
 def track_socket(descriptor: int) -> None:
-    """Registers an open socket. Hold `tracking` from its creation on, or compare `fork_count`."""
+    """Register an open socket. Hold `tracking` from its creation on, or compare `fork_count`."""
     _sockets[descriptor] = _inode(descriptor)
 
 
 def track_files(matches: Callable[[Path], bool]) -> Callable[[], object]:
-    """Registers all files, open now or later, whose resolved path matches. Returns what undoes that."""
+    """Register all current and future files whose resolved path matches. Return the undo function."""
     key = object()
     _files[key] = matches
     return lambda: _files.pop(key, None)
 
 
 def track_loop(loop: asyncio.AbstractEventLoop) -> None:
-    """Registers the event loop that a node runs on."""
+    """Register the event loop that a node runs on."""
     with tracking:
         _loops.add(loop)
 
 
 def close_on_exec(path: Path) -> None:
-    """Keeps a file that a library has opened out of programs started by ``os.system`` or ``posix_spawn``."""
+    """Keep a file that a library has opened out of programs started by `os.system` or `posix_spawn`."""
     for descriptor in _open_files([path.resolve().__eq__]):
         with suppress(OSError):  # it was closed
             os.set_inheritable(descriptor, False)
 
 
 def fork_count() -> int:
-    """How often this process has forked; for sockets that a driver creates in a blocking call."""
+    """Return the number of forks so far. Used for sockets that a driver creates in a blocking call."""
     with tracking:
         return _forks
 
@@ -130,9 +130,9 @@ def _open_files(tests: Collection[Callable[[Path], bool]]) -> list[int]:
 
 
 def _unshare(loop: Any) -> None:
-    """Gives the child's copy of an asyncio selector loop its own epoll set and wake-up socket.
+    """Give the child's copy of an asyncio selector loop its own epoll set and wake-up socket.
 
-    asyncio has no public way to do this. Other loops are left as they are.
+    asyncio has no public API for this. Other loops are left unchanged.
     """
     poller = getattr(getattr(loop, "_selector", None), "_selector", None)
     if isinstance(poller, select.epoll) and not poller.closed:

@@ -1,10 +1,11 @@
-"""One holder at a time: a kernel lock on a file that is never removed.
+"""An exclusive lock between processes, based on `flock`.
 
-``flock`` belongs to the open file, dies with the process, and is not passed to programs that are started
-(the descriptor is close-on-exec). A plain fork would inherit it, and while any copy is open the lock outlives
-the parent. So a child of ``os.fork`` gives up its copy at once, which does not release the parent's. The
-file holds the holder's process id, for people only. It is not removed at release: an unlinked file can be
-locked by two processes at once.
+The kernel releases the lock when the process ends, and the descriptor is closed on `exec`. A forked
+child would inherit the descriptor and keep the lock alive after the parent's death, so the child
+closes its copy immediately. That does not release the parent's lock.
+
+The file holds the owner's process id, for error messages only. It is never deleted, because two
+processes could then lock different files with the same name.
 """
 
 from __future__ import annotations
@@ -21,10 +22,10 @@ __all__ = ["FileLock", "Held"]
 
 
 class Held(Exception):
-    """Somebody holds the lock.
+    """The lock is already held.
 
     Attributes:
-        by: who, for a message.
+        holder: A description of the process that holds it, for error messages.
     """
 
     def __init__(self, holder: str) -> None:
@@ -33,14 +34,14 @@ class Held(Exception):
 
 
 class FileLock:
-    """A held lock; whoever takes it names the error that others get.
+    """An exclusive lock, acquired on construction.
 
     Args:
-        path: the lock's file; made when it is not there.
+        path: The lock file. It is created if it does not exist.
 
     Raises:
-        Held: somebody else holds it, perhaps in this process.
-        OSError: the file cannot be opened, or has no locks.
+        LockHeld: This or another process already holds the lock.
+        OSError: The file cannot be opened, or its file system does not support locks.
     """
 
     def __init__(self, path: Path) -> None:
@@ -48,7 +49,7 @@ class FileLock:
         self._descriptor = -1
         with _taking:
             self._take()
-        with suppress(OSError):  # on a full disk, too, a node starts and its stores open
+        with suppress(OSError):  # a node must be able to start on a full disk
             os.ftruncate(self._descriptor, 0)
             os.pwrite(self._descriptor, str(os.getpid()).encode(), 0)
 
@@ -67,7 +68,7 @@ class FileLock:
         _held.add(self)
 
     def release(self) -> None:
-        """Lets the next one in. Releasing twice does nothing."""
+        """Release the lock. A second call does nothing."""
         with _taking:
             descriptor, self._descriptor = self._descriptor, -1
             if descriptor >= 0:
@@ -76,8 +77,8 @@ class FileLock:
 
 
 _held: Final[weakref.WeakSet[FileLock]] = weakref.WeakSet()
-#: Excludes a fork while `_held` and the descriptors disagree: the child would keep its copy. Reentrant,
-#: because a finalizer may release a lock at any time.
+#: Blocks a fork while `_held` and the descriptors disagree, since the child would keep its copy. It
+#: is reentrant because a finalizer may release a lock at any time.
 _taking: Final = RLock()
 
 

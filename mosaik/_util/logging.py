@@ -1,4 +1,4 @@
-"""Logging of what strangers can cause, at a bounded rate."""
+"""Rate-limited logging for events that an unauthenticated peer can cause."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ __all__ = ["QuietLog"]
 
 
 class QuietLog:
-    """A logger that a stranger cannot fill a disk with: each kind of line at most once an interval.
+    """A logger that emits each message template at most once per interval, so a peer cannot flood it.
 
     Args:
-        log: where the lines go.
-        interval: seconds between two lines of a kind; the next one says how many were left out.
+        log: The logger to write to.
+        interval: The minimum number of seconds between two messages with the same template.
     """
 
     def __init__(self, log: logging.Logger, interval: float = 1.0) -> None:
@@ -24,12 +24,12 @@ class QuietLog:
         self._dropped: dict[str, int] = {}
 
     def warning(self, template: str, *values: object, exc_info: bool = False) -> None:
-        """Logs a line; its template is its kind. With ``exc_info`` the exception at hand goes along."""
+        """Log a warning unless its template was logged recently. It counts the warnings suppressed since."""
         now = time.monotonic()
         if now < self._next.get(template, 0.0):
             self._dropped[template] = self._dropped.get(template, 0) + 1
             return
         self._next[template] = now + self._interval
         dropped = self._dropped.pop(template, 0)
-        more = f" ({dropped} more like it were not logged)" if dropped else ""
+        more = f" ({dropped} similar messages were suppressed)" if dropped else ""
         self._log.warning(template + more, *values, exc_info=exc_info)

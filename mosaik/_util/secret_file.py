@@ -44,14 +44,14 @@ class FileAccess:
         self._mode = stat.S_IMODE(status.st_mode)
         self._owner = status.st_uid
         self._allowed = _from_environment() if allow_group_access is None else allow_group_access
-        #: Whether the owner shares the file with a group of this process.
+        #: True if the file is readable by a group that this process belongs to.
         self._shared = bool(self._mode & stat.S_IRGRP) and status.st_gid in {
             os.getegid(),
             *os.getgroups(),
         }
 
     def secret_problem(self) -> str | None:
-        """Why the file must not hold a secret, as the end of a sentence about it; None if it may."""
+        """Return why the file is unsafe for a secret, as a phrase that follows its name, or None."""
         foreign = self._owner != os.geteuid()
         if self._mode & stat.S_IRWXO:
             mode = 640 if self._allowed else 600
@@ -72,7 +72,9 @@ class FileAccess:
         return None
 
     def public_problem(self) -> str | None:
-        """Why a public key in the file cannot be trusted, as the end of a sentence; None if it can."""
+        """Return why a public key in the file cannot be trusted, as a phrase that follows its name, or
+        None.
+        """
         if self._owner not in (os.geteuid(), 0) and not (self._allowed and self._shared):
             return (
                 f"belongs to user {self._owner}, who can put another key there; make a copy of your "
@@ -103,20 +105,20 @@ def _from_environment() -> bool:
 
 
 class KeptFile:
-    """The content of a file and who can read it, taken from one opening, so that both belong together.
+    """The content and permissions of a key file, read through one descriptor so that they match.
 
     Args:
-        path: where it is.
-        what: what it holds, for messages: ``"group key"``.
-        limit: the longest content, in bytes.
-        allow_group_access: see `FileAccess`.
+        path: The file.
+        what: The kind of key, for error messages, such as `"group key"`.
+        limit: The maximum size in bytes.
+        allow_group_access: See `FileAccess`.
 
     Attributes:
-        content: its bytes.
-        mode: its permissions.
+        content: The bytes of the file.
+        mode: The permission bits.
 
     Raises:
-        ConfigError: it cannot be read, or is longer than the limit.
+        ConfigError: The file cannot be read or exceeds the limit.
     """
 
     __slots__ = ("_access", "_name", "_path", "content", "mode")
@@ -138,19 +140,19 @@ class KeptFile:
         self._access = FileAccess(self._path, status, allow_group_access)
 
     def refuse_others(self) -> None:
-        """Call it when the content turns out to be a secret.
+        """Check that the file is safe for a secret.
 
         Raises:
-            ConfigError: it belongs to another user, or others than its owner may read or change it.
+            ConfigError: Another user owns the file or can read or write it.
         """
         if problem := self._access.secret_problem():
             raise ConfigError(f"{self._name} {problem}")
 
     def refuse_writers(self) -> None:
-        """Call it when the content is no secret, but decides who is trusted.
+        """Check that the file is safe for a public key that this node trusts.
 
         Raises:
-            ConfigError: others than this user and root may change the file.
+            ConfigError: A user other than this one and root can write the file.
         """
         if problem := self._access.public_problem():
             raise ConfigError(f"{self._name} {problem}")
@@ -162,10 +164,11 @@ class KeptFile:
 def read_secret_file(
     path: str | Path, what: str, *, limit: int, allow_group_access: bool | None = None
 ) -> bytes:
-    """The content of a file that only its owner may read, or with ``allow_group_access`` its group.
+    """Read a file that only its owner can access, or also its group with `allow_group_access`.
 
     Raises:
-        ConfigError: it cannot be read, is longer than the limit, is another user's, or others may read it.
+        ConfigError: The file cannot be read, exceeds the limit, or is owned or readable by another
+            user.
     """
     file = KeptFile(path, what, limit=limit, allow_group_access=allow_group_access)
     file.refuse_others()
@@ -173,12 +176,12 @@ def read_secret_file(
 
 
 def write_new_file(path: str | Path, what: str, content: bytes, *, mode: int = 0o600) -> None:
-    """Makes a file that was not there, for its owner alone unless ``mode`` says more.
+    """Create and sync a file, by default accessible to its owner only. This call blocks.
 
-    It is on the disk when this returns; if it cannot be written whole, there is none. Blocks.
+    If the write fails, the file is removed.
 
     Raises:
-        ConfigError: the file exists, or cannot be made.
+        ConfigError: The file exists or cannot be created.
     """
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
@@ -188,13 +191,13 @@ def write_new_file(path: str | Path, what: str, content: bytes, *, mode: int = 0
                 file.flush()
                 os.fsync(descriptor)
         except BaseException:
-            # Half a key would be taken for a damaged one, and is in the way of the next attempt.
+            # A partial key would look corrupt and would block the next attempt.
             with contextlib.suppress(OSError):
                 os.unlink(path)
             raise
     except FileExistsError as error:
         raise ConfigError(
-            f"the {what} file {path} cannot be made: it exists, and a key is never overwritten"
+            f"the {what} file {path} cannot be created: it exists, and a key is never overwritten"
         ) from error
     except (OSError, ValueError) as error:
-        raise ConfigError(f"the {what} file {path} cannot be made: {error}") from error
+        raise ConfigError(f"the {what} file {path} cannot be created: {error}") from error

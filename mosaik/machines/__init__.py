@@ -1,4 +1,4 @@
-"""State machines: what a group replicates. Write your own, or take one of these."""
+"""The `StateMachine` base class and the built-in state machines."""
 
 from mosaik.machines.counter import Counter
 from mosaik.machines.machine import ApplyContext, StateMachine

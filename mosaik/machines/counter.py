@@ -15,26 +15,29 @@ _SIGNATURE: Final = Digest("mosaik.machines.Counter")
 
 
 class _Increment(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """Adds ``by``, which may be negative; answers the new value."""
+    """Add `by`, which may be negative. The result is the new value."""
 
     by: int = 1
 
 
 class _Reset(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """Sets the counter to ``to``; answers the new value."""
+    """Set the counter to `to`. The result is the new value."""
 
     to: int = 0
 
 
 class _Value(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """Asks for the current value."""
+    """Read the current value."""
 
 
 class Counter(StateMachine[_Increment | _Reset, _Value, int]):
-    """An integer that starts at 0. Every command and the query answer its value.
+    """A replicated integer that starts at 0.
 
-    MessagePack integers have 64 bits. A replicated machine may not fail on a committed command, so the
-    value wraps around within a signed 64-bit integer instead of growing out of what can be sent.
+    The commands are `Counter.Increment(by)` and `Counter.Reset(to)`, and the query is
+    `Counter.Value()`. Each returns the counter's value.
+
+    The value wraps around like a signed 64-bit integer, because MessagePack cannot encode larger
+    ones and a committed command must not fail.
     """
 
     Increment: TypeAlias = _Increment

@@ -1,4 +1,4 @@
-"""What a state machine is: the one thing that the application writes."""
+"""The base class of the state machines that applications replicate."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ R = TypeVar("R")
 
 
 class ApplyContext(NamedTuple):
-    """What a machine may know about the command it applies; equal on every node.
+    """Information about the command being applied. It is the same on every node.
 
     Attributes:
-        cursor: the command's own place in the log.
-        time_ms: log time when the command entered the log, in milliseconds since 1970. It is the leader's
-            wall clock while that is right, advances by elapsed time while it is wrong, and never goes back.
-            Use it instead of a clock.
-        group: the group's id.
+        cursor: The term and index of the command's log entry.
+        time_ms: The log time of the entry, in Unix milliseconds. It follows the leader's wall
+            clock, advances by elapsed time while that clock is wrong, and never decreases. Use it
+            instead of reading a clock.
+        group: The group's id.
     """
 
     cursor: Cursor
@@ -33,52 +33,73 @@ class ApplyContext(NamedTuple):
 
 
 class StateMachine(ABC, Generic[C, Q, R]):
-    """A deterministic machine that every member runs on the same commands in the same order.
+    """A deterministic state machine. Every member applies the same commands in the same order.
 
-    Typed by its command ``C`` (replicated, anything msgspec encodes), its query ``Q`` and its result
-    ``R`` (what `apply` and `query` answer). `apply` must depend on nothing but the machine's state and
-    its arguments: no clock, no randomness, no I/O; and it must not block.
+    The type parameters are the command `C`, the query `Q`, and the result `R` of both `apply` and
+    `query`. Commands may be of any type that msgspec encodes.
+
+    `apply` must depend only on the machine's state and its arguments: no clock, no randomness and
+    no I/O. All methods run on the event loop and must not block.
     """
 
     @property
     @abstractmethod
     def command_type(self) -> Any:
-        """The type of ``C`` as msgspec understands it; commands are validated against it."""
+        """The runtime type of `C`. Commands are validated against it."""
 
     @property
     @abstractmethod
     def query_type(self) -> Any:
-        """The type of ``Q`` as msgspec understands it."""
+        """The runtime type of `Q`."""
 
     @property
     @abstractmethod
     def result_type(self) -> Any:
-        """The type of ``R`` as msgspec understands it."""
+        """The runtime type of `R`."""
 
     @abstractmethod
     def signature(self) -> Digest:
-        """Names the machine's type and whatever changes its meaning; members must agree on it."""
+        """Return an identifier of the machine's behavior.
+
+        The signature is part of the group id, so only nodes with equal signatures form a group.
+        Include every parameter that changes what a command does.
+        """
 
     @abstractmethod
     def apply(self, command: C, context: ApplyContext) -> R:
-        """Changes the state and answers. Raising ends the group on this node (`ApplyError`).
+        """Apply one committed command.
 
-        The answer is the caller's, who may keep and change it: give a copy of what later commands change, and
-        not the machine's own list or dict.
+        Args:
+            command: The decoded command.
+            context: The command's log position and time.
+
+        Returns:
+            The result for the caller of `execute`. The caller may keep and modify it, so return a
+            copy rather than a list or dict that belongs to the machine.
+
+        Raises:
+            Exception: Any exception stops the group on this node with an `ApplyError`.
         """
 
     def apply_batch(self, commands: Sequence[tuple[C, ApplyContext]]) -> list[R]:
-        """Applies several commands in order; override it where that is cheaper than one by one."""
+        """Apply committed commands in order. Override this if a batch is cheaper than single commands.
+
+        Args:
+            commands: Each command with its context, in log order.
+
+        Returns:
+            One result per command, in the same order.
+        """
         return [self.apply(command, context) for command, context in commands]
 
     @abstractmethod
     def query(self, query: Q) -> R:
-        """Answers from the state without changing it."""
+        """Return the result of a query without changing the state."""
 
     @abstractmethod
     def reset(self) -> None:
-        """Returns to the empty state, before a log is applied from its start.
+        """Return to the empty state, before the log is applied from its start.
 
-        That is also done whenever a group begins to run: what the application put into the machine before it
-        joined is gone, as is what an earlier run left there. Only commands fill a machine.
+        This is also called whenever the group starts. It discards anything that the application put
+        into the machine before joining, so all state must come from commands.
         """

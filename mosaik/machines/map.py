@@ -24,22 +24,23 @@ _SIGNATURE: Final = Digest("mosaik.machines.Map")
 
 
 class _Insert(msgspec.Struct, Generic[K, V], frozen=True, array_like=True, tag=1):
-    """Puts a value under a key; answers the value that was there before, or None."""
+    """Store `value` under `key`. The result is the previous value, or None."""
 
     key: K
     value: V
 
 
 class _Remove(msgspec.Struct, Generic[K], frozen=True, array_like=True, tag=2):
-    """Takes a key out; answers the value that it had, or None."""
+    """Remove `key`. The result is the removed value, or None."""
 
     key: K
 
 
 class _Exchange(msgspec.Struct, Generic[K, V], frozen=True, array_like=True, tag=3):
-    """Replaces a value if it is ``expected`` (None: absent) by ``new`` (None: remove it).
+    """Compare and swap: store `new` if the current value equals `expected`.
 
-    Answers whether it did.
+    None means absent for `expected`, and removes the key for `new`. The result is True if the swap
+    happened.
     """
 
     key: K
@@ -48,21 +49,21 @@ class _Exchange(msgspec.Struct, Generic[K, V], frozen=True, array_like=True, tag
 
 
 class _Clear(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Takes every key out; answers how many there were."""
+    """Remove all keys. The result is the number of keys removed."""
 
 
 class _Get(msgspec.Struct, Generic[K], frozen=True, array_like=True, tag=1):
-    """Asks for the value of a key; None when it is absent."""
+    """Read the value of `key`, or None if it is absent."""
 
     key: K
 
 
 class _Size(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Asks how many keys there are."""
+    """Read the number of keys."""
 
 
 class _Items(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Asks for a copy of the whole dictionary."""
+    """Read a copy of the whole dictionary."""
 
 
 MapCommand = _Insert[K, V] | _Remove[K] | _Exchange[K, V] | _Clear
@@ -70,7 +71,7 @@ MapQuery = _Get[K] | _Size | _Items
 
 
 def _has_hash(key: Any) -> bool:
-    """Whether a key can be one. That its type's values are hashable is sure, but for a few."""
+    """Return True if `key` is hashable. A few values of hashable types are not."""
     try:
         hash(key)
     except TypeError:
@@ -79,11 +80,11 @@ def _has_hash(key: Any) -> bool:
 
 
 def _equal(one: Any, other: Any) -> bool:
-    """Whether two values are equal; what refuses to be compared, as ``Decimal("sNaN")`` does, is not."""
+    """Return True if two values are equal. A failed comparison, as with `Decimal("sNaN")`, is False."""
     try:
         return bool(one == other)
     except (MemoryError, RecursionError):
-        raise  # of this process, and not of the values: other replicas may come to another end
+        raise  # depends on this process, so other replicas could get a different result
     except Exception:  # noqa: BLE001 - a class may raise anything, and a committed command has to be answered
         return False
 
@@ -93,26 +94,36 @@ def _copied(codec: Codec[Any], value: Any) -> Any:
 
 
 def _of(generic: Any, *types: Any) -> Any:
-    """A generic with types that are known at run time only."""
+    """Subscript a generic with types that are known only at run time."""
     return generic[types]
 
 
 class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
-    """A dictionary from ``key`` to ``value``, which may be any types that msgspec encodes.
+    """A replicated dictionary whose keys and values may be of any types that msgspec encodes.
 
-    The result type is ``Any`` since each command and query answers something else; each says what.
+    | Command or query | Result |
+    |---|---|
+    | `Map.Insert(key, value)` | The previous value, or None |
+    | `Map.Remove(key)` | The removed value, or None |
+    | `Map.Exchange(key, expected, new)` | True if the value was `expected` and is now `new`; None means absent |
+    | `Map.Clear()` | The number of keys removed |
+    | `Map.Get(key)` (query) | The value, or None |
+    | `Map.Size()` (query) | The number of keys |
+    | `Map.Items()` (query) | A copy of the dictionary |
 
-    The signature depends only on how keys and values are encoded. Renaming a class, editing a docstring or
-    reordering a union keeps it; adding a field or changing a field's encoded name or type makes another one.
+    The signature depends only on how keys and values are encoded. Renaming a class, editing a
+    docstring or reordering a union keeps it. Adding a field, or changing a field's encoded name or
+    type, changes it.
 
     Args:
-        key: the type of the keys. All its values must be hashable, by what is in them: tuples of text are,
-            lists are not, nor are structs that are not frozen, nor is ``Any``. A key that cannot be hashed
-            nevertheless, as ``Decimal("sNaN")`` cannot, is never there: nothing is put under it.
-        value: the type of the values.
+        key: The type of the keys, which must be hashable by value. Tuples of strings qualify;
+            lists, structs that are not frozen, and `Any` do not. An individual key that cannot be
+            hashed, such as `Decimal("sNaN")`, is always absent, and inserting it has no effect.
+        value: The type of the values.
 
     Raises:
-        ConfigError: one of them cannot be encoded or would not arrive equal, or keys would not be hashable.
+        ConfigError: A type cannot be encoded or would decode to unequal values, or `key` is not
+            hashable.
     """
 
     Insert = _Insert
@@ -130,8 +141,8 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
         try:
             require_round_trip(_of(dict, self._key, self._value))
             wrong = unhashable(self._key)
-            # Whoever asks and changes what he got would change this replica, and no other. All values came
-            # out of their encoding, so they are copied through it: in a fifth of the time of `deepcopy`.
+            # A caller that modified a mutable result would change only this replica, so results are
+            # copied. A round trip through the codec takes a fifth of the time of `deepcopy`.
             self._copies = bool(unhashable(self._value))
             self._keys: Codec[Any] = Codec(self._key, limit=sys.maxsize)
             self._one: Codec[Any] = Codec(self._value, limit=sys.maxsize)
@@ -140,7 +151,8 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
             raise ConfigError(f"Map({key!r}, {value!r}): {error}") from error
         if wrong:
             raise ConfigError(
-                f"Map({key!r}, {value!r}): keys of that type are not hashable, or not all of them: {wrong}"
+                f"Map({key!r}, {value!r}): keys of that type are not hashable, or not "
+                f"always: {wrong}"
             )
         self._signature = _SIGNATURE.derive(describe_shape(_of(dict, self._key, self._value)))
 
@@ -161,11 +173,11 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
         return self._signature
 
     def former_signature(self) -> Digest | None:
-        """Returns the signature that earlier versions of mosaik derived from a JSON schema; None if unknown.
+        """Return the signature that earlier versions of mosaik derived from a JSON schema, or None.
 
-        A log stored under it is moved to the present signature when it is first opened.
+        A log stored under that signature is moved to the current one when it is first opened.
         """
-        if self.signature() != self._signature:  # a subclass names itself
+        if self.signature() != self._signature:  # a subclass has its own signature
             return None
         try:
             schemas = [msgspec.json.schema(each) for each in (self._key, self._value)]
@@ -175,7 +187,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
 
     def apply(self, command: MapCommand[K, V], context: ApplyContext) -> Any:
         if not isinstance(command, _Clear) and not _has_hash(command.key):
-            # Absent it is, and absent it stays.
+            # An unhashable key is always absent.
             if isinstance(command, _Exchange):
                 return command.expected is None and command.new is None
             return None
@@ -207,7 +219,8 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
             case _Get():
                 value = self._items.get(query.key)
                 if value is None:
-                    # A command's key has gone through its encoding, which makes text of a UUID, for one.
+                    # Stored keys have been through the codec, which turns a UUID into a string, for
+                    # example.
                     value = self._items.get(_copied(self._keys, query.key))
                 return _copied(self._one, value) if self._copies and value is not None else value
             case _Size():
@@ -216,7 +229,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
                 return _copied(self._all, self._items) if self._copies else dict(self._items)
             case _:  # pyright: ignore[reportUnnecessaryComparison]  # for the untyped
                 raise CodecError(
-                    f"{query!r} is no query of a Map; there are Get(key), Size() and Items()"
+                    f"{query!r} is not a query of a Map; use Get(key), Size() or Items()"
                 )
 
     def reset(self) -> None:

@@ -1,4 +1,4 @@
-"""The machine that does nothing: for groups that only elect a leader or only keep an order."""
+"""A state machine without state, for groups that only elect a leader."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _SIGNATURE: Final = Digest("mosaik.machines.NoOp")
 
 
 class NoOp(StateMachine[None, None, None]):
-    """Takes ``None`` as its only command and query, and answers ``None``."""
+    """A state machine without state. Its only command, query and result is None."""
 
     @property
     def command_type(self) -> Any:
@@ -31,10 +31,10 @@ class NoOp(StateMachine[None, None, None]):
         return _SIGNATURE
 
     def apply(self, command: None, context: ApplyContext) -> None:
-        """Nothing happens, at the command's place in the order."""
+        """Do nothing."""
 
     def query(self, query: None) -> None:
-        """There is nothing to ask; a strong query still waits for all that went before it."""
+        """Return None. A strong query still waits until all earlier commands are applied."""
 
     def reset(self) -> None:
-        """There is nothing to forget."""
+        """Do nothing."""

@@ -1,7 +1,6 @@
-"""What everything else is made of: identifiers, cursors, sealed entries, membership, errors.
+"""Value types that all layers share: ids, log positions, entries, membership and hard state.
 
-Import from the modules themselves, such as ``mosaik.errors``: each is small, and nothing
-here is loaded that is not used.
+Import from the individual modules. This package imports nothing, which keeps start-up fast.
 """
 
 from __future__ import annotations

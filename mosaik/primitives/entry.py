@@ -1,28 +1,32 @@
-"""Sealed log entries: the same bytes on every disk and every wire.
+"""Log entries and their binary format, which is the same on disk and on the wire.
 
 Theory of operation
 -------------------
-The leader seals an entry once. From then on it is one opaque byte string: it is concatenated into an
-``AppendEntries`` message, into a follower's disk row, and back, and is never encoded again. A run of
-entries is therefore just their concatenation, which the fixed header makes self-delimiting::
+To *seal* an entry is to encode it with its header and checksum. The leader seals each entry once.
+The resulting bytes are copied into AppendEntries messages and into stored segments, and are never
+encoded again. The header has a fixed size and holds the payload length, so a run of entries is
+their concatenation:
 
-    offset  size  field
-    0       1     format version (1)
-    1       1     kind (EntryKind)
-    2       2     reserved, zero
-    4       4     payload length
-    8       8     index
-    16      8     term
-    24      8     log time in milliseconds, never below the preceding entry's
-    32      4     previous: the checksum of the entry before this one (0 before entry 1)
-    36      4     checksum: CRC-32 of bytes 0..36 and the payload
-    40            payload
+```text
+offset  size  field
+0       1     format version (1)
+1       1     kind (EntryKind)
+2       2     reserved, zero
+4       4     payload length
+8       8     index
+16      8     term
+24      8     log time in milliseconds, never below the preceding entry's
+32      4     previous: the checksum of the preceding entry (0 for entry 1)
+36      4     checksum: CRC-32 of bytes 0..36 and the payload
+40            payload
+```
 
-All integers are big-endian. The checksum covers ``previous``, so checksums form a chain. Appending
-to a CRC is a bijection of its state, hence two logs that once differed never show equal checksums at
-the same later entry just because they continue alike: comparing the checksum at one index compares
-everything before it, up to the odds of a 32-bit collision at the point of divergence. Raft's log
-matching (thesis §3.5) does the work; the chain is there to notice when an assumption of it was broken.
+All integers are big-endian. The checksum covers `previous`, so the checksums form a chain.
+Appending bytes to a CRC is a bijection of its state, so two logs that diverge keep different
+checksums even if their later entries are equal. Comparing the checksums at one index therefore
+compares the whole prefix, except for a 32-bit collision at the point of divergence. Safety rests on
+Raft's Log Matching Property (thesis §3.5). The chain detects when one of its assumptions was
+violated.
 """
 
 from __future__ import annotations
@@ -56,7 +60,8 @@ C = TypeVar("C")
 
 SEAL_VERSION: Final = 1
 HEADER_SIZE: Final = 40
-#: An entry may not exceed this many bytes, sealed: it has to fit into one message and one transaction.
+#: The maximum size of a sealed entry in bytes. An entry must fit in one message and one
+#: transaction.
 MAX_ENTRY_SIZE: Final = 16 * 1024 * 1024
 
 _HEAD: Final = struct.Struct(">BBHIQQQI")
@@ -65,7 +70,15 @@ _CHECKSUM: Final = struct.Struct(">I")
 
 
 class EntryKind(IntEnum):
-    """What an entry is for. Only ``COMMAND`` reaches the state machine."""
+    """The type of a log entry. Only `COMMAND` entries reach the state machine.
+
+    Attributes:
+        CONFIG: A new membership configuration.
+        BOOTSTRAPPED: Marks the end of the bootstrap: every initial voter has accepted the cluster.
+        NOOP: An empty entry, such as the one that a new leader appends.
+        COMMAND: A command for the state machine.
+        ABANDON: Ends a cluster that holds no commands, so that its members can join another one.
+    """
 
     CONFIG = 1
     BOOTSTRAPPED = 2
@@ -78,18 +91,16 @@ _KINDS: dict[int, EntryKind] = {int(kind): kind for kind in EntryKind}
 
 
 class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
-    """One entry of a log.
-
-    Two entries are equal when their sealed bytes are.
+    """One log entry. Two entries are equal if their sealed bytes are equal.
 
     Attributes:
-        index: its place, from 1.
-        term: the leader's term that appended it.
-        kind: what it is for.
-        time_ms: log time when it was sealed, milliseconds since 1970.
-        previous: the checksum of the entry before it.
-        checksum: its own, chained over ``previous``.
-        sealed: the bytes that are stored and sent.
+        index: The position in the log, starting at 1.
+        term: The term of the leader that appended the entry.
+        kind: The type of the entry.
+        time_ms: The log time at which the entry was sealed, in Unix milliseconds.
+        previous: The checksum of the preceding entry.
+        checksum: The checksum of this entry, which covers `previous`.
+        sealed: The encoded entry, as it is stored and sent.
     """
 
     index: int
@@ -103,15 +114,15 @@ class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
 
     @property
     def payload(self) -> bytes:
-        """The command (or configuration, …) as it was encoded by the node that took it."""
+        """The encoded command or configuration, without the entry's header."""
         return self.sealed[HEADER_SIZE:]
 
     @property
     def command(self) -> C:
-        """The command, decoded anew at each use by the codec that the log was opened with.
+        """The command, decoded on each access with the codec that the log was opened with.
 
         Raises:
-            CodecError: the entry carries no command, or the log was opened without a codec.
+            CodecError: The entry holds no command, or the log was opened without a codec.
         """
         if self.kind is not EntryKind.COMMAND:
             raise CodecError(
@@ -121,27 +132,28 @@ class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
             raise CodecError(f"entry {self.index} was read without a codec; open the log with one")
         header, command = unwrap(self.sealed[HEADER_SIZE:])
         if header is not None and header.op is not SessionOp.COMMAND:
-            raise CodecError(f"entry {self.index} {header}, and carries no command")
+            raise CodecError(f"entry {self.index} holds no command: it {header}")
         return self._decode(command)
 
     @property
     def session(self) -> SessionHeader | None:
-        """The session that the command was given in; None without one.
+        """The header of the session that submitted the command, or None outside a session.
 
         Raises:
-            CodecError: a newer mosaik wrote it.
+            CodecError: A newer version of mosaik wrote the header.
         """
         return unwrap(self.payload)[0] if self.kind is EntryKind.COMMAND else None
 
     @property
     def cursor(self) -> Cursor:
+        """The term and index of the entry."""
         return Cursor(self.term, self.index)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Entry) and self.sealed == other.sealed
 
     def __ne__(self, other: object) -> bool:
-        # msgspec's own, which compares identities, would be found before the opposite of `__eq__`.
+        # Otherwise Python uses msgspec's `__ne__`, which compares by identity.
         return not self == other
 
     def __hash__(self) -> int:
@@ -153,11 +165,11 @@ class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
 
 
 class Corruption(CodecError):
-    """Sealed bytes are not what was sealed.
+    """The bytes of a sealed entry fail verification.
 
     Attributes:
-        index: the index that the damaged entry should have had, as far as it is known.
-        reason: what is wrong.
+        index: The expected index of the corrupt entry, if it is known.
+        reason: The check that failed.
     """
 
     def __init__(self, index: int, reason: str) -> None:
@@ -169,10 +181,10 @@ class Corruption(CodecError):
 def seal(
     kind: EntryKind, index: int, term: int, time_ms: int, payload: bytes, previous: int
 ) -> Entry[Any]:
-    """Makes the entry that follows one whose checksum is ``previous``.
+    """Encode a new entry that follows the entry whose checksum is `previous`.
 
     Raises:
-        CodecError: the payload makes it longer than `MAX_ENTRY_SIZE`.
+        CodecError: The entry would exceed `MAX_ENTRY_SIZE`.
     """
     if len(payload) > MAX_ENTRY_SIZE - HEADER_SIZE:
         raise CodecError(
@@ -192,36 +204,36 @@ def unseal(
     expected: int = 0,
     decode: Callable[[bytes], Any] | None = None,
 ) -> Entry[Any]:
-    """Reads and verifies the one entry that starts at ``offset``.
+    """Decode and verify the entry that starts at `offset`.
 
     Args:
-        blob: sealed bytes, perhaps of several entries.
-        offset: where this one starts.
-        expected: the index it must have; 0 accepts any.
-        decode: what `Entry.command` will use.
+        blob: One or more sealed entries.
+        offset: The position of the entry in `blob`, in bytes.
+        expected: The index that the entry must have, or 0 for any index.
+        decode: The function that `Entry.command` uses.
 
     Raises:
-        Damage: it is cut short, of an unknown version or kind, misplaced, or its checksum is wrong.
+        Corruption: The entry is truncated, or has a wrong checksum, a wrong index, or an unknown
+            version or kind.
     """
     if len(blob) - offset < HEADER_SIZE:
-        raise Corruption(
-            expected, f"cut short: {len(blob) - offset} bytes of a header of {HEADER_SIZE}"
-        )
+        raise Corruption(expected, f"truncated: {len(blob) - offset} of {HEADER_SIZE} header bytes")
     version, kind_number, reserved, length, index, term, time_ms, previous, checksum = (
         _HEADER.unpack_from(blob, offset)
     )
     end = offset + HEADER_SIZE + length
     if end > len(blob):
         raise Corruption(
-            expected or index, f"cut short: {len(blob) - offset} bytes of {end - offset}"
+            expected or index, f"truncated: {len(blob) - offset} of {end - offset} bytes"
         )
     sealed = blob[offset:end]
     if crc32(sealed[HEADER_SIZE:], crc32(sealed[:36])) != checksum:
         raise Corruption(expected or index, "its checksum does not match its content")
     if expected and index != expected:
-        raise Corruption(expected, f"entry {index} lies in its place")
+        raise Corruption(expected, f"entry {index} is stored at its position")
     kind = _KINDS.get(kind_number)
-    # Checked after the checksum: a good checksum over an unknown version is a newer writer, not rot.
+    # Checked after the checksum: an unknown version with a valid checksum comes from a newer
+    # writer.
     if version != SEAL_VERSION or kind is None or reserved:
         raise Corruption(
             index, f"sealed in an unknown format (version {version}, kind {kind_number})"
@@ -235,16 +247,18 @@ def split_sealed(
     first: int = 0,
     decode: Callable[[bytes], Any] | None = None,
 ) -> list[Entry[Any]]:
-    """Reads and verifies a run of entries: each checksum, consecutive indices, the chain, and terms
-    and times that do not go back.
+    """Decode and verify a run of sealed entries.
+
+    Every checksum must match and continue the chain, indices must be consecutive, and terms and
+    times must not decrease.
 
     Args:
-        blob: the concatenation of sealed entries.
-        first: the index that the first must have; 0 accepts any.
-        decode: what `Entry.command` will use.
+        blob: The concatenated entries.
+        first: The index that the first entry must have, or 0 for any index.
+        decode: The function that `Entry.command` uses.
 
     Raises:
-        Damage: at the first entry that is not what was sealed.
+        Corruption: For the first entry that fails a check.
     """
     entries: list[Entry[Any]] = []
     offset, size = 0, len(blob)
@@ -255,7 +269,9 @@ def split_sealed(
             if entry.previous != before.checksum:
                 raise Corruption(entry.index, "it does not continue the entry before it")
             if entry.term < before.term or entry.time_ms < before.time_ms:
-                raise Corruption(entry.index, "its term or time goes back")
+                raise Corruption(
+                    entry.index, "its term or time is lower than the preceding entry's"
+                )
         entries.append(entry)
         offset += len(entry.sealed)
         before = entry
@@ -263,5 +279,5 @@ def split_sealed(
 
 
 def join_sealed(entries: Sequence[Entry[Any]] | Iterable[Entry[Any]]) -> bytes:
-    """The run's bytes, as they are stored and sent."""
+    """Concatenate sealed entries for storage or transmission."""
     return b"".join([entry.sealed for entry in entries])

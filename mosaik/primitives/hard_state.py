@@ -1,6 +1,7 @@
-"""What a log keeps: its hard state, and the one shape in which it changes.
+"""The persistent state of a replica, and the batch in which it is written.
 
-Consensus decides these values and storage keeps them; neither knows the other.
+Consensus produces these values and storage persists them. They are the only types that the two
+share.
 """
 
 from __future__ import annotations
@@ -26,16 +27,18 @@ __all__ = [
 
 C = TypeVar("C")
 
-#: How many dissolved histories a store remembers, for laggards.
+#: The number of abandoned clusters that a store remembers, so that it can redirect their slow
+#: members.
 ABANDONED_KEPT: Final = 64
 
 
 class LogId(NamedTuple):
-    """The place from which a log continues: the last entry that it does not hold.
+    """The term, index and chained checksum of a log entry. `LogId()` is the position before entry 1.
 
     Attributes:
-        term, index: its cursor; (0, 0) before entry 1.
-        checksum: its chain value, which the next entry continues.
+        term: The entry's term.
+        index: The entry's index.
+        checksum: The entry's checksum, which the next entry holds as `previous`.
     """
 
     term: Count = 0
@@ -44,17 +47,18 @@ class LogId(NamedTuple):
 
     @property
     def cursor(self) -> Cursor:
+        """The term and index, without the checksum."""
         return Cursor(self.term, self.index)
 
 
 class SnapshotRef(msgspec.Struct, frozen=True, array_like=True):
-    """Names a snapshot of the state machine.
+    """A reference to a snapshot of the state machine.
 
     Attributes:
-        anchor: the last entry it contains.
-        name: the file that holds it, in the node's data directory.
-        size: its length in bytes.
-        digest: BLAKE3 of its content.
+        last_pruned: The last entry that the snapshot includes.
+        name: The name of the snapshot file in the node's data directory.
+        size: The size of the file in bytes.
+        digest: The BLAKE3 hash of the file.
     """
 
     last_pruned: LogId
@@ -64,22 +68,31 @@ class SnapshotRef(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True):
-    """Everything a replica must remember besides the entries, and nothing it can derive by scanning.
+    """The state that a replica persists besides its log entries (thesis §3.8).
+
+    It also holds the indices of special entries, so that a restart need not scan the log. The
+    encoding is positional: never reorder the fields.
 
     Attributes:
-        term: the current term.
-        voted_for: who got this replica's vote in that term.
-        store: the store's id, 16 random bytes; empty only before the first write.
-        life: how often this store was erased lawfully. Never goes back.
-        history: the history this life is bound to; empty while pristine.
-        attempt: the genesis attempt that made ``cluster_id``, when this replica accepted one.
-        configs: indices of the two newest ``CONFIG`` entries, oldest first, and of those in a damaged tail.
-        founded: index of the ``BOOTSTRAPPED`` entry, 0 without one.
-        first_command: index of the first ``COMMAND`` entry, 0 without one.
-        dissolve: index of the ``ABANDON`` entry, 0 without one.
-        dissolved: histories left through a committed ``ABANDON``, with where they went (empty: nowhere).
-        quarantine: a peer proved that this store was rolled back; it takes no part any more.
-        floors: the highest (term, match) seen from each replica.
+        term: The current term.
+        voted_for: The replica that received this replica's vote in `term`.
+        store: The store's id, 16 bytes. Empty only before the first write.
+        incarnation: The number of times that the replica erased its log on purpose. It never
+            decreases.
+        cluster_id: The cluster that this incarnation belongs to, or empty while it is
+            uninitialized.
+        bootstrap_proposal: The proposal that created the cluster, if this replica accepted it.
+        configs: The indices of the two newest `CONFIG` entries and of those in a suspect tail,
+            oldest first.
+        bootstrapped: The index of the `BOOTSTRAPPED` entry, or 0.
+        first_command: The index of the first `COMMAND` entry, or 0.
+        abandon: The index of the `ABANDON` entry, or 0.
+        abandoned: Clusters that this replica left through a committed `ABANDON` entry, each with
+            the id of the cluster that replaced it (empty if none did).
+        quarantine: True after a peer proved that this store was rolled back. The replica no longer
+            votes or acknowledges entries.
+        acked_positions: The highest term and match index seen from each replica, to detect
+            rollbacks.
     """
 
     term: int = 0
@@ -101,15 +114,15 @@ hard_state_codec: Codec[HardState] = Codec(HardState, limit=4 * 1024 * 1024)
 
 
 class WriteBatch(msgspec.Struct, Generic[C], frozen=True):
-    """One atomic, synced change of a log; the parts are applied in the order in which they stand here.
+    """One atomic, synced change to a log. The fields take effect in the order listed.
 
     Attributes:
-        hard_state: replaces the hard state.
-        reset_to: drops every entry; the log continues after this anchor.
-        truncate_from: removes every entry at or above this index.
-        entries: are appended; they continue what is then the last.
-        prune_to: removes every entry at or below this index.
-        snapshot: is recorded as the newest snapshot.
+        hard_state: Replaces the hard state.
+        reset_to: Deletes every entry. The log continues after this log id.
+        truncate_from: Deletes the entries at and above this index.
+        entries: Appended to the log. They must continue its last entry.
+        prune_to: Deletes the entries at and below this index.
+        snapshot: Recorded as the newest snapshot.
     """
 
     hard_state: HardState | None = None
@@ -121,6 +134,7 @@ class WriteBatch(msgspec.Struct, Generic[C], frozen=True):
 
     @property
     def is_empty(self) -> bool:
+        """True if the batch changes nothing."""
         return (
             self.hard_state is None
             and self.reset_to is None

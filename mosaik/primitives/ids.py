@@ -1,7 +1,7 @@
-"""32-byte identifiers: one type for every name that two nodes must agree on.
+"""32-byte identifiers for networks, groups, peers and ticket classes.
 
-An identifier is a BLAKE3 hash, or 32 bytes taken as they are. Text that is exactly 64 hexadecimal
-digits is taken verbatim, so that an id that was printed can be typed back in; everything else is hashed.
+An identifier is either a BLAKE3 hash or 32 raw bytes. A string of exactly 64 hexadecimal digits is
+parsed, so a printed id can be typed back in. Any other input is hashed.
 """
 
 from __future__ import annotations
@@ -18,15 +18,18 @@ DIGEST_SIZE: Final = 32
 
 
 class Digest(bytes):
-    """32 bytes that identify something; equal content means equal identity.
+    """A 32-byte identifier.
 
-    A ``bytes`` in every respect (hashing, ordering, comparison), so that it costs what bytes cost.
+    It is a subclass of `bytes`, and hashes, sorts and compares like one.
+
+    Args:
+        value: 64 hexadecimal digits, which are parsed, or any other text or bytes, which are
+            hashed.
     """
 
     __slots__ = ()
 
     def __new__(cls, value: str | bytes = bytes(DIGEST_SIZE)) -> Self:
-        """Takes 64 hex digits (text or bytes) verbatim and hashes everything else."""
         raw = value.encode() if isinstance(value, str) else bytes(value)
         if len(raw) == 2 * DIGEST_SIZE:
             try:
@@ -37,10 +40,10 @@ class Digest(bytes):
 
     @classmethod
     def from_bytes(cls, raw: bytes) -> Self:
-        """Takes 32 bytes verbatim.
+        """Wrap 32 raw bytes without hashing them.
 
         Raises:
-            ValueError: if there are not exactly 32.
+            ValueError: `raw` is not 32 bytes long.
         """
         if len(raw) != DIGEST_SIZE:
             raise ValueError(f"an identifier has {DIGEST_SIZE} bytes, not {len(raw)}")
@@ -48,7 +51,7 @@ class Digest(bytes):
 
     @classmethod
     def hash(cls, *parts: bytes) -> Self:
-        """The BLAKE3 hash of the parts, one after the other, without separators."""
+        """Return the BLAKE3 hash of the concatenated parts."""
         hasher = blake3()
         for part in parts:
             hasher.update(part)
@@ -56,34 +59,34 @@ class Digest(bytes):
 
     @classmethod
     def random(cls) -> Self:
-        """32 bytes from the operating system."""
+        """Return 32 random bytes from the operating system."""
         return bytes.__new__(cls, os.urandom(DIGEST_SIZE))
 
     @classmethod
     def zero(cls) -> Self:
-        """32 zero bytes: the name of nothing."""
+        """Return the identifier that consists of 32 zero bytes."""
         return bytes.__new__(cls, DIGEST_SIZE)
 
     @classmethod
     def from_int(cls, number: int) -> Self:
-        """A number below 2^128, written little-endian at the tail of a zero identifier, not hashed.
+        """Return 16 zero bytes followed by `number` in little-endian order, without hashing.
 
         Raises:
-            OverflowError: it is negative or does not fit.
+            OverflowError: `number` is negative, or 2^128 or larger.
         """
         return bytes.__new__(cls, bytes(DIGEST_SIZE - 16) + number.to_bytes(16, "little"))
 
     def derive(self, other: str | bytes) -> Self:
-        """The identifier of ``other`` under this one: ``BLAKE3(self ‖ other)``."""
+        """Return the identifier of `other` within this one: `BLAKE3(self ‖ other)`."""
         return type(self).hash(self, other.encode() if isinstance(other, str) else other)
 
     def hashed(self) -> Self:
-        """``BLAKE3(self)``: an identifier that may be shown where this one may not."""
+        """Return `BLAKE3(self)`, which can be published even if this identifier is secret."""
         return type(self).hash(self)
 
     @property
     def short(self) -> str:
-        """The first five bytes in hex, for people."""
+        """The first five bytes in hexadecimal, as shown in logs and tables."""
         return short(self)
 
     def __reduce__(self) -> tuple[Callable[[bytes], Self], tuple[bytes]]:
@@ -98,11 +101,11 @@ class Digest(bytes):
 
 
 class PeerId(Digest):
-    """A node's name: its Ed25519 public key. Whoever proves that key is that peer."""
+    """A node's id, which is its Ed25519 public key."""
 
     __slots__ = ()
 
 
 def short(identifier: bytes) -> str:
-    """The first five bytes of any identifier in hex, as logs and tables show it."""
+    """Return the first five bytes of an identifier in hexadecimal, for logs and tables."""
     return identifier[:5].hex()

@@ -1,7 +1,8 @@
-"""Who counts: replicas, configurations, and the attempts that found a history.
+"""Replicas, membership configurations and bootstrap proposals.
 
-A *peer* is a process's key. A *replica* is one life of one store of one peer, and it is replicas that
-vote: a peer that returns with an empty disk is somebody new (see ``docs/membership.md``).
+A *peer* is a node, identified by its key. A *replica* is one incarnation of one store on one peer.
+Votes belong to replicas, so a peer that restarts with an empty disk is a new member. See
+`docs/explanation/membership.md`.
 """
 
 from __future__ import annotations
@@ -46,12 +47,12 @@ def is_successor(store: bytes, previous: bytes) -> bool:
 
 
 class Replica(NamedTuple):
-    """One life of one store of one peer.
+    """The identity of a group member: one incarnation of one store on one peer.
 
     Attributes:
-        peer: the peer's id, 32 bytes.
-        store: the store's id, 16 bytes; see `next_store_id`.
-        life: how often the store was erased lawfully, from 0.
+        peer: The peer's id, 32 bytes.
+        store: The store's id, 16 bytes; see `next_store_id`.
+        incarnation: The number of times that the replica erased its log on purpose, starting at 0.
     """
 
     peer: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
@@ -63,7 +64,7 @@ class Replica(NamedTuple):
 
 
 class Role(IntEnum):
-    """What a member does in elections and commits. A learner replicates and never counts."""
+    """A member's role. A learner receives the log but is not part of any quorum (thesis §4.2.1)."""
 
     LEARNER = 0
     VOTER = 1
@@ -73,12 +74,14 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     """One replica in a configuration.
 
     Attributes:
-        replica: who.
-        role: whether it counts.
-        observer: it never wants to be a voter.
-        volatile: its store does not outlive its process.
-        reluctance: multiplies its election timers; 1 is normal, more is later.
-        joined: index of the configuration entry that first named it; orders promotions.
+        replica: The member's identity.
+        role: Voter or learner.
+        observer: True if the member must never be promoted to voter.
+        volatile: True if the member loses its log when its process ends.
+        reluctance: A factor for the member's election timeouts. Above 1 it is less likely to become
+            leader.
+        joined: The index of the configuration entry that added the member. Learners are promoted in
+            this order.
     """
 
     replica: Replica
@@ -93,8 +96,9 @@ class GroupSettings(msgspec.Struct, frozen=True, array_like=True):
     """The settings that all members must agree on and that are not part of the group id.
 
     Attributes:
-        max_voters: the leader promotes no learner beyond this number of voters.
-        reset_on_state_loss: a volatile group whose majority lost its state starts over instead of blocking.
+        max_voters: The leader promotes no learner beyond this number of voters.
+        reset_on_state_loss: If True, a volatile group whose majority lost its log bootstraps again
+            instead of blocking.
     """
 
     max_voters: Annotated[int, msgspec.Meta(ge=1)]
@@ -102,13 +106,15 @@ class GroupSettings(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
-    """The members of a history, as one ``CONFIG`` entry of its log names them.
+    """The members of a cluster, as recorded by one `CONFIG` entry.
 
     Attributes:
-        members: ordered by peer id.
-        volatile: the group was bootstrapped by volatile replicas. No configuration change alters it.
-        settings: chosen at bootstrap and carried on by every change. None in a log that an earlier version
-            wrote, and after a new cluster was forced; the leader records its own with the next change.
+        members: The members, sorted by peer id.
+        volatile: True if volatile replicas bootstrapped the group. No configuration change alters
+            it.
+        settings: Chosen at bootstrap and copied by every change. None in a log that an earlier
+            version wrote, and after a new cluster was forced; the leader then records its own
+            settings with the next change.
     """
 
     members: tuple[Member, ...] = ()
@@ -126,14 +132,14 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         return not self.volatile and any(not voter.volatile for voter in voters)
 
     def find(self, replica: Replica) -> Member | None:
-        """The member that is this replica, if it is one."""
+        """Return the member with this replica id, or None."""
         for member in self.members:
             if member.replica == replica:
                 return member
         return None
 
     def of_peer(self, peer: bytes) -> Member | None:
-        """The member that belongs to this peer, in whatever life or store."""
+        """Return the member on this peer, regardless of store and incarnation, or None."""
         for member in self.members:
             if member.replica.peer == peer:
                 return member
@@ -141,26 +147,27 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def voters(self) -> tuple[Replica, ...]:
-        """The replicas that count."""
+        """The replicas that form quorums."""
         return tuple(m.replica for m in self.members if m.role is Role.VOTER)
 
     @property
     def learners(self) -> tuple[Replica, ...]:
+        """The replicas that receive the log without voting."""
         return tuple(m.replica for m in self.members if m.role is Role.LEARNER)
 
     @property
     def majority(self) -> int:
-        """How many voters decide."""
+        """The number of voters in a quorum."""
         return len(self.voters) // 2 + 1
 
     def with_member(self, member: Member) -> Configuration:
-        """This configuration with the member added, or put in the place of the same peer's old one."""
+        """Return a copy that includes `member`, replacing any other member on the same peer."""
         others = [m for m in self.members if m.replica.peer != member.replica.peer]
         members = tuple(sorted([*others, member], key=lambda m: m.replica))
         return msgspec.structs.replace(self, members=members)
 
     def without(self, replica: Replica) -> Configuration:
-        """This configuration with the replica removed."""
+        """Return a copy without `replica`."""
         members = tuple(m for m in self.members if m.replica != replica)
         return msgspec.structs.replace(self, members=members)
 
@@ -170,19 +177,19 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         return f"voters {voters or 'none'}; learners {learners or 'none'}"
 
 
-#: How a configuration is written into the payload of a ``CONFIG`` entry.
+#: The codec for the payload of a `CONFIG` entry.
 configuration_codec: Codec[Configuration] = Codec(Configuration, limit=1024 * 1024)
 
 
 class BootstrapProposal(msgspec.Struct, frozen=True, array_like=True):
-    """A proposal to found a history.
+    """A proposal to bootstrap a new cluster.
 
     Attributes:
-        founders: the configuration of entry 1.
-        proposer: who proposes, and gets the founders' votes in term 1.
-        nonce: 16 random bytes that keep two attempts of equal content apart.
-        entry: entry 1, sealed by the proposer.
-        history: the id of the history, see `derive_cluster_id`.
+        initial_config: The configuration in entry 1.
+        proposer: The replica that made the proposal. The initial voters vote for it in term 1.
+        nonce: 16 random bytes that distinguish otherwise equal proposals.
+        entry: Entry 1, sealed by the proposer.
+        cluster_id: The id of the new cluster; see `derive_cluster_id`.
     """
 
     initial_config: Configuration
@@ -193,7 +200,7 @@ class BootstrapProposal(msgspec.Struct, frozen=True, array_like=True):
 
     @staticmethod
     def derive_cluster_id(group: bytes, entry: bytes, proposer: Replica, nonce: bytes) -> Digest:
-        """The name of the history whose first entry this is: it commits to every founder."""
+        """Return the id of the cluster that starts with `entry`. The hash covers every initial voter."""
         tag = b"mosaik-history"
         who = proposer.peer + proposer.store + proposer.incarnation.to_bytes(8, "big")
         return Digest.hash(tag, group, len(entry).to_bytes(8, "big"), entry, who, nonce)

@@ -1,7 +1,7 @@
-"""Who a node is, and what it says of itself: secret keys and signed, versioned peer entries.
+"""Node keys, and the signed entries in which nodes describe themselves.
 
-A node's id is the public half of an Ed25519 key. What other nodes know of it is a `PeerEntry` that the
-node signed; an entry may be passed on by anybody, because nobody can change it on the way.
+A node's id is its Ed25519 public key. A node publishes its addresses, groups and tickets in a
+signed, versioned `PeerEntry`. Any peer can relay the entry, because the signature prevents changes.
 """
 
 from __future__ import annotations
@@ -33,68 +33,69 @@ __all__ = [
 
 SIGNATURE_SIZE: Final = 64
 
-#: The longest encoded entry, in bytes. Room for about a thousand groups and some large tickets.
+#: The maximum size of an encoded entry in bytes: enough for about 1,000 groups and a few large
+#: tickets.
 MAX_ENTRY_SIZE: Final = 64 * 1024
 
-#: How many tickets an entry holds at most.
+#: The maximum number of tickets in an entry.
 MAX_TICKETS: Final = 32
 
-#: How many of them are of one class: a group that asks for that class tries them all.
+#: The maximum number of tickets of one class. A validator tries every ticket of its class.
 MAX_TICKETS_OF_CLASS: Final = 8
 
-#: Signatures of different things never stand for each other, because each signs its own context.
+#: Domain separation: a signature of an entry is invalid for any other purpose.
 _ENTRY_CONTEXT: Final = b"mosaik peer entry 1\0"
 _FORMAT: Final = 1
 
 
 class SecretKey:
-    """An Ed25519 secret key. It is never shown by ``repr``, and refuses to be pickled."""
+    """A node's Ed25519 private key. It is omitted from `repr` and cannot be pickled."""
 
     __slots__ = ("_key", "peer")
 
     def __init__(self, key: Ed25519PrivateKey) -> None:
         self._key = key
         self.peer: Final = PeerId.from_bytes(key.public_key().public_bytes_raw())
-        """The public half: the id of the node that holds this key."""
+        """The public key, which is the id of the node."""
 
     @classmethod
     def generate(cls) -> Self:
-        """A new key from the operating system's randomness."""
+        """Generate a random key."""
         return cls(Ed25519PrivateKey.generate())
 
     @classmethod
     def from_bytes(cls, secret: bytes) -> Self:
-        """The key with this 32-byte secret.
+        """Load a key from its 32 secret bytes.
 
         Raises:
-            IdentityError: there are not exactly 32 bytes.
+            IdentityError: `secret` is not 32 bytes long.
         """
         if len(secret) != DIGEST_SIZE:
             raise IdentityError(f"a secret key has {DIGEST_SIZE} bytes, not {len(secret)}")
         return cls(Ed25519PrivateKey.from_private_bytes(secret))
 
     def reveal(self) -> bytes:
-        """The 32 secret bytes, to keep them somewhere safe."""
+        """Return the 32 secret bytes, for example to store them in a secret manager."""
         return self._key.private_bytes_raw()
 
     def sign(self, message: bytes) -> bytes:
-        """The 64-byte signature of a message."""
+        """Return the 64-byte signature of `message`."""
         return self._key.sign(message)
 
     @property
     def private_key(self) -> Ed25519PrivateKey:
-        """The key as `cryptography` knows it, to make certificates with."""
+        """The `cryptography` key object, which signs the node's TLS certificate."""
         return self._key
 
     def __repr__(self) -> str:
         return f"SecretKey(peer={self.peer.short})"
 
     def __reduce__(self) -> Any:
-        raise TypeError("a SecretKey is not pickled; use reveal() and from_bytes()")
+        raise TypeError("a SecretKey cannot be pickled; use reveal() and from_bytes()")
 
 
 def verify(peer: PeerId, message: bytes, signature: bytes) -> bool:
-    """Whether this peer signed this message."""
+    """Return True if `signature` is the signature of `message` by `peer`."""
     try:
         Ed25519PublicKey.from_public_bytes(peer).verify(signature, message)
     except (InvalidSignature, ValueError):
@@ -103,18 +104,19 @@ def verify(peer: PeerId, message: bytes, signature: bytes) -> bool:
 
 
 class PeerVersion(NamedTuple):
-    """Which of two entries of a peer is newer: compared by start, then by update.
+    """The version of a peer entry. Versions sort by start time and then by update time.
 
     Attributes:
-        start_ms: when the node started, in milliseconds since 1970.
-        update_ms: when the entry last changed, likewise; always grows within one start.
+        start_ms: The time at which the node started, in Unix milliseconds.
+        update_ms: The time of the last change, in Unix milliseconds. It increases with every
+            change, even if the clock goes back.
     """
 
     start_ms: int
     update_ms: int
 
     def next(self, now_ms: int) -> PeerVersion:
-        """The version after this one."""
+        """Return the next version, given the current time in Unix milliseconds."""
         return PeerVersion(self.start_ms, max(self.update_ms, now_ms) + 1)
 
 
@@ -124,13 +126,13 @@ _Millis = Annotated[int, Meta(ge=0, le=2**53)]
 
 
 class _WireTicket(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    # Without its id: whoever reads it computes that, and believes nobody.
+    # The ticket's id is not sent: the receiver computes it, so that it cannot be forged.
     class_: _Id
     data: Annotated[bytes, Meta(max_length=MAX_TICKET_SIZE)]
 
 
 class _Wire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """An entry's signed bytes, field by field, each with its limit."""
+    """The signed part of an entry, with a limit on every field."""
 
     format: Annotated[int, Meta(ge=1, le=255)]
     network: _Id
@@ -153,17 +155,17 @@ _wire_signed: Codec[_WireSigned] = Codec(_WireSigned, limit=MAX_ENTRY_SIZE + 128
 
 
 class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node says of itself.
+    """A node's description of itself.
 
     Attributes:
-        network: the network it belongs to.
-        version: which of its entries this is.
-        peer: its id.
-        addresses: where it can be dialled.
-        tags: what it chose to be found by.
-        groups: the ids of the groups it is in.
-        tickets: what it shows to groups that ask for tickets. No two are equal, and others see them
-            ordered by class and data.
+        network: The id of the node's network.
+        version: The version of this entry.
+        peer: The node's id.
+        addresses: The addresses at which the node accepts connections.
+        tags: Labels by which other nodes can find the node.
+        groups: The ids of the groups that the node has joined.
+        tickets: The node's credentials for groups that require them. They are distinct, and
+            receivers see them sorted by class and data.
     """
 
     network: Digest
@@ -175,23 +177,24 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
     tickets: tuple[Ticket, ...] = ()
 
     def is_newer_than(self, other: PeerEntry) -> bool:
-        """Whether this entry replaces the other one; false for equal versions."""
+        """Return True if this entry has a strictly higher version than `other`."""
         return self.version > other.version
 
     def tickets_of(self, class_: bytes) -> tuple[Ticket, ...]:
-        """Its tickets of one class."""
+        """Return the tickets of one class."""
         return tuple(ticket for ticket in self.tickets if ticket.class_ == class_)
 
     def revised(self, now_ms: int, **changes: Any) -> PeerEntry:
-        """This entry with some fields replaced and the next version."""
+        """Return a copy with the given fields replaced and the next version."""
         return msgspec.structs.replace(self, version=self.version.next(now_ms), **changes)
 
     def sign(self, secret: SecretKey) -> SignedPeerEntry:
-        """This entry with its signature.
+        """Sign this entry with the node's key.
 
         Raises:
-            IdentityError: the key is not this peer's.
-            CodecError: the entry holds more than an entry may (`FrameTooLarge`: too many bytes).
+            IdentityError: `secret` is not the key of `peer`.
+            CodecError: A field exceeds its limit.
+            FrameTooLarge: The encoded entry exceeds `MAX_ENTRY_SIZE`.
         """
         if secret.peer != self.peer:
             raise IdentityError(
@@ -199,7 +202,7 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
                 f"{secret.peer.short}; a node signs only for itself"
             )
         encoded = self._encode()
-        _decode_entry(encoded)  # the same limits as for the entries of others
+        _decode_entry(encoded)  # enforce the limits that receivers enforce
         signature = secret.sign(_ENTRY_CONTEXT + encoded)
         return SignedPeerEntry(self, _wire_signed.encode(_WireSigned(encoded, signature)))
 
@@ -222,16 +225,18 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
 def _decode_entry(encoded: bytes) -> PeerEntry:
     wire = _wire.decode(encoded)
     if wire.format != _FORMAT:
-        raise CodecError(f"a peer entry of format {wire.format}; this version reads {_FORMAT}")
+        raise CodecError(
+            f"the peer entry has format {wire.format}; this version reads format {_FORMAT}"
+        )
     tickets = tuple(sorted(Ticket(Digest.from_bytes(t.class_), t.data) for t in wire.tickets))
     if any(first == second for first, second in pairwise(tickets)):
-        raise CodecError("a peer entry that holds the same ticket twice")
-    # They are ordered by class, so the first and the last of too many are that far apart.
+        raise CodecError("the peer entry holds the same ticket twice")
+    # Tickets are sorted by class, so a class has too many if two tickets this far apart share it.
     apart = zip(tickets, tickets[MAX_TICKETS_OF_CLASS:], strict=False)
     if any(first.class_ == last.class_ for first, last in apart):
         raise CodecError(
-            f"a peer entry with more than {MAX_TICKETS_OF_CLASS} tickets of one class; take those away "
-            "that no group needs, or let one ticket serve several groups"
+            f"the peer entry holds more than {MAX_TICKETS_OF_CLASS} tickets of one class; "
+            "remove unused tickets, or issue one ticket for several groups"
         )
     return PeerEntry(
         network=Digest.from_bytes(wire.network),
@@ -245,13 +250,13 @@ def _decode_entry(encoded: bytes) -> PeerEntry:
 
 
 class SignedPeerEntry:
-    """An entry together with the bytes that its owner signed.
+    """A peer entry with a verified signature.
 
-    Made only by `PeerEntry.sign` and `decode`, so whoever holds one knows that the signature is good.
+    Only `PeerEntry.sign` and `decode` create instances, so the signature is always valid.
 
     Attributes:
-        entry: what was signed.
-        raw: entry and signature as they travel.
+        entry: The decoded entry.
+        raw: The encoded entry and its signature, as sent to peers.
     """
 
     __slots__ = ("entry", "raw")
@@ -265,10 +270,11 @@ class SignedPeerEntry:
 
     @classmethod
     def decode(cls, raw: bytes) -> SignedPeerEntry:
-        """The entry in these bytes, its signature checked.
+        """Decode an entry and verify its signature.
 
         Raises:
-            CodecError: not an entry, larger than one may be, or not signed by the peer it names.
+            CodecError: `raw` is malformed, exceeds a limit, or was not signed by the peer that it
+                names.
         """
         signed, entry = _decode_signed(raw)
         if not verify(entry.peer, _ENTRY_CONTEXT + signed.entry, signed.signature):
@@ -277,13 +283,14 @@ class SignedPeerEntry:
 
     @staticmethod
     def peek(raw: bytes) -> PeerEntry:
-        """The entry in these bytes **without** checking who signed it.
+        """Decode an entry **without** verifying its signature.
 
-        A signature check costs fifty times a decode, and a node hears most entries more than once:
-        peek, drop what is old, and `decode` the rest. Never act on what only `peek` has seen.
+        Verification costs about fifty times as much as decoding, and gossip delivers most entries
+        more than once. Use this method only to discard stale entries, and call `decode` for the
+        rest.
 
         Raises:
-            CodecError: not an entry, or larger than one may be.
+            CodecError: `raw` is malformed or exceeds a limit.
         """
         return _decode_signed(raw)[1]
 

@@ -1,4 +1,4 @@
-"""Positions in a log, as cheap as the ints and tuples they are."""
+"""Log positions: terms, indices and ranges, as subclasses of `int` and `tuple`."""
 
 from __future__ import annotations
 
@@ -12,53 +12,61 @@ __all__ = ["MAX_COUNT", "Applied", "Count", "Cursor", "Index", "IndexRange", "Te
 R = TypeVar("R")
 
 
-#: No term, index or round that somebody names is larger: one more than it still fits every store and message.
+#: The largest term, index or round accepted from a peer. Its successor still fits every store and
+#: message.
 MAX_COUNT: Final = (1 << 62) - 1
-#: Such a number, where it is decoded.
+#: A term, index or round, with the bounds that are checked when it is decoded.
 Count = Annotated[int, msgspec.Meta(ge=0, le=MAX_COUNT)]
 
 
 class _Counter(int):
-    """A count that starts at zero and never goes below it."""
+    """A non-negative integer with the stepping methods that `Index` and `Term` share."""
 
     __slots__ = ()
 
     @classmethod
     def zero(cls) -> Self:
+        """Return 0."""
         return cls(0)
 
     @classmethod
     def one(cls) -> Self:
+        """Return 1."""
         return cls(1)
 
     def is_zero(self) -> bool:
+        """Return True if the value is 0."""
         return self == 0
 
     def prev(self) -> Self:
-        """One less, or zero."""
+        """Return the preceding value, or 0 if the value is 0."""
         return type(self)(max(0, self - 1))
 
     def next(self) -> Self:
-        """One more."""
+        """Return the following value."""
         return type(self)(self + 1)
 
     def distance(self, other: int) -> int:
-        """How far apart the two are, without a sign."""
+        """Return the absolute difference to `other`."""
         return abs(self - other)
 
 
 class Index(_Counter):
-    """A place in the log. The first entry has index 1; 0 is the place before it."""
+    """A log index. The first entry has index 1, and 0 is the position before it."""
 
 
 class Term(_Counter):
-    """A leader's reign. Terms start at 0; the first candidate stands in term 1 (thesis §3.3)."""
+    """A Raft term. Nodes start in term 0, and the first election is for term 1 (thesis §3.3)."""
 
 
 class Applied(Index, Generic[R]):
-    """The index at which a command was applied, together with what the state machine answered."""
+    """The log index at which a command was applied, with the state machine's result.
 
-    # No ``__slots__``: a subclass of int with a payload needs its dictionary.
+    Attributes:
+        result: The value that `StateMachine.apply` returned.
+    """
+
+    # No `__slots__`: a subclass of int can hold attributes only in a `__dict__`.
     result: R
 
     def __new__(cls, index: int, result: R) -> Self:
@@ -66,7 +74,7 @@ class Applied(Index, Generic[R]):
         self.result = result
         return self
 
-    # Nothing was applied at another index, as far as this one knows: what is counted from it is an `Index`.
+    # The result belongs to this index alone, so a derived position is a plain `Index`.
 
     @classmethod
     def zero(cls) -> Index:  # type: ignore[override]  # as said above
@@ -93,14 +101,16 @@ class Applied(Index, Generic[R]):
 
 
 class Cursor(NamedTuple):
-    """A position that says who wrote it. Ordered by term first: that is Raft's "more up to date"
-    (thesis §3.6.1)."""
+    """The term and index of a log entry, which Raft libraries also call a log id.
+
+    Cursors sort by term and then by index. That is Raft's "more up-to-date" order (thesis §3.6.1).
+    """
 
     term: Count = 0
     index: Count = 0  # type: ignore[assignment]  # shadows tuple.index, which nobody needs here
 
     def is_behind(self, other: Cursor) -> bool:
-        """Whether a log that ends here is less up to date than one that ends at ``other``."""
+        """Return True if a log that ends here is less up-to-date than one that ends at `other`."""
         return self < other
 
     def __str__(self) -> str:
@@ -113,13 +123,13 @@ class _Ends(NamedTuple):
 
 
 class IndexRange(_Ends):
-    """The indices ``start`` to ``end``, both included. ``0..0`` holds nothing."""
+    """The log indices from `start` to `end`, inclusive. The range `0..0` is empty."""
 
     __slots__ = ()
 
     @classmethod
     def _make(cls, iterable: Iterable[int]) -> IndexRange:  # type: ignore[override]  # of a subclass, too
-        # A named tuple's own counts by `len`, which says here how many indices there are. `_replace` uses it.
+        # The inherited `_make`, which `_replace` calls, expects `len` to be the number of fields.
         start, end = iterable
         return IndexRange(start, end)
 

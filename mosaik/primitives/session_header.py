@@ -1,19 +1,21 @@
-"""How a command of a session is told from others in a log, and what it says beside the command.
+"""The header that marks a command as part of a client session (thesis §6.3).
 
-A ``COMMAND`` entry's payload is MessagePack, in which no value begins with the byte 0xC1. The payload of a
-session begins with it::
+The payload of a `COMMAND` entry is MessagePack, which never uses the byte 0xC1. A session's payload
+starts with that byte:
 
-    offset  size  field
-    0       1     0xC1
-    1       1     version (1)
-    2       1     what it is (`SessionOp`)
-    3       8     the session, by a number that its client drew when it opened it
-    11      8     the command's number in the session, from 1
-    19      8     the lowest number of which the client has no answer yet
-    27            the command, as it would stand there without a session
+```text
+offset  size  field
+0       1     0xC1
+1       1     version (1)
+2       1     operation (SessionOp)
+3       8     session id, chosen at random by the client
+11      8     sequence number of the command, from 1
+19      8     lowest sequence number for which the client has no result yet
+27            the command, encoded as it is outside a session
+```
 
-All integers are big-endian. A node that knows nothing of sessions cannot take such an entry for a command
-of its machine: it ends with an `ApplyError` instead.
+All integers are big-endian. A node without session support cannot mistake such an entry for a plain
+command: it stops with an `ApplyError`.
 """
 
 from __future__ import annotations
@@ -30,12 +32,12 @@ __all__ = ["SESSION_MARK", "SESSION_OVERHEAD", "SessionHeader", "SessionOp", "un
 SESSION_MARK: Final = 0xC1
 _VERSION: Final = 1
 _HEAD: Final = struct.Struct(">BBBQQQ")
-#: Bytes that a session adds to a command.
+#: The number of bytes that a session adds to a command.
 SESSION_OVERHEAD: Final = _HEAD.size
 
 
 class SessionOp(IntEnum):
-    """What an entry of a session is for."""
+    """The operation that a session entry performs."""
 
     OPEN = 0
     COMMAND = 1
@@ -46,12 +48,15 @@ _OPS: Final = {int(op): op for op in SessionOp}
 
 
 class SessionHeader(NamedTuple):
-    """What stands before a session's command.
+    """The header that precedes a session's command.
 
     Attributes:
-        session: drawn by its client. Not an index: an index names other entries in other histories.
-        number: of the command.
-        floor: the client has all answers to commands of lower numbers, and will not ask again.
+        op: The operation.
+        session: The session id, chosen by the client. A log index would not be unique across
+            clusters.
+        sequence: The sequence number of the command.
+        first_unanswered: The client has the results of all lower sequence numbers and will not
+            retry them.
     """
 
     op: SessionOp
@@ -68,15 +73,15 @@ class SessionHeader(NamedTuple):
 
 
 def wrap(header: SessionHeader, command: bytes = b"") -> bytes:
-    """The payload of a session's entry."""
+    """Prefix an encoded command with a session header."""
     return _HEAD.pack(SESSION_MARK, _VERSION, *header) + command
 
 
 def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:
-    """The header of a session's payload, None of any other; and the command.
+    """Split a payload into its session header, or None if it has none, and the encoded command.
 
     Raises:
-        CodecError: it is a session's, and cut short or of an unknown version.
+        CodecError: The header is truncated or has an unknown version.
     """
     if not payload or payload[0] != SESSION_MARK:
         return None, payload

@@ -1,4 +1,4 @@
-"""Tickets: what a peer shows of itself to be let in."""
+"""Tickets: the credentials that a peer presents to join a group."""
 
 from __future__ import annotations
 
@@ -11,22 +11,23 @@ from mosaik.primitives.ids import Digest
 
 __all__ = ["MAX_TICKET_SIZE", "Ticket"]
 
-#: The longest data of a ticket, in bytes. A peer's entry travels to everybody, so it has to be short.
+#: The maximum size of a ticket's data in bytes. Peer entries are gossiped to every node, so it is
+#: small.
 MAX_TICKET_SIZE: Final = 16 * 1024
 
 
 class Ticket(msgspec.Struct, frozen=True, order=True):
-    """Opaque data of one class, carried in a peer's entry and judged by the validators of that class.
+    """An opaque credential that a peer publishes in its entry.
 
-    An entry is public, and so is every ticket in it: a ticket has to say whom it is for, or anybody may
-    show it as his own. Tickets are ordered by class, then by data.
+    Every node of the network can read a ticket. The data must therefore name the peer that it was
+    issued to, or another peer could present it. Tickets sort by class and then by data.
 
     Attributes:
-        class_: which validators understand it.
-        data: what they judge. Never shown by ``repr``, since logs go further than entries do.
+        class_: Identifies the validators that can check the ticket.
+        data: The credential. It is omitted from `repr`, to keep it out of logs.
 
     Raises:
-        ConfigError: the class is not a `Digest`, or the data not ``bytes`` of at most
+        ConfigError: `class_` is not a `Digest`, or `data` is not `bytes` of at most
             `MAX_TICKET_SIZE`.
     """
 
@@ -37,15 +38,15 @@ class Ticket(msgspec.Struct, frozen=True, order=True):
         kind: Any = self.class_
         data: Any = self.data
         if not isinstance(kind, Digest):
-            raise ConfigError(f"a ticket's class is a Digest, not {type(kind).__name__}")
+            raise ConfigError(f"a ticket's class must be a Digest, not {type(kind).__name__}")
         if not isinstance(data, bytes):
-            raise ConfigError(f"a ticket's data is bytes, not {type(data).__name__}")
+            raise ConfigError(f"a ticket's data must be bytes, not {type(data).__name__}")
         if len(data) > MAX_TICKET_SIZE:
             raise ConfigError(f"a ticket has at most {MAX_TICKET_SIZE} bytes, not {len(data)}")
 
     @property
     def id(self) -> Digest:
-        """What names it: equal for equal class and data. Computed, since a peer could lie about it."""
+        """The hash of the class and the data. It is always computed, so that a peer cannot forge it."""
         return Digest.hash(self.class_, self.data)
 
     def __repr__(self) -> str:

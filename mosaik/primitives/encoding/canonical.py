@@ -1,7 +1,7 @@
-"""Values as bytes that do not depend on the process which encodes them.
+"""Canonical encoding: equal values give equal bytes in every process.
 
-A set has the order of the process's hash seed, and a dict the order in which it was filled. Here the elements
-of both stand in the order of their own bytes, which there is for elements of every type, comparable or not.
+The order of a set depends on the hash seed, and that of a dict on insertion. This module sorts the
+items of both by their encoded bytes, which works even for items that are not comparable.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from mosaik.primitives.encoding.type_info import parts
 
 __all__ = ["has_an_order", "in_order"]
 
-#: What holds nothing that could stand in another order.
+#: Scalar types, which have only one encoding.
 _PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
 _FREE: Final = (
     inspect.AnyType,
@@ -33,22 +33,22 @@ _FREE: Final = (
 
 
 def has_an_order(of: Any) -> bool:
-    """Whether there is neither a set nor a dict in any value of this type."""
+    """Return True if no value of the type can contain a set or a dict."""
     return not any(isinstance(part, _FREE) for part in parts(of))
 
 
 def in_order(value: Any, encode: Callable[[Any], bytes]) -> bytes:
-    """The bytes of a value, the same for equal ones in every process.
+    """Encode a value with its sets and dicts sorted.
 
     Args:
-        value: one that ``encode`` takes.
-        encode: makes MessagePack of it, with its sets and dicts in any order.
+        value: A value that `encode` accepts.
+        encode: A MessagePack encoder, which may write sets and dicts in any order.
     """
     return encode(_settled(value, encode))
 
 
 def _settled(value: Any, encode: Callable[[Any], bytes]) -> Any:
-    """The same value to ``encode``, with the bytes of its sets and dicts in place of them."""
+    """Return a copy of `value` in which each set and dict is replaced by its sorted encoding."""
     if type(value) in _PLAIN:
         return value
     items: Any = value
@@ -65,7 +65,8 @@ def _settled(value: Any, encode: Callable[[Any], bytes]) -> Any:
     names = _fields(value)
     if not names:
         return value
-    # A copy, for only the class itself knows how its fields are named and which of them are left out.
+    # Encode a copy of the instance, because only its class knows which fields are renamed or
+    # omitted.
     settled = copy.copy(value)
     put = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
     for name in names:
@@ -77,16 +78,16 @@ def _settled(value: Any, encode: Callable[[Any], bytes]) -> Any:
 
 
 def _fields(value: Any) -> tuple[str, ...]:
-    """The names of a struct's fields, a dataclass's, or those of a class of attrs."""
+    """Return the field names of a struct, dataclass or attrs instance."""
     if isinstance(value, msgspec.Struct):
         return value.__struct_fields__
     if is_dataclass(value):
-        return tuple(field.name for field in fields(value))  # without variables of the class
+        return tuple(field.name for field in fields(value))  # excludes class variables
     return tuple(each.name for each in getattr(value, "__attrs_attrs__", ()))
 
 
 def _head(short: int, long: int, count: int) -> bytes:
-    """What MessagePack has before the items of an array or a map."""
+    """Return the MessagePack header of an array or map with `count` items."""
     if count < 16:
         return bytes((short | count,))
     return (

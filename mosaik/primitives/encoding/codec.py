@@ -1,4 +1,4 @@
-"""The one encoding: MessagePack by msgspec, validated into types on the way in."""
+"""The codec for commands, messages and stored records: MessagePack with msgspec's type validation."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ T = TypeVar("T")
 
 
 def _to_plain(value: Any) -> Any:
-    # msgspec encodes exact types only; an identifier is a subclass of bytes, on the wire plain bytes.
+    # msgspec does not encode subclasses of bytes, so an identifier is sent as plain bytes.
     if isinstance(value, Digest):
         return bytes(value)
-    # As msgspec has it, a hook raises this for what it does not know.
+    # msgspec expects this exception from a hook for an unsupported type.
     raise NotImplementedError(f"Encoding objects of type {type(value).__name__} is unsupported")
 
 
@@ -32,14 +32,13 @@ def _from_plain(of: type, value: Any) -> Any:
         return value
     if issubclass(of, Digest) and isinstance(value, bytes):
         return of.from_bytes(value)
-    # As above.
     raise NotImplementedError(f"Decoding objects of type {of.__name__} is unsupported")
 
 
 def _unknown(of: inspect.Type) -> Iterator[type[Any]]:
-    """The types within a type that neither msgspec nor the two hooks above know."""
+    """Yield the classes within a type that neither msgspec nor the hooks above support."""
     todo: list[Any] = [of]
-    seen: set[int] = set()  # a type may stand in itself
+    seen: set[int] = set()  # types can be recursive
     while todo:
         node = todo.pop()
         if isinstance(node, tuple):
@@ -54,14 +53,14 @@ def _unknown(of: inspect.Type) -> Iterator[type[Any]]:
 
 
 class Codec(Generic[T]):
-    """Encodes and decodes values of one type: what msgspec supports, and identifiers.
+    """Encodes and decodes values of one type.
 
     Args:
-        of: the type.
-        limit: the longest encoding that is accepted or produced, in bytes.
+        of: The type. It may contain anything that msgspec supports, and `Digest`.
+        limit: The maximum size of an encoded value in bytes.
 
     Raises:
-        CodecError: when made for a type that cannot be encoded, or that such a one stands in.
+        CodecError: The type, or a type within it, cannot be encoded.
     """
 
     __slots__ = ("_decoder", "_encoder", "_info", "_ordered", "_sorting", "limit", "of")
@@ -73,7 +72,8 @@ class Codec(Generic[T]):
             self._decoder: msgspec.msgpack.Decoder[T] = msgspec.msgpack.Decoder(
                 of, dec_hook=_from_plain
             )
-            # msgspec takes any class on trust, and fails at its first value.
+            # msgspec accepts any class here and fails only on the first value, so check the classes
+            # now.
             self._info = inspect.type_info(of)
             unknown = next(_unknown(self._info), None)
         except (TypeError, NameError) as error:
@@ -92,18 +92,19 @@ class Codec(Generic[T]):
             )
         self._encoder = msgspec.msgpack.Encoder(enc_hook=_to_plain)
         self._sorting = msgspec.msgpack.Encoder(enc_hook=_to_plain, order="deterministic")
-        #: Whether no value of the type holds a set or a dict; None until somebody asks.
+        #: True if no value of the type holds a set or dict. Computed on first use.
         self._ordered: bool | None = None
 
     def encode(self, value: T) -> bytes:
-        """The value's bytes.
+        """Encode one value.
 
         Raises:
-            CodecError: msgspec cannot encode it. `FrameTooLarge`: it exceeds the limit.
+            CodecError: msgspec cannot encode the value.
+            FrameTooLarge: The encoded value exceeds the limit.
         """
         try:
             encoded = self._encoder.encode(value)
-        except Exception as error:  # an unset field is an `AttributeError`, to name one
+        except Exception as error:  # for example AttributeError for an unset field
             raise CodecError(f"{type(value).__name__} cannot be encoded: {error}") from error
         if len(encoded) > self.limit:
             raise FrameTooLarge(
@@ -112,42 +113,43 @@ class Codec(Generic[T]):
         return encoded
 
     def in_order(self, value: T) -> bytes:
-        """The bytes of a value that can be encoded, the same for equal ones in every process.
+        """Encode a value so that equal values give equal bytes in every process.
 
-        The order of a set depends on the process's hash seed, and that of a dict on how it was filled; both
-        are sorted here by the bytes of what is in them.
+        The order of a set depends on the hash seed, and that of a dict on insertion. Both are
+        sorted by their encoded items.
         """
         if self._ordered is None:
             self._ordered = has_an_order(self.of)
         if self._ordered:
-            # The quick way. It sorts what it can of a set that somebody gave where a list belongs.
+            # Fast path. It also sorts a set that the caller passed for a list, if its items are
+            # comparable.
             with suppress(TypeError):
                 return self._sorting.encode(value)
         return in_order(value, self._encoder.encode)
 
     def encode_all(self, values: Iterable[T]) -> list[bytes]:
-        """The bytes of many values; much faster than one by one.
+        """Encode many values. This is much faster than calling `encode` for each.
 
         Raises:
-            CodecError: one of them cannot be encoded; `encode` says which and why.
-                `FrameTooLarge`: one exceeds the limit.
+            CodecError: A value cannot be encoded. Call `encode` on each to find out which.
+            FrameTooLarge: An encoded value exceeds the limit.
         """
         encode = self._encoder.encode
         try:
             encoded = [encode(value) for value in values]
-        except Exception as error:  # as of `encode`
+        except Exception as error:  # see `encode`
             raise CodecError(f"one value is not a {self.of!r}: {error}") from error
         if encoded and (longest := max(map(len, encoded))) > self.limit:
             raise FrameTooLarge(f"a value takes {longest} bytes; the limit is {self.limit}")
         return encoded
 
     def prove(self, values: Iterable[T], encoded: Iterable[bytes]) -> None:
-        """Checks that the bytes of many values can be decoded, and that the values lose nothing by it.
+        """Check that each encoded value decodes to the value that it was made from.
 
-        msgspec's encoder does not look at the declared type; see `mosaik.primitives.encoding.round_trip`.
+        msgspec's encoder ignores the declared type; see `mosaik.primitives.encoding.round_trip`.
 
         Raises:
-            CodecError: that is not so of one of them.
+            CodecError: A value cannot be decoded, or is changed by the round trip.
         """
         decode = self._decoder.decode
         try:
@@ -159,18 +161,20 @@ class Codec(Generic[T]):
                 # The caller may have changed the value since it was encoded.
                 if problem and self._encoder.encode(value) == each:
                     raise TypeError(problem)
-        except Exception as error:  # as of `decode`
+        except Exception as error:  # see `decode`
             raise CodecError(f"one value is not a {self.of!r}: {error}") from error
 
     def decode(self, encoded: bytes) -> T:
-        """The value that was encoded.
+        """Decode and validate one value.
 
         Raises:
-            CodecError: the bytes are not such a value, or its type refuses them. `FrameTooLarge`: they exceed
-                the limit.
+            CodecError: The bytes are not a valid value of the type.
+            FrameTooLarge: The bytes exceed the limit.
         """
         if len(encoded) > self.limit:
-            raise FrameTooLarge(f"{len(encoded)} bytes where at most {self.limit} are allowed")
+            raise FrameTooLarge(
+                f"the encoded value has {len(encoded)} bytes; the limit is {self.limit}"
+            )
         try:
             return self._decoder.decode(encoded)
         except Exception as error:  # a type's own `__post_init__` may raise anything

@@ -45,10 +45,10 @@ _MAX_DEPTH: Final = 200
 
 
 def require_encodable(of: Any) -> None:
-    """Refuses a type that cannot be encoded and decoded, or that contains one.
+    """Check that a type and every type within it can be encoded and decoded.
 
     Raises:
-        CodecError: names the path to the offending field and the remedy.
+        CodecError: The message names the path to the offending field and the remedy.
     """
     try:
         Codec[Any](of)
@@ -64,10 +64,10 @@ def require_encodable(of: Any) -> None:
 
 
 def require_round_trip(of: Any) -> None:
-    """Refuses a type that is not encodable, or whose values would be decoded as unequal values.
+    """Check that a type is encodable and that its values decode to equal values.
 
     Raises:
-        CodecError: names the path to the offending field and the remedy.
+        CodecError: The message names the path to the offending field and the remedy.
     """
     require_encodable(of)
     for path, part in _places(of):
@@ -141,7 +141,7 @@ def _is_compared_by_identity(cls: type[Any]) -> bool:
 
 
 def _lost_unset(cls: type[msgspec.Struct]) -> str:
-    """UNSET is encoded by leaving the field out, so it arrives only where it is the field's default."""
+    """Describe a field whose UNSET would be lost. UNSET omits the field, so it must be the default."""
     for field in msgspec.structs.fields(cls):
         if msgspec.UnsetType in get_args(field.type) and (
             field.default is not msgspec.UNSET or cls.__struct_config__.array_like
@@ -158,13 +158,13 @@ def _is_union(part: Any) -> bool:
 
 
 def _has_fields(cls: Any) -> bool:
-    """Whether it is a struct, a dataclass, an attrs class, a TypedDict or a named tuple."""
+    """Return True for a struct, a dataclass, an attrs class, a TypedDict or a named tuple."""
     marks = ("__struct_fields__", "__dataclass_fields__", "__attrs_attrs__", "__total__", "_fields")
     return any(hasattr(cls, mark) for mark in marks) and isinstance(cls, type)
 
 
 def _places(of: Any) -> Iterator[_Place]:
-    """Yields every annotation within a type, inner ones first."""
+    """Yield every annotation within a type, innermost first."""
     seen: set[object] = set()
 
     def visit(part: Any, path: str, bindings: _Bindings, depth: int) -> Iterator[_Place]:
@@ -186,7 +186,7 @@ def _places(of: Any) -> Iterator[_Place]:
 
 
 def _substituted(part: Any, bindings: _Bindings) -> Any:
-    """Replaces the type variables in an annotation."""
+    """Replace the type variables in an annotation."""
     if isinstance(part, TypeVar):
         return _substituted(*bindings[part]) if part in bindings else part
     variables = getattr(part, "__parameters__", ()) if get_origin(part) else ()
@@ -218,7 +218,7 @@ def _within(part: Any, path: str, bindings: _Bindings) -> Iterator[tuple[str, An
 
 
 def _bind(generic: Any, args: tuple[Any, ...], outer: _Bindings) -> _Bindings:
-    """Binds the type variables of a generic class or alias, and those of its base classes."""
+    """Bind the type variables of a generic class or alias, and those of its base classes."""
     variables = getattr(generic, "__parameters__", ())
     own: _Bindings = {each: (arg, outer) for each, arg in zip(variables, args, strict=False)}
     bound = dict(own)

@@ -1,7 +1,7 @@
-"""How deeply the containers of a MessagePack value may stand in one another.
+"""The limit on the nesting depth of MessagePack values.
 
-A decoder gives up at a depth that depends on the interpreter and on who calls it, so without a limit of the
-format a value could pass where it is given and not where it is applied.
+The depth at which a decoder fails depends on the interpreter and on the caller's stack. Without a
+fixed limit, a command could decode on the node that submits it and fail on a node that applies it.
 """
 
 from __future__ import annotations
@@ -10,18 +10,19 @@ from typing import Final
 
 __all__ = ["MAX_NESTING", "too_deep"]
 
-#: Containers within one another, at most. Far below where any interpreter gives up.
+#: The maximum depth of nested containers. It is far below any interpreter's recursion limit.
 MAX_NESTING: Final = 128
-#: Tokens that are looked at before anything else: a command with a large value in it has no more.
+#: The number of tokens in the first, short scan. It covers a command that consists of a few large
+#: values.
 _FEW: Final = 32
 
 
 def _sizes() -> list[int]:
-    """The bytes that a token takes, by its first one; 0 where that says not enough."""
+    """Return the size of a token by its first byte, or 0 if the first byte does not determine it."""
     sizes = [1] * 256
     for first in range(0x80, 0xA0):  # maps and arrays
         sizes[first] = 0
-    for first in range(0xA0, 0xC0):  # short text
+    for first in range(0xA0, 0xC0):  # short strings
         sizes[first] = 1 + (first & 0x1F)
     for first in (*range(0xC4, 0xCA), *range(0xD9, 0xE0)):
         sizes[first] = 0
@@ -33,7 +34,7 @@ def _sizes() -> list[int]:
 
 
 _SIZES: Final = _sizes()
-#: Long text, bytes and extensions: how many bytes hold the length, and how many more belong to the head.
+#: Long strings, bytes and extensions: the size of the length field, and the header bytes after it.
 _LONG: Final = {
     0xC4: (1, 0),
     0xC5: (2, 0),
@@ -45,7 +46,7 @@ _LONG: Final = {
     0xC8: (2, 1),
     0xC9: (4, 1),
 }
-#: Long containers: how many bytes hold the count, and the values that each item has.
+#: Long containers: the size of the count field, and the number of values per item.
 _MANY: Final = {0xDC: (2, 1), 0xDD: (4, 1), 0xDE: (2, 2), 0xDF: (4, 2)}
 _NO_CONTAINER: Final = bytes(
     first for first in range(256) if not 0x80 <= first <= 0x9F and first not in _MANY
@@ -53,9 +54,9 @@ _NO_CONTAINER: Final = bytes(
 
 
 def too_deep(encoded: bytes) -> bool:
-    """Whether more than `MAX_NESTING` containers stand in one another. What is malformed is not."""
-    # Each container takes a byte, which rules it out for most commands at once; then for those of few
-    # values, and then for those of few bytes that a container could begin with.
+    """Return True if containers are nested deeper than `MAX_NESTING`. Malformed input returns False."""
+    # Try the cheap tests first: the value is short, has few tokens, or has few bytes that could
+    # start a container. Only otherwise scan all of it.
     if len(encoded) <= MAX_NESTING:
         return False
     found = _scan(encoded, _FEW)
@@ -65,7 +66,7 @@ def too_deep(encoded: bytes) -> bool:
 
 
 def _scan(encoded: bytes, tokens: int) -> bool | None:
-    """Whether it is too deep; None when so many tokens do not tell."""
+    """Scan at most `tokens` tokens. Return whether the value is too deep, or None if that is still open."""
     outer: list[int] = []
     at, left, end = 0, 1, len(encoded)
     for _ in range(tokens):

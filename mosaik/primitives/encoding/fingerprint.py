@@ -77,12 +77,12 @@ _Node = tuple[str, Sequence[inspect.Type]]
 
 
 def describe_shape(of: Any) -> str:
-    """Returns a text that is equal for two types exactly when their values are encoded alike.
+    """Return a description that is equal for two types exactly if their values are encoded alike.
 
     It has one line per distinct part: a number, a label, and the numbers of the parts within it.
 
     Raises:
-        TypeError: the type cannot be encoded.
+        TypeError: The type cannot be encoded.
     """
     labels, children = _graph(inspect.type_info(of))
     classes = _numbered(labels)
@@ -103,13 +103,13 @@ def describe_shape(of: Any) -> str:
 
 
 def _numbered(keys: Sequence[object]) -> list[int]:
-    """Gives equal keys one number, in order of first appearance."""
+    """Number the keys in order of first appearance, giving equal keys the same number."""
     numbers: dict[object, int] = {}
     return [numbers.setdefault(key, len(numbers)) for key in keys]
 
 
 def _graph(root: inspect.Type) -> tuple[list[str], list[list[int]]]:
-    """Returns the label and the children of every node, breadth first."""
+    """Return the label and the children of every node, breadth first."""
     nodes, numbers = [root], {id(root): 0}
     labels: list[str] = []
     children: list[list[int]] = []
@@ -147,7 +147,7 @@ def _node(part: inspect.Type) -> _Node:
 
 
 def _choice(part: inspect.Type) -> _Node:
-    """A union, an enum or a literal. All constants, None included, are collected into the label."""
+    """Describe a union, enum or literal. All constants, including None, go into the label."""
     constants: set[str] = set()
     others: list[inspect.Type] = []
     for member in _members(part):
@@ -198,17 +198,17 @@ def _record(part: _Record) -> _Node:
 
 
 def _default(field: inspect.Field) -> str | None:
-    """The encoding of the default that an absent field stands for, in hex."""
+    """Return the encoded default of a field in hexadecimal, or None if it has none."""
     if field.default is msgspec.NODEFAULT:
         return None
     try:
         return Codec[Any](Any).in_order(field.default).hex()
-    except (CodecError, NotImplementedError):  # a sentinel, which only its absence can encode
+    except (CodecError, NotImplementedError):  # a sentinel, which is encoded by omitting the field
         return None
 
 
 def _whole(limit: object) -> object:
-    """Makes ``ge=0`` and ``ge=0.0`` one constraint."""
+    """Convert a whole float to an int, so that `ge=0` and `ge=0.0` are the same constraint."""
     return int(limit) if isinstance(limit, float) and limit.is_integer() else limit
 
 

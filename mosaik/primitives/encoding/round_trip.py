@@ -1,10 +1,10 @@
-"""Finds what a value lost between encoding and decoding.
+"""Detects values that change when they are encoded and decoded.
 
-A type cannot reveal every loss: `Any` may hold a tuple, a field may hold an instance of a subclass, and
-``__post_init__`` may change a field each time it runs. The sender therefore compares each command with its
-decoded copy. Almost always they are equal. If they are not, `loss` decides whether that matters. It does not
-where msgspec converted a value to the declared type (a list given for a tuple), or where equal content does
-not compare equal (NaN, classes without ``__eq__``).
+A type cannot reveal every change: `Any` may hold a tuple, a field may hold an instance of a
+subclass, and `__post_init__` may modify a field each time it runs. The sender therefore compares
+each command with its decoded copy. If they differ, `describe_loss` decides whether the difference
+matters. It does not if msgspec converted a value to the declared type (a list passed for a tuple),
+or if equal content compares unequal (NaN, classes without `__eq__`).
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ __all__ = ["equal", "loss"]
 _ANY: Final = inspect.AnyType()
 _ARRAYS: Final = (list, tuple, set, frozenset)
 _RECORDS: Final = (inspect.StructType, inspect.DataclassType, inspect.NamedTupleType)
-#: The step from a value to a part of it, the part as sent and as arrived, and its declared type.
+#: A child of a value: its path step, its value as sent and as received, and its declared type.
 _Part = tuple[str, Any, Any, inspect.Type]
 
 
 def loss(sent: Any, arrived: Any, declared: inspect.Type, path: str = "") -> str:
-    """Describes the first part of a value that did not arrive as it was sent; empty if there is none."""
+    """Describe the first part of a value that the round trip changed. Return "" if there is none."""
     # A class may define an equality that ignores what its subclass adds.
     if equal(sent, arrived) and (type(sent) is type(arrived) or not _has_fields(_class(sent))):
         return ""
@@ -44,7 +44,7 @@ def loss(sent: Any, arrived: Any, declared: inspect.Type, path: str = "") -> str
 
 
 def equal(sent: Any, arrived: Any) -> bool:
-    """Whether two values compare equal. False if they cannot be compared."""
+    """Return True if two values compare equal, and False if they differ or cannot be compared."""
     try:
         return bool(sent == arrived)
     except Exception:  # noqa: BLE001 - Decimal("sNaN") raises, and so may a user's __eq__
@@ -52,10 +52,10 @@ def equal(sent: Any, arrived: Any) -> bool:
 
 
 def _changed(sent: Any, arrived: Any, declared: inspect.Type) -> str:
-    """Judges two unequal values without looking into their parts."""
+    """Describe the difference between two unequal values, without examining their children."""
     before, after = _class(sent), _class(arrived)
     if before is not after and declared is _ANY:
-        if issubclass(before, list | dict):  # a subclass is judged by its items
+        if issubclass(before, list | dict):  # a subclass is compared by its items
             return ""
         return f"{_change(before, after)}; declare its type instead of Any"
     if before is not after and _has_fields(before):
@@ -77,7 +77,7 @@ def _changed(sent: Any, arrived: Any, declared: inspect.Type) -> str:
 
 
 def _same_content(sent: Any, arrived: Any) -> bool:
-    """Whether two scalars of one class are unequal only by the rules of their comparison."""
+    """Return True if two scalars of one class have the same content although they compare unequal."""
     if isinstance(sent, datetime) and sent.tzinfo and arrived.tzinfo:
         return bool(sent.astimezone(UTC) == arrived)  # an ambiguous local time equals no UTC time
     return msgspec.msgpack.encode(sent, enc_hook=bytes) == msgspec.msgpack.encode(
@@ -86,7 +86,7 @@ def _same_content(sent: Any, arrived: Any) -> bool:
 
 
 def _member(declared: inspect.Type, arrived: Any) -> inspect.Type:
-    """The member of a union that a value was decoded as, as far as its parts depend on that."""
+    """Return the member of a union that a value was decoded as."""
     if isinstance(declared, inspect.Metadata):
         return _member(declared.type, arrived)
     if isinstance(declared, inspect.AnyType) or getattr(declared, "cls", None) is object:
@@ -156,5 +156,5 @@ def _change(before: type[object], after: type[object]) -> str:
 
 
 def _has_fields(cls: type[object]) -> bool:
-    """Whether msgspec encodes the instances field by field."""
+    """Return True if msgspec encodes instances of the class field by field."""
     return issubclass(cls, msgspec.Struct) or is_dataclass(cls) or hasattr(cls, "__attrs_attrs__")

@@ -1,4 +1,4 @@
-"""What types are made of, as msgspec sees them."""
+"""Queries about the structure of a type, based on `msgspec.inspect`."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ _FIELDS: Final = (
     inspect.NamedTupleType,
     inspect.TypedDictType,
 )
-#: What may hold whatever it is given.
+#: Types that can hold any value.
 _ANYTHING: Final = (inspect.AnyType, inspect.RawType, inspect.CustomType, inspect.ExtType)
-#: Values that are never hashable, or of which only the value tells.
+#: Types whose values are unhashable, or hashable only in some cases.
 _NEVER: Final = (
     inspect.AnyType,
     inspect.RawType,
@@ -36,27 +36,27 @@ _NEVER: Final = (
 
 
 def parts(of: Any) -> Iterator[inspect.Type]:
-    """A type and all that its values may hold, each once.
+    """Yield a type and every type within it, each once.
 
     Raises:
-        TypeError: msgspec knows no such type.
+        TypeError: msgspec does not support the type.
     """
     seen: set[int] = set()
     waiting = [inspect.type_info(of)]
     while waiting:
         part = waiting.pop()
-        if id(part) not in seen:  # a type may hold itself
+        if id(part) not in seen:  # types can be recursive
             seen.add(id(part))
             yield part
             waiting += _within(part)
 
 
 def has_an_end(of: Any) -> bool:
-    """Whether the type limits how deeply its values stand in one another: no part of it may hold itself, or
-    anything.
+    """Return True if the type bounds the nesting depth of its values: it is not recursive and has no
+    `Any`.
 
     Raises:
-        TypeError: msgspec knows no such type.
+        TypeError: msgspec does not support the type.
     """
     return _ends(inspect.type_info(of), ())
 
@@ -82,10 +82,10 @@ def _within(part: inspect.Type) -> list[inspect.Type]:
 
 
 def unhashable(of: Any) -> str:
-    """Which part of a type has values that are not hashable, or not by what is in them; empty for none.
+    """Return the name of a part of the type that is not hashable by value, or "" if there is none.
 
     Raises:
-        TypeError: msgspec knows no such type.
+        TypeError: msgspec does not support the type.
     """
     for part in parts(of):
         made_of: type[Any] | None = getattr(part, "cls", None)
@@ -97,12 +97,12 @@ def unhashable(of: Any) -> str:
 
 
 def class_of(part: inspect.StructType | inspect.DataclassType | inspect.NamedTupleType) -> Any:
-    """The class of a type with fields, without the type arguments that a generic one has."""
+    """Return the class of a record type, without its type arguments."""
     return get_origin(part.cls) or part.cls
 
 
 def _by_value(part: inspect.Type) -> bool:
-    """Whether a class of fields is hashed by its fields, which nobody can change."""
+    """Return True if a record type is frozen and hashed by its fields."""
     if isinstance(part, inspect.StructType):
         config = class_of(part).__struct_config__
         return bool(config.frozen and config.eq)
@@ -111,6 +111,6 @@ def _by_value(part: inspect.Type) -> bool:
         if dataclasses.is_dataclass(made_of):
             made: Any = getattr(made_of, "__dataclass_params__")  # noqa: B009 - unknown to type checkers
             return bool(made.frozen and made.eq)
-        # A class of attrs, which gives a hash to what is compared and frozen.
+        # attrs generates `__hash__` only for classes that are frozen and compared by value.
         return made_of.__hash__ not in (None, object.__hash__)
     return True
