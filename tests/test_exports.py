@@ -1,4 +1,4 @@
-"""The public surface, and what it costs to import."""
+"""The public names, and the cost of importing them."""
 
 from __future__ import annotations
 
@@ -42,19 +42,19 @@ def loaded_after(program: str) -> set[str]:
     return {module.partition(".")[0] for module in done.stdout.split()}
 
 
-def test_every_public_name_is_there() -> None:
+def test_every_exported_name_can_be_imported() -> None:
     for public in mosaik.__all__:
         assert getattr(mosaik, public) is not None
     assert set(mosaik.__all__) <= set(dir(mosaik))
 
 
-def test_an_unknown_name_is_an_attribute_error() -> None:
+def test_unknown_name_raises_attribute_error() -> None:
     with pytest.raises(AttributeError, match="nonsense"):
         _ = mosaik.nonsense
 
 
 @pytest.mark.parametrize("package", PACKAGES)
-def test_a_package_offers_what_it_lists(package: str) -> None:
+def test_package_defines_every_name_in_all(package: str) -> None:
     module = import_module(f"mosaik.{package}")
     assert module.__all__
     for public in module.__all__:
@@ -69,12 +69,12 @@ def test_a_package_offers_what_it_lists(package: str) -> None:
         "import mosaik.cli",
     ],
 )
-def test_nothing_heavy_is_loaded(program: str) -> None:
+def test_import_loads_no_optional_dependency(program: str) -> None:
     assert not loaded_after(program) & set(HEAVY)
 
 
-def test_help_is_quick() -> None:
-    # Bounded generously: a loaded machine is slow, and loading everything takes ten times as long.
+def test_cli_help_loads_few_modules_and_is_fast() -> None:
+    # The bound is generous for a loaded machine. Importing everything takes ten times as long.
     loaded = loaded_after("from mosaik.cli import main; main(['--help'])")
     assert not loaded & {"asyncio", "cryptography", *HEAVY}
     started = time.perf_counter()
@@ -82,7 +82,7 @@ def test_help_is_quick() -> None:
     assert time.perf_counter() - started < 2.0
 
 
-def test_the_version_is_the_distributions() -> None:
+def test_version_matches_the_package_metadata() -> None:
     from importlib.metadata import version
 
     assert mosaik.__version__ == version("mosaik-raft")

@@ -1,4 +1,4 @@
-"""A node as a whole: it starts, is found, and leaves nothing behind, whatever fails."""
+"""`Network` starts, discovers peers, and releases its resources after any failure."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ async def test_nodes_find_each_other_over_tls() -> None:
         assert one.local.network_id == Digest("test")
 
 
-async def test_dials_that_cross_end_with_one_link() -> None:
+async def test_simultaneous_dials_leave_one_link() -> None:
     async with Network("test") as one, Network("test", bootstrap=one.addresses) as two:
         address = one.addresses[0]
         await asyncio.gather(
@@ -81,7 +81,7 @@ async def test_dials_that_cross_end_with_one_link() -> None:
         assert two.peer in one.discovery().catalog()
 
 
-async def test_nodes_of_two_networks_do_not_meet() -> None:
+async def test_nodes_of_different_networks_do_not_connect() -> None:
     async with (
         Network("test") as one,
         Network("other", bootstrap=one.addresses) as two,
@@ -91,7 +91,7 @@ async def test_nodes_of_two_networks_do_not_meet() -> None:
         assert len(one.discovery().catalog()) == len(two.discovery().catalog()) == 0
 
 
-async def test_a_killed_process_is_noticed_at_once_and_a_closed_one_departs() -> None:
+async def test_killed_and_closed_peers_are_both_noticed_at_once() -> None:
     async with Network("test") as one:
         for how in (signal.SIGKILL, signal.SIGINT):
             process = await asyncio.create_subprocess_exec(
@@ -109,7 +109,7 @@ async def test_a_killed_process_is_noticed_at_once_and_a_closed_one_departs() ->
                 await until(partial(is_unknown, one, peer))
 
 
-async def test_the_identity_lives_in_the_data_directory(tmp_path: Path) -> None:
+async def test_identity_is_stored_in_the_data_directory(tmp_path: Path) -> None:
     async with Network("test", data_dir=tmp_path / "node") as network:
         peer = network.peer
         assert network.durable
@@ -120,7 +120,7 @@ async def test_the_identity_lives_in_the_data_directory(tmp_path: Path) -> None:
         assert network.peer == peer
 
 
-async def test_a_key_that_is_kept_elsewhere(tmp_path: Path) -> None:
+async def test_identity_can_come_from_a_key_file(tmp_path: Path) -> None:
     secret = SecretKey.generate()
     write_key_file(tmp_path / "my.key", secret)
     for given in (secret, tmp_path / "my.key", str(tmp_path / "my.key")):
@@ -133,7 +133,7 @@ async def test_a_key_that_is_kept_elsewhere(tmp_path: Path) -> None:
     assert not (tmp_path / "node" / "key").exists()
 
 
-async def test_a_given_identity_stays_open(tmp_path: Path) -> None:
+async def test_identity_passed_by_the_caller_stays_open(tmp_path: Path) -> None:
     identity = Identity.in_directory(tmp_path)
     async with Network("test", identity=identity) as network:
         assert network.identity is identity
@@ -142,7 +142,7 @@ async def test_a_given_identity_stays_open(tmp_path: Path) -> None:
     identity.close()
 
 
-async def test_without_a_place_the_node_is_new_each_time() -> None:
+async def test_node_without_data_directory_gets_a_new_id_on_each_start() -> None:
     peers = set[bytes]()
     for _ in range(2):
         async with Network("test") as network:
@@ -151,7 +151,7 @@ async def test_without_a_place_the_node_is_new_each_time() -> None:
     assert len(peers) == 2
 
 
-async def test_a_port_in_use_is_named_and_nothing_stays_open(tmp_path: Path) -> None:
+async def test_port_in_use_raises_bind_error_and_releases_resources(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         network = Network("test", listen=address, data_dir=tmp_path)
@@ -159,21 +159,21 @@ async def test_a_port_in_use_is_named_and_nothing_stays_open(tmp_path: Path) -> 
             BindError, match=rf"cannot listen on {address}: Address already in use.*listen="
         ):
             await network.start()
-    Identity.in_directory(tmp_path).close()  # the failed start let go of it
+    Identity.in_directory(tmp_path).close()  # the failed start released it
     await network.close()
 
 
-async def test_a_bad_address_is_named() -> None:
+async def test_malformed_listen_address_is_named_in_the_error() -> None:
     with pytest.raises(ConfigError, match="'nowhere' is not an address"):
         await Network("test", listen="nowhere").start()
 
 
-async def test_listening_everywhere_needs_an_address_to_tell() -> None:
+async def test_wildcard_listen_address_needs_an_address_to_advertise() -> None:
     async with Network("test", listen="0.0.0.0:0", advertise=["127.0.0.1:1"]) as network:
         assert network.addresses == ("127.0.0.1:1",)
 
 
-async def test_what_is_advertised_and_where_to_dial_from_are_settings(
+async def test_advertise_and_source_are_read_from_settings(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("MOSAIK_NETWORK__ADVERTISE", "127.0.0.1:1, 127.0.0.1:2")
@@ -184,38 +184,38 @@ async def test_what_is_advertised_and_where_to_dial_from_are_settings(
         assert network.addresses == ("127.0.0.1:3",)
 
 
-def test_what_is_advertised_can_be_dialled() -> None:
-    with pytest.raises(ConfigError, match=r"'127\.0\.0\.1:0' cannot be dialled"):
+def test_advertised_address_must_be_dialable() -> None:
+    with pytest.raises(ConfigError, match=r"'127\.0\.0\.1:0' cannot be dialed"):
         Network("test", advertise=["127.0.0.1:0"])
     with pytest.raises(ConfigError, match="advertise takes a list of addresses"):
         Network("test", advertise="127.0.0.1:1")
 
 
-async def test_a_source_that_is_another_machines_is_named_at_the_start() -> None:
+async def test_non_local_source_address_fails_at_start() -> None:
     network = Network("test", source="203.0.113.1")
     with pytest.raises(BindError, match=r"cannot dial from 203\.0\.113\.1.*source="):
         await network.start()
     await network.close()
 
 
-async def test_a_network_runs_once() -> None:
+async def test_network_can_be_started_only_once() -> None:
     network = Network("test")
-    with pytest.raises(NetworkError, match="does not run yet; use 'async with'"):
+    with pytest.raises(NetworkError, match="is not started; use 'async with'"):
         network.discovery()
     assert "not started" in repr(network)
     async with network:
         assert network.peer.short in repr(network)
-        with pytest.raises(NetworkError, match="was started before"):
+        with pytest.raises(NetworkError, match="was already started"):
             await network.start()
     await network.close()
     assert "closed" in repr(network)
     with pytest.raises(NetworkError, match="is closed"):
         network.groups()
-    with pytest.raises(NetworkError, match="was started before"):
+    with pytest.raises(NetworkError, match="was already started"):
         await network.start()
 
 
-async def test_a_network_needs_a_name(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_network_without_a_name_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(ConfigError, match="has no name"):
         Network()
     monkeypatch.setenv("MOSAIK_NETWORK__NAME", "from-environment")
@@ -223,7 +223,7 @@ async def test_a_network_needs_a_name(monkeypatch: pytest.MonkeyPatch) -> None:
     assert Network("given").name == "given"
 
 
-async def test_settings_come_from_a_file(tmp_path: Path) -> None:
+async def test_from_config_reads_the_file(tmp_path: Path) -> None:
     (tmp_path / "mosaik.toml").write_text(
         '[network]\nname = "filed"\ndata_dir = "data"\nbootstrap = ["127.0.0.1:9"]\n'
         '[storage]\nurl = "sqlite"\n'
@@ -237,7 +237,7 @@ async def test_settings_come_from_a_file(tmp_path: Path) -> None:
     assert Network.from_settings(settings).config is settings
 
 
-async def test_links_go_to_who_registered_for_their_protocol() -> None:
+async def test_incoming_link_goes_to_the_handler_of_its_protocol() -> None:
     hub = MemoryHub()
     async with (
         Network("test", transport=hub.bind) as one,
@@ -245,7 +245,7 @@ async def test_links_go_to_who_registered_for_their_protocol() -> None:
     ):
         links: list[Link] = []
         one.register("mine/1", links.append)
-        with pytest.raises(ConfigError, match="'mine/1' has a handler"):
+        with pytest.raises(ConfigError, match="'mine/1' already has a handler"):
             one.register("mine/1", links.append)
         link = await two.transport.dial(one.addresses[0], "mine/1", expect=one.peer)
         assert [accepted.binding for accepted in links] == [link.binding]
@@ -263,7 +263,7 @@ async def ending(link: Link) -> int:
     return await ended
 
 
-async def test_a_handler_that_raises_costs_its_link_only() -> None:
+async def test_failing_handler_closes_only_its_link() -> None:
     reported: list[object] = []
     asyncio.get_running_loop().set_exception_handler(
         lambda loop, context: reported.append(context["exception"])
@@ -281,7 +281,7 @@ async def test_a_handler_that_raises_costs_its_link_only() -> None:
         assert reported == [bug]
 
 
-async def test_a_forgotten_network_warns_and_closes(tmp_path: Path) -> None:
+async def test_unclosed_network_warns_and_closes_when_collected(tmp_path: Path) -> None:
     async with Network("test") as other:
 
         async def forget() -> None:
@@ -292,7 +292,8 @@ async def test_a_forgotten_network_warns_and_closes(tmp_path: Path) -> None:
         await forget()
         with pytest.warns(ResourceWarning, match=r"was not closed; use 'async with'"):
             gc.collect()
-        await until(lambda: len(other.discovery().catalog()) == 0)  # it even said goodbye
+        # it also announced its departure
+        await until(lambda: len(other.discovery().catalog()) == 0)
     await until(lambda: _is_free(tmp_path))
 
 
@@ -304,7 +305,7 @@ def _is_free(path: Path) -> bool:
     return True
 
 
-async def test_no_task_and_no_descriptor_stays_behind() -> None:
+async def test_close_leaves_no_task_or_descriptor() -> None:
     async def run() -> None:
         async with Network("test") as one, Network("test", bootstrap=one.addresses) as two:
             await until(lambda: len(one.discovery().neighbours()) == 1)
@@ -324,15 +325,15 @@ async def test_no_task_and_no_descriptor_stays_behind() -> None:
     [
         ("127.0.0.1:4433", "takes a list of addresses"),
         (["10.0.0.1"], "'10.0.0.1' is not an address; write HOST:PORT"),
-        (["10.0.0.1:0"], "name the port"),
+        (["10.0.0.1:0"], "specify the port"),
     ],
 )
-def test_a_wrong_bootstrap_address_is_refused(bootstrap: Any, why: str) -> None:
+def test_malformed_bootstrap_address_is_refused(bootstrap: Any, why: str) -> None:
     with pytest.raises(ConfigError, match=why):
         Network("test", bootstrap=bootstrap)
 
 
-async def test_an_address_where_nobody_answers_is_named_once(
+async def test_unreachable_bootstrap_address_is_logged_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.DEBUG, logger="mosaik.discovery")
@@ -351,7 +352,7 @@ async def test_an_address_where_nobody_answers_is_named_once(
     ]
 
 
-async def test_configured_tickets_are_asked_for_and_shown(tmp_path: Path) -> None:
+async def test_configured_tickets_are_required_and_presented(tmp_path: Path) -> None:
     issuer = Es256SigningKey.random()
     issuer.verifying_key().write_file(tmp_path / "issuer.pub")
     (tmp_path / "mosaik.toml").write_text(
@@ -366,14 +367,15 @@ async def test_configured_tickets_are_asked_for_and_shown(tmp_path: Path) -> Non
         stage = network.groups().with_key(GroupKey.generate())
         (validator,) = stage._config(NoOp()).auth
         assert not validator.validate(ticket.data, network.discovery().me(), time.time()).is_never
-        # A program that says the same asks for it once, or it would not meet the others.
+        # A program that adds the same validator must not count it twice, or its group id would
+        # differ.
         same = Jwt.key_set("issuer", issuer.verifying_key()).allow_issuer("ops")
         assert stage.require_ticket(same)._config(NoOp()).auth == (same,)
     async with Network.from_config(tmp_path / "mosaik.toml") as network:
         assert len(network.discovery().me().tickets) == 1
 
 
-async def test_configured_parameters_are_a_groups_defaults() -> None:
+async def test_configured_parameters_are_the_defaults_of_groups() -> None:
     settings = Config.load(environ={}, arguments={"consensus.bootstrap_expect": 3})
     async with Network("test", config=settings) as network:
         stage = network.groups().with_key(GroupKey.generate())

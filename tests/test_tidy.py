@@ -1,4 +1,4 @@
-"""The house rules that a program can check."""
+"""Repository conventions that can be checked automatically."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from tests.run import SELECTIONS
 
 ROOT = Path(__file__).resolve().parent.parent
 
-#: A file is one concept; a longer one holds several.
+#: A longer file usually holds more than one concept.
 MAX_LINES = 800
 MAX_FUNCTION = 70
 
-#: What is published speaks of mosaik alone, and has no loose ends.
+#: Local paths, unfinished work and references to documents outside the repository.
 FORBIDDEN = [
     r"/w[o]rk/",
     r"\bTOD[O]\b",
@@ -36,7 +36,7 @@ FORBIDDEN = [
 
 @cache
 def tracked(*patterns: str) -> list[Path]:
-    """Files of the repository, as git knows them; all there are where it is no repository."""
+    """Return the matching files that git knows, or all matching files outside a git checkout."""
     listed = subprocess.run(
         ["git", "ls-files", "--cached", "--others", "--exclude-standard", "--", *patterns],
         cwd=ROOT,
@@ -62,13 +62,13 @@ def name(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
-def test_a_file_is_one_concept() -> None:
+def test_no_file_exceeds_the_line_limit() -> None:
     lengths = {name(path): len(path.read_text().splitlines()) for path in tracked("*.py")}
     assert {path: lines for path, lines in lengths.items() if lines > MAX_LINES} == {}
 
 
-def test_functions_are_short() -> None:
-    # A constructor may be long: it lists what a state is made of.
+def test_no_function_exceeds_the_line_limit() -> None:
+    # A constructor may be longer, because it lists the fields of a state.
     long = {
         f"{name(path)}: {function}": lines
         for path in library()
@@ -79,7 +79,7 @@ def test_functions_are_short() -> None:
 
 
 def functions(path: Path) -> Iterator[tuple[str, int]]:
-    """Each function of a module, with its lines of code: comments, blank lines and docstrings explain."""
+    """Yield each function's name and lines of code, not counting comments, blank lines and docstrings."""
     lines = path.read_text().splitlines()
     for node in ast.walk(parsed(path)):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
@@ -98,13 +98,13 @@ def functions(path: Path) -> Iterator[tuple[str, int]]:
             yield node.name, len(code)
 
 
-def test_a_module_says_what_it_is_and_what_it_offers() -> None:
+def test_every_module_has_a_docstring_and_all() -> None:
     assert [name(path) for path in library() if not ast.get_docstring(parsed(path))] == []
     assert [name(path) for path in library() if "__all__" not in assigned(parsed(path))] == []
 
 
 def assigned(module: ast.Module) -> set[str]:
-    """The names that a module gives a value."""
+    """Return the names that a module assigns at its top level."""
     return {
         target.id
         for node in module.body
@@ -115,7 +115,7 @@ def assigned(module: ast.Module) -> set[str]:
     }
 
 
-def test_nothing_is_left_lying_about() -> None:
+def test_no_file_contains_a_forbidden_pattern() -> None:
     found = [
         (name(path), pattern)
         for path in tracked("*.py", "*.md", "*.toml", "Makefile")
@@ -125,8 +125,8 @@ def test_nothing_is_left_lying_about() -> None:
     assert found == []
 
 
-def test_the_library_sleeps_only_for_a_reason() -> None:
-    """It awaits an event, or says why there is none."""
+def test_every_sleep_in_the_library_has_a_comment() -> None:
+    """The library waits for events. A sleep needs a comment that says why there is none."""
     lines = {path: path.read_text().splitlines() for path in library()}
     sleeps = [
         f"{name(path)}:{number}"

@@ -1,4 +1,4 @@
-"""What is installed: the wheel holds the package, its types, its migrations and its entry points."""
+"""The wheel contains the package, its type marker, its migrations and its entry points."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> zipfile.ZipFile:
     return zipfile.ZipFile(built)
 
 
-def test_everything_is_in_it(wheel: zipfile.ZipFile) -> None:
+def test_wheel_contains_package_types_and_migrations(wheel: zipfile.ZipFile) -> None:
     names = set(wheel.namelist())
     assert {"mosaik/__init__.py", "mosaik/py.typed", "mosaik/migrations/env.py"} <= names
     assert any(name.startswith("mosaik/migrations/versions/") for name in names)
     assert not [name for name in names if name.split("/")[0] in {"tests", "bench", "docs"}]
 
 
-def test_the_backends_and_the_command_are_registered(wheel: zipfile.ZipFile) -> None:
+def test_wheel_registers_the_backends_and_the_command(wheel: zipfile.ZipFile) -> None:
     (path,) = (name for name in wheel.namelist() if name.endswith("entry_points.txt"))
     text = wheel.read(path).decode()
     assert "mosaik = mosaik.cli:main" in text
@@ -36,8 +36,8 @@ def test_the_backends_and_the_command_are_registered(wheel: zipfile.ZipFile) -> 
         assert f"\n{scheme} = mosaik.storage." in text
 
 
-def test_it_imports_with_nothing_but_the_core(wheel: zipfile.ZipFile, tmp_path: Path) -> None:
-    """Without any extra: the drivers are hidden, and what needs one says how to add it."""
+def test_wheel_works_without_extras(wheel: zipfile.ZipFile, tmp_path: Path) -> None:
+    """With the drivers hidden, the backend list says how to install each."""
     wheel.extractall(tmp_path)
     program = (
         "import sys\n"

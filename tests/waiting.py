@@ -1,4 +1,4 @@
-"""How tests wait where there is no event, and why they have to."""
+"""Helpers for tests that must wait for something that has no event."""
 
 from __future__ import annotations
 
@@ -9,22 +9,22 @@ __all__ = ["leave_time", "turns", "until"]
 
 
 async def until(condition: Callable[[], object], within: float = 20) -> None:
-    """Waits for what a node shows and tells nobody of, such as a log line, a count, or a neighbour's catalog.
+    """Poll until a condition holds, such as a log line, a count or an entry in a peer's catalog.
 
     Raises:
-        TimeoutError: so many seconds passed.
+        TimeoutError: The condition did not hold in time.
     """
     async with asyncio.timeout(within):
         while not condition():
-            await asyncio.sleep(0.001)  # see above: nobody tells
+            await asyncio.sleep(0.001)  # there is no event to wait for
 
 
 async def turns(count: int = 1) -> None:
-    """Lets everybody else on the event loop have so many turns: it is their order that is tested."""
+    """Yield to the event loop a number of times, for tests of the order of callbacks."""
     for _ in range(count):
         await asyncio.sleep(0)
 
 
 async def leave_time(seconds: float) -> None:
-    """Leaves time for what must not happen, or not often: that it did not is no event."""
+    """Wait for a while, so that the test can check that something did not happen."""
     await asyncio.sleep(seconds)

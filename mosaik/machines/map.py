@@ -85,7 +85,7 @@ def _equal(one: Any, other: Any) -> bool:
         return bool(one == other)
     except (MemoryError, RecursionError):
         raise  # depends on this process, so other replicas could get a different result
-    except Exception:  # noqa: BLE001 - a class may raise anything, and a committed command has to be answered
+    except Exception:  # noqa: BLE001 - __eq__ may raise anything; a committed command must not fail
         return False
 
 
@@ -105,7 +105,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
     |---|---|
     | `Map.Insert(key, value)` | The previous value, or None |
     | `Map.Remove(key)` | The removed value, or None |
-    | `Map.Exchange(key, expected, new)` | True if the value was `expected` and is now `new`; None means absent |
+    | `Map.Exchange(key, expected, new)` | True if `expected` was replaced; None means absent |
     | `Map.Clear()` | The number of keys removed |
     | `Map.Get(key)` (query) | The value, or None |
     | `Map.Size()` (query) | The number of keys |
@@ -227,7 +227,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
                 return len(self._items)
             case _Items():
                 return _copied(self._all, self._items) if self._copies else dict(self._items)
-            case _:  # pyright: ignore[reportUnnecessaryComparison]  # for the untyped
+            case _:  # pyright: ignore[reportUnnecessaryComparison]  # untyped callers
                 raise CodecError(
                     f"{query!r} is not a query of a Map; use Get(key), Size() or Items()"
                 )

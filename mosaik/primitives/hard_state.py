@@ -42,7 +42,7 @@ class LogId(NamedTuple):
     """
 
     term: Count = 0
-    index: Count = 0  # type: ignore[assignment]  # shadows tuple.index, which nobody needs here
+    index: Count = 0  # type: ignore[assignment]  # shadows the unused tuple.index
     checksum: int = 0
 
     @property

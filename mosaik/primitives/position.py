@@ -77,17 +77,17 @@ class Applied(Index, Generic[R]):
     # The result belongs to this index alone, so a derived position is a plain `Index`.
 
     @classmethod
-    def zero(cls) -> Index:  # type: ignore[override]  # as said above
+    def zero(cls) -> Index:  # type: ignore[override]  # see above
         return Index(0)
 
     @classmethod
-    def one(cls) -> Index:  # type: ignore[override]  # as said above
+    def one(cls) -> Index:  # type: ignore[override]  # see above
         return Index(1)
 
-    def prev(self) -> Index:  # type: ignore[override]  # as said above
+    def prev(self) -> Index:  # type: ignore[override]  # see above
         return Index(self).prev()
 
-    def next(self) -> Index:  # type: ignore[override]  # as said above
+    def next(self) -> Index:  # type: ignore[override]  # see above
         return Index(self).next()
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -107,7 +107,7 @@ class Cursor(NamedTuple):
     """
 
     term: Count = 0
-    index: Count = 0  # type: ignore[assignment]  # shadows tuple.index, which nobody needs here
+    index: Count = 0  # type: ignore[assignment]  # shadows the unused tuple.index
 
     def is_behind(self, other: Cursor) -> bool:
         """Return True if a log that ends here is less up-to-date than one that ends at `other`."""
@@ -128,7 +128,7 @@ class IndexRange(_Ends):
     __slots__ = ()
 
     @classmethod
-    def _make(cls, iterable: Iterable[int]) -> IndexRange:  # type: ignore[override]  # of a subclass, too
+    def _make(cls, iterable: Iterable[int]) -> IndexRange:  # type: ignore[override]  # narrower return type
         # The inherited `_make`, which `_replace` calls, expects `len` to be the number of fields.
         start, end = iterable
         return IndexRange(start, end)

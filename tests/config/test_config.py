@@ -1,4 +1,4 @@
-"""Settings: who goes over whom, and what a slip is answered with."""
+"""`Config.load`: the precedence of sources, and the errors for invalid settings."""
 
 from __future__ import annotations
 
@@ -33,22 +33,22 @@ def path(tmp_path: Path) -> Path:
     return path
 
 
-def test_defaults_without_anything() -> None:
+def test_config_has_defaults_without_any_source() -> None:
     assert Config.load(environ={}) == Config()
 
 
-def test_file_over_default(path: Path) -> None:
+def test_file_overrides_default(path: Path) -> None:
     config = Config.load(path, environ={})
     assert config.network.name == "from-file"
     assert config.storage.url == "sqlite"
     assert config.consensus.settings() == {"election_timeout": 1.5}
 
 
-def test_a_path_in_a_file_is_relative_to_the_file(path: Path) -> None:
+def test_path_in_file_is_relative_to_the_file(path: Path) -> None:
     assert Config.load(path, environ={}).network.data_dir == str(path.parent / "node-1")
 
 
-def test_environment_over_file(path: Path) -> None:
+def test_environment_overrides_file(path: Path) -> None:
     config = Config.load(
         path, environ={"MOSAIK_STORAGE__URL": "lmdb", "MOSAIK_NETWORK__BOOTSTRAP": "a:1, b:2"}
     )
@@ -57,7 +57,7 @@ def test_environment_over_file(path: Path) -> None:
     assert config.network.name == "from-file"
 
 
-def test_argument_over_environment(path: Path) -> None:
+def test_argument_overrides_environment(path: Path) -> None:
     config = Config.load(
         path,
         environ={"MOSAIK_STORAGE__URL": "lmdb"},
@@ -67,25 +67,25 @@ def test_argument_over_environment(path: Path) -> None:
     assert config.network.name == "from-file"
 
 
-def test_the_environment_names_the_file(path: Path) -> None:
+def test_config_variable_selects_the_file(path: Path) -> None:
     assert Config.load(environ={"MOSAIK_CONFIG": str(path)}).storage.url == "sqlite"
 
 
 @pytest.mark.parametrize("name", ["STORAGE_URL", "GROUP_ISSUER_KEYS", "CONSENSUS_MAX_VOTERS"])
-def test_a_setting_with_one_underscore_is_named(name: str) -> None:
+def test_variable_with_one_underscore_is_refused_with_the_correct_spelling(name: str) -> None:
     section, _, setting = name.partition("_")
     right = f"MOSAIK_{section}__{setting}"
     with pytest.raises(ConfigError, match=rf"^MOSAIK_{name} .*; did you mean {right}\?$"):
         Config.load(environ={f"MOSAIK_{name}": "1"})
 
 
-def test_variables_of_others_are_left_alone() -> None:
-    """Kubernetes makes such for a service that is called mosaik-storage."""
+def test_unrelated_mosaik_variables_are_ignored() -> None:
+    """Kubernetes sets such variables for a service named mosaik-storage."""
     others = {"MOSAIK_STORAGE_SERVICE_HOST": "10.0.0.1", "MOSAIK_STORAGE_PORT": "tcp://10.0.0.1:1"}
     assert Config.load(environ=others) == Config()
 
 
-def test_the_environment_is_read_into_the_settings_type() -> None:
+def test_variable_is_converted_to_the_type_of_the_setting() -> None:
     config = Config.load(
         environ={"MOSAIK_CONSENSUS__MAX_VOTERS": "3", "MOSAIK_CONSENSUS__BOOTSTRAP_DELAY": "0.5"}
     )
@@ -113,7 +113,9 @@ def test_the_environment_is_read_into_the_settings_type() -> None:
         pytest.param("[storage]\nurl = " + "[" * 5000, r"brackets in one another", id="deep"),
     ],
 )
-def test_a_slip_in_the_file(path: Path, text: str, message: str) -> None:
+def test_invalid_setting_in_file_is_refused_with_its_location(
+    path: Path, text: str, message: str
+) -> None:
     path.write_text(text)
     with pytest.raises(ConfigError, match=message):
         Config.load(path, environ={})
@@ -135,7 +137,7 @@ def test_a_slip_in_the_file(path: Path, text: str, message: str) -> None:
         ("MOSAIK_CONFIG", "/nowhere/mosaik.toml", "/nowhere/mosaik.toml cannot be read"),
     ],
 )
-def test_a_slip_in_the_environment(variable: str, value: str, message: str) -> None:
+def test_invalid_variable_is_refused_with_its_name(variable: str, value: str, message: str) -> None:
     with pytest.raises(ConfigError) as caught:
         Config.load(environ={variable: value})
     assert message in str(caught.value)
@@ -146,7 +148,7 @@ def test_every_consensus_parameter_can_be_set() -> None:
     assert settable == {field.name for field in fields(ConsensusConfig)}
 
 
-def test_lists_of_files_are_relative_to_the_file_too(path: Path) -> None:
+def test_list_of_paths_in_file_is_relative_to_the_file(path: Path) -> None:
     path.write_text('[group]\nissuer_keys = ["a.pub", "/etc/b.pub"]\nticket_file = "node.ticket"')
     group = Config.load(path, environ={}).group
     assert group.issuer_keys == (str(path.parent / "a.pub"), "/etc/b.pub")
@@ -159,11 +161,11 @@ def test_lists_of_files_are_relative_to_the_file_too(path: Path) -> None:
     "variable",
     ["MOSAIK_STORAGE__URL", "MOSAIK_NETWORK__DATA_DIR", "MOSAIK_GROUP__ISSUER_KEYS"],
 )
-def test_an_empty_setting_is_refused(variable: str) -> None:
-    """Else an unset shell variable would make a durable node a volatile one."""
+def test_empty_setting_is_refused(variable: str) -> None:
+    """Otherwise an unset shell variable would turn a durable node into a volatile one."""
     with pytest.raises(ConfigError, match=rf"{variable}: .* is empty; give it a value"):
         Config.load(environ={variable: ""})
 
 
-def test_no_bootstrap_addresses_may_be_said_as_an_empty_variable() -> None:
+def test_empty_bootstrap_variable_means_no_addresses() -> None:
     assert Config.load(environ={"MOSAIK_NETWORK__BOOTSTRAP": ""}).network.bootstrap == ()

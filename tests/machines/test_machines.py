@@ -1,4 +1,4 @@
-"""The machines that come with mosaik, driven as a replica drives them."""
+"""The built-in state machines."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from mosaik.primitives.position import Cursor
 
 
 def run(machine: StateMachine[Any, Any, Any], *commands: Any) -> list[Any]:
-    """Applies commands after a trip through their encoding, as every node does."""
+    """Encode, decode and apply commands, as a node does."""
     codec: Codec[Any] = Codec(machine.command_type)
     return machine.apply_batch(
         [
@@ -28,7 +28,7 @@ def run(machine: StateMachine[Any, Any, Any], *commands: Any) -> list[Any]:
     )
 
 
-def test_a_counter_counts_and_starts_over() -> None:
+def test_counter_increments_and_resets() -> None:
     counter = Counter()
     assert run(counter, Counter.Increment(5), Counter.Increment(-2), Counter.Reset(7)) == [5, 3, 7]
     assert counter.query(Counter.Value()) == 7
@@ -36,13 +36,13 @@ def test_a_counter_counts_and_starts_over() -> None:
     assert counter.query(Counter.Value()) == 0
 
 
-def test_a_counter_never_leaves_what_can_be_encoded() -> None:
+def test_counter_wraps_around_at_64_bits() -> None:
     counter = Counter()
     assert run(counter, Counter.Reset(2**63 - 1), Counter.Increment(1)) == [2**63 - 1, -(2**63)]
     Codec[int](counter.result_type).encode(counter.query(Counter.Value()))
 
 
-def test_a_map_answers_what_was_there() -> None:
+def test_map_commands_return_the_previous_value() -> None:
     table = Map(str, int)
     commands = [
         Map.Insert("a", 1),
@@ -59,8 +59,8 @@ def test_a_map_answers_what_was_there() -> None:
     assert table.query(Map.Size()) == 0
 
 
-def test_a_map_answers_what_cannot_be_compared_or_hashed() -> None:
-    """A machine may not raise; every replica would end, and again at each start."""
+def test_map_does_not_raise_for_incomparable_or_unhashable_values() -> None:
+    """An exception would stop every replica, and again on every restart."""
     nan, one = Decimal("sNaN"), Decimal(1)
     values = Map(str, Decimal)
     commands = [Map.Insert("a", nan), Map.Exchange("a", one, one), Map.Exchange("a", nan, one)]
@@ -71,13 +71,13 @@ def test_a_map_answers_what_cannot_be_compared_or_hashed() -> None:
     assert keys.query(Map.Items()) == {one: 1}
 
 
-def test_a_map_checks_types_on_the_way_in() -> None:
+def test_map_command_with_wrong_types_is_refused_when_decoded() -> None:
     codec: Codec[Any] = Codec(Map(str, int).command_type)
     with pytest.raises(ValueError, match="Expected `int`"):
         codec.decode(msgspec.msgpack.encode([1, "a", "not a number"]))
 
 
-def test_what_a_map_gives_out_is_a_copy() -> None:
+def test_map_items_returns_a_copy() -> None:
     table = Map(str, int)
     run(table, Map.Insert("a", 1))
     table.query(Map.Items())["a"] = 2
@@ -148,7 +148,7 @@ UNHASHABLE: list[Any] = [
 
 
 @pytest.mark.parametrize("key", UNHASHABLE, ids=repr)
-def test_a_map_refuses_keys_that_cannot_be_keys(key: Any) -> None:
+def test_map_refuses_unhashable_key_types(key: Any) -> None:
     with pytest.raises(ConfigError):
         Map(key, int)
 
@@ -184,12 +184,12 @@ TYPES: list[Any] = [
 
 
 @pytest.mark.parametrize(("key", "of"), list(zip(KEYS, TYPES, strict=True)), ids=repr)
-def test_a_map_takes_keys_that_can_be_keys(key: Any, of: Any) -> None:
+def test_map_accepts_hashable_key_types(key: Any, of: Any) -> None:
     table: Map[Any, int] = Map(of, int)
     assert run(table, Map.Insert(key, 1), Map.Insert(key, 2)) == [None, 1]
 
 
-def test_whoever_changes_an_answer_does_not_change_the_map() -> None:
+def test_map_is_unchanged_when_the_caller_modifies_a_result() -> None:
     table: Map[str, list[int]] = Map(str, list[int])
     run(table, Map.Insert("a", [1]))
     table.query(Map.Get("a")).append(2)
@@ -197,7 +197,7 @@ def test_whoever_changes_an_answer_does_not_change_the_map() -> None:
     assert table.query(Map.Get("a")) == [1]
 
 
-def test_signatures_tell_machines_apart() -> None:
+def test_different_machines_have_different_signatures() -> None:
     machines: list[StateMachine[Any, Any, Any]] = [
         NoOp(),
         Counter(),
@@ -209,5 +209,5 @@ def test_signatures_tell_machines_apart() -> None:
     assert Map(str, int).signature() == Map(str, int).signature()
 
 
-def test_noop_takes_none() -> None:
+def test_noop_applies_and_queries_none() -> None:
     assert run(NoOp(), None, None) == [None, None]

@@ -16,7 +16,8 @@ from mosaik.storage import open_storage
 
 KEY = GroupKey.from_secret("upgrade")
 FAST = ConsensusConfig(heartbeat_interval=0.1, election_timeout=0.4, bootstrap_delay=0.05)
-#: What the first release computed for ``Map(str, int)``, and the settings that it kept among the parts.
+#: The signature that the first version computed for `Map(str, int)`, and the settings in its group
+#: id.
 FIRST_RELEASE = {
     "machine": "ae9b9db9ff159bf701857282a6f1372a948f6410aa3a89de1755e4b93b270acd",
     "bootstrap_expect": "1",

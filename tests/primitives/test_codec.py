@@ -1,4 +1,4 @@
-"""Values on the wire: what arrives is of its type, or a `CodecError`."""
+"""`Codec` returns a value of the declared type or raises `CodecError`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from mosaik.primitives.encoding.codec import Codec
 
 
 class Picky(msgspec.Struct):
-    """A type whose own check fails in a way of its own."""
+    """A type whose validation raises an unusual exception."""
 
     key: str
 
@@ -19,7 +19,7 @@ class Picky(msgspec.Struct):
             raise KeyError(self.key)
 
 
-def test_a_type_may_refuse_a_value_as_it_likes() -> None:
+def test_decode_wraps_any_validation_exception_in_codec_error() -> None:
     codec: Codec[Picky] = Codec(Picky)
     assert codec.decode(msgspec.msgpack.encode({"key": "known"})).key == "known"
     with pytest.raises(CodecError, match="unknown"):
@@ -30,7 +30,7 @@ class _Loose(msgspec.Struct):
     value: int
 
 
-def test_a_value_without_a_field_is_no_value() -> None:
+def test_encode_raises_codec_error_for_an_unset_field() -> None:
     codec: Codec[_Loose] = Codec(_Loose)
     loose = _Loose(1)
     del loose.value

@@ -1,4 +1,4 @@
-"""What mosaik hands out is copied and pickled like any other value."""
+"""Results and errors can be copied and pickled."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ from mosaik.primitives.position import Applied, Index, IndexRange
 @pytest.mark.parametrize(
     "given", [Applied(5, "five"), AppliedRange(5, 6, [1, 2]), IndexRange(5, 9)]
 )
-def test_a_position_is_copied_with_its_answers(given: object) -> None:
+def test_applied_index_keeps_its_results_when_copied(given: object) -> None:
     for made in (copy.copy(given), copy.deepcopy(given), pickle.loads(pickle.dumps(given))):
         assert type(made) is type(given)
         assert made == given
         assert getattr(made, "__dict__", None) == getattr(given, "__dict__", None)
 
 
-def test_there_is_no_answer_beside_another_position() -> None:
+def test_index_derived_from_applied_has_no_result() -> None:
     applied = Applied(5, "five")
     for made, expected in [
         (applied.next(), 6),
@@ -53,7 +53,7 @@ def test_there_is_no_answer_beside_another_position() -> None:
         InvalidTicket("expired", retry_at=1.0),
     ],
 )
-def test_an_error_crosses_to_another_process(error: MosaikError) -> None:
+def test_error_keeps_message_and_attributes_when_pickled(error: MosaikError) -> None:
     made = pickle.loads(pickle.dumps(error))
     assert type(made) is type(error)
     assert str(made) == str(error)

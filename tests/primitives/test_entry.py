@@ -1,11 +1,11 @@
-"""Entries are equal when their bytes are, however that is asked."""
+"""Equality of log entries."""
 
 from __future__ import annotations
 
 from mosaik.primitives.entry import EntryKind, seal
 
 
-def test_equal_bytes_are_equal_entries() -> None:
+def test_entries_with_equal_bytes_compare_equal() -> None:
     one, same = (seal(EntryKind.COMMAND, 1, 1, 0, b"x", 0) for _ in range(2))
     other = seal(EntryKind.COMMAND, 1, 1, 0, b"y", 0)
     assert one == same

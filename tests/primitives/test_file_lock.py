@@ -1,4 +1,4 @@
-"""One holder at a time, by a lock that dies with its process and is not inherited."""
+"""`FileLock` is exclusive, ends with its process, and is not inherited by children."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from mosaik._util import file_lock
 from mosaik._util.file_lock import FileLock, Held
 
 
-def test_it_dies_with_its_process(tmp_path: Path) -> None:
+def test_lock_is_released_when_its_process_dies(tmp_path: Path) -> None:
     code = (
         "import sys; from pathlib import Path; from mosaik._util.file_lock import FileLock\n"
         "lock = FileLock(Path(sys.argv[1])); print('held', flush=True); sys.stdin.read()"
@@ -37,7 +37,7 @@ def test_it_dies_with_its_process(tmp_path: Path) -> None:
     FileLock(tmp_path / "lock").release()
 
 
-def test_programs_that_are_started_do_not_inherit_it(tmp_path: Path) -> None:
+def test_lock_is_not_inherited_across_exec(tmp_path: Path) -> None:
     lock = FileLock(tmp_path / "lock")
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, close_fds=False) as child:
         lock.release()
@@ -45,8 +45,8 @@ def test_programs_that_are_started_do_not_inherit_it(tmp_path: Path) -> None:
         child.kill()
 
 
-def test_a_full_disk_keeps_nobody_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The holder's number is for people."""
+def test_lock_is_acquired_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The process id in the file serves only error messages, so failing to write it is harmless."""
 
     def full(*_: object) -> int:
         raise OSError(errno.ENOSPC, "no space left on device")
@@ -59,7 +59,7 @@ def test_a_full_disk_keeps_nobody_out(tmp_path: Path, monkeypatch: pytest.Monkey
 
 
 def _forked() -> int:
-    """A child that lives on; its pid, once it runs and has had time to give up what it must not keep."""
+    """Fork a long-running child. Return its pid once its fork handlers have run."""
     ready, told = os.pipe()
     pid = os.fork()
     if pid == 0:
@@ -72,7 +72,7 @@ def _forked() -> int:
     return pid
 
 
-def test_a_forked_child_does_not_inherit_the_lock(tmp_path: Path) -> None:
+def test_lock_is_not_inherited_across_fork(tmp_path: Path) -> None:
     lock = FileLock(tmp_path / "lock")
     child = _forked()
     lock.release()
@@ -83,10 +83,10 @@ def test_a_forked_child_does_not_inherit_the_lock(tmp_path: Path) -> None:
         os.waitpid(child, 0)
 
 
-def test_nobody_forks_while_a_lock_is_taken(
+def test_fork_waits_while_a_lock_is_being_acquired(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The child would keep a copy that nobody has noted."""
+    """Otherwise the child would keep a descriptor that is not yet registered."""
     taken, go_on = threading.Event(), threading.Event()
     real, locks = fcntl.flock, list[FileLock]()
 
@@ -99,7 +99,7 @@ def test_nobody_forks_while_a_lock_is_taken(
     taking = threading.Thread(target=lambda: locks.append(FileLock(tmp_path / "lock")))
     taking.start()
     taken.wait(10)
-    threading.Timer(0.2, go_on.set).start()  # the fork is to wait for it
+    threading.Timer(0.2, go_on.set).start()  # the fork must wait for it
     child = _forked()
     try:
         go_on.set()
@@ -111,8 +111,8 @@ def test_nobody_forks_while_a_lock_is_taken(
         os.waitpid(child, 0)
 
 
-def test_without_the_fork_hook_the_child_would_hold_it(tmp_path: Path) -> None:
-    """The planted bug: a lock that the fork hook does not know of outlives its owner."""
+def test_child_keeps_the_lock_without_the_fork_hook(tmp_path: Path) -> None:
+    """Planted bug: a lock that is not registered with the fork hook outlives its owner."""
     lock = FileLock(tmp_path / "lock")
     file_lock._held.discard(lock)
     child = _forked()

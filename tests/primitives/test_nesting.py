@@ -1,4 +1,4 @@
-"""The limit of how deeply values stand in one another."""
+"""The limit on the nesting depth of encoded values."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ CORES: list[Any] = [1, "x" * 500, b"\x91" * 70_000, list(range(40)), [[]] * 300]
 
 @pytest.mark.parametrize("mapped", [False, True])
 @pytest.mark.parametrize("core", CORES)
-def test_the_limit_is_exact(core: Any, mapped: bool) -> None:
+def test_depth_limit_is_exact(core: Any, mapped: bool) -> None:
     within = MAX_NESTING - depth(core)
     assert not too_deep(encode(nested(within, core, mapped=mapped)))
     assert too_deep(encode(nested(within + 1, core, mapped=mapped)))
@@ -47,7 +47,7 @@ def test_the_limit_is_exact(core: Any, mapped: bool) -> None:
 
 
 @pytest.mark.slow
-def test_any_value_is_measured_as_it_is() -> None:
+def test_depth_check_agrees_with_the_depth_of_any_value() -> None:
     rng = random.Random(7)
     leaves: list[Any] = [
         None,
@@ -78,7 +78,7 @@ def test_any_value_is_measured_as_it_is() -> None:
         assert too_deep(encode(value)) == (depth(value) > MAX_NESTING)
 
 
-def test_what_is_malformed_is_left_to_the_decoder() -> None:
+def test_depth_check_leaves_malformed_input_to_the_decoder() -> None:
     rng = random.Random(7)
     for _ in range(200):
         too_deep(rng.randbytes(400))

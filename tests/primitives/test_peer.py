@@ -1,4 +1,4 @@
-"""Signed peer entries: nobody speaks for another, nothing is changed on the way."""
+"""Signed peer entries cannot be forged or modified in transit."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def entry(**changes: object) -> PeerEntry:
     return PeerEntry(**(fields | changes))  # type: ignore[arg-type]  # fields by name, for brevity
 
 
-def test_a_signed_entry_survives_the_wire() -> None:
+def test_signed_entry_survives_encoding() -> None:
     signed = entry().sign(SECRET)
     again = SignedPeerEntry.decode(signed.raw)
     assert again.entry == entry()
@@ -44,14 +44,14 @@ def test_a_signed_entry_survives_the_wire() -> None:
     assert hash(again) == hash(signed)
 
 
-def test_the_signed_bytes_do_not_depend_on_set_order() -> None:
+def test_signed_bytes_do_not_depend_on_set_order() -> None:
     many = [Digest(str(n)) for n in range(50)]
     one = entry(groups=frozenset(many)).sign(SECRET)
     two = entry(groups=frozenset(reversed(many))).sign(SECRET)
     assert one.raw == two.raw
 
 
-def test_every_flipped_byte_is_refused() -> None:
+def test_signed_entry_with_any_flipped_byte_is_refused() -> None:
     raw = entry().sign(SECRET).raw
     for position in range(len(raw)):
         damaged = bytearray(raw)
@@ -60,7 +60,7 @@ def test_every_flipped_byte_is_refused() -> None:
             SignedPeerEntry.decode(bytes(damaged))
 
 
-def test_a_signature_of_somebody_else_is_refused() -> None:
+def test_entry_signed_by_another_peer_is_refused() -> None:
     claimed = entry()
     encoded = claimed._encode()
     forged = SecretKey.generate().sign(module._ENTRY_CONTEXT + encoded)
@@ -70,8 +70,8 @@ def test_a_signature_of_somebody_else_is_refused() -> None:
     assert SignedPeerEntry.peek(raw) == claimed, "peek says what it claims to be, unchecked"
 
 
-def test_the_forgery_passes_where_nobody_verifies(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The planted bug: without `verify` the forgery of the test above would be believed."""
+def test_forged_entry_is_accepted_without_verification(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: without `verify`, the forged entry of the previous test is accepted."""
 
     def believe(peer: bytes, message: bytes, signature: bytes) -> bool:
         return True
@@ -82,7 +82,7 @@ def test_the_forgery_passes_where_nobody_verifies(monkeypatch: pytest.MonkeyPatc
     assert SignedPeerEntry.decode(raw).entry.peer == SECRET.peer
 
 
-def test_a_node_signs_only_for_itself() -> None:
+def test_sign_refuses_the_key_of_another_peer() -> None:
     with pytest.raises(IdentityError, match="signs only for itself"):
         entry().sign(SecretKey.generate())
 
@@ -99,12 +99,12 @@ def test_a_node_signs_only_for_itself() -> None:
         {"version": PeerVersion(-1, 0)},
     ],
 )
-def test_what_others_would_refuse_is_not_signed(changes: dict[str, object]) -> None:
+def test_sign_refuses_an_entry_that_receivers_would_refuse(changes: dict[str, object]) -> None:
     with pytest.raises(CodecError):
         entry(**changes).sign(SECRET)
 
 
-def test_an_entry_has_a_longest_size() -> None:
+def test_entry_above_the_size_limit_is_refused() -> None:
     tickets = tuple(Ticket(Digest.from_int(n), bytes(16 * 1024)) for n in range(5))
     with pytest.raises(FrameTooLarge):
         entry(tickets=tickets).sign(SECRET)
@@ -119,7 +119,7 @@ def test_versions_are_ordered_by_start_then_update() -> None:
     assert entry(version=PeerVersion(1001, 1)).is_newer_than(first.revised(5000))
 
 
-def test_the_version_grows_even_if_the_clock_does_not() -> None:
+def test_version_increases_when_the_clock_does_not() -> None:
     now = entry()
     for clock in (5000, 5000, 10, 5001):
         later = now.revised(clock, tags=frozenset())
@@ -128,7 +128,7 @@ def test_the_version_grows_even_if_the_clock_does_not() -> None:
         now = later
 
 
-def test_a_secret_is_not_shown() -> None:
+def test_secret_key_is_hidden_from_repr_and_pickle() -> None:
     text = repr(SECRET) + str(SECRET)
     assert SECRET.reveal().hex()[:8] not in text
     with pytest.raises(TypeError, match="not pickled"):
@@ -137,7 +137,7 @@ def test_a_secret_is_not_shown() -> None:
         SecretKey.from_bytes(b"short")
 
 
-def test_verify_takes_any_bytes() -> None:
+def test_verify_returns_false_for_malformed_input() -> None:
     signature = SECRET.sign(b"m")
     assert verify(SECRET.peer, b"m", signature)
     assert not verify(SECRET.peer, b"n", signature)
@@ -145,7 +145,7 @@ def test_verify_takes_any_bytes() -> None:
 
 
 def wired(*tickets: object) -> bytes:
-    """A signed entry whose tickets are on the wire just so."""
+    """Return a signed entry that encodes the tickets exactly as given."""
     encoded = entry(tickets=())._encode()
     plain = msgspec.msgpack.decode(encoded)
     assert plain[-1] == []
@@ -154,7 +154,7 @@ def wired(*tickets: object) -> bytes:
     return module._wire_signed.encode(module._WireSigned(encoded, signature))
 
 
-def test_tickets_travel_without_their_ids_and_in_order() -> None:
+def test_tickets_are_encoded_sorted_and_without_ids() -> None:
     kind, other = b"a" * 32, b"b" * 32
     carried = SignedPeerEntry.decode(wired([other, b"1"], [kind, b"2"], [kind, b"1"])).entry
     a, b = Digest.from_bytes(kind), Digest.from_bytes(other)
@@ -180,7 +180,7 @@ def test_tickets_travel_without_their_ids_and_in_order() -> None:
     ],
     ids=["twice", "class", "size", "with an id", "no data", "text", "number", "number of a class"],
 )
-def test_what_is_no_ticket_is_refused(tickets: list[object]) -> None:
+def test_entry_with_a_malformed_ticket_is_refused(tickets: list[object]) -> None:
     assert SignedPeerEntry.decode(wired([b"a" * 32, b"data"])).entry.tickets
     with pytest.raises(CodecError):
         SignedPeerEntry.decode(wired(*tickets))

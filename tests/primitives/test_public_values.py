@@ -28,9 +28,9 @@ from mosaik.groups import AppliedRange
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.storage import StorageURL
 
-#: Packages that are no interface for applications.
+#: Packages that applications do not use.
 INTERNAL = {"cli", "consensus", "demo"}
-#: Comparable, but handles of running objects.
+#: These classes define equality, but are handles of running objects.
 HANDLES = {"Group"}
 
 SECRET = SecretKey.from_bytes(bytes(range(32)))
@@ -121,7 +121,7 @@ def built(cls: Any) -> Any:
 
 
 def content(value: Any) -> Any:
-    """All that a value holds, with the class of each part: equality alone takes a PeerId for bytes."""
+    """Return a value's parts with their classes, because equality alone confuses PeerId with bytes."""
     cls = value.__class__
     parts: dict[Any, Any] = getattr(value, "__dict__", {})
     if isinstance(value, enum.Enum):

@@ -179,7 +179,7 @@ def test_map_refuses_a_lossy_value_type_and_accepts_identifiers() -> None:
     Map(PeerId, Digest)
 
 
-# -- what only a value reveals ----------------------------------------------------------------------
+# Changes that only a value reveals.
 
 
 class Form(TypedDict):

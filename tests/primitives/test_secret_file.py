@@ -1,4 +1,4 @@
-"""Files of keys: nobody else reads them, nothing is overwritten, nothing is left by halves."""
+"""Key files are private, never overwritten, and never left partly written."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from mosaik._util.secret_file import KeptFile, read_secret_file, write_new_file
 from mosaik.errors import ConfigError
 
 
-def test_what_is_written_is_read_and_is_its_owner_s_alone(tmp_path: Path) -> None:
+def test_new_file_is_private_and_reads_back(tmp_path: Path) -> None:
     path = tmp_path / "key"
     before = os.umask(0)
     try:
@@ -24,7 +24,7 @@ def test_what_is_written_is_read_and_is_its_owner_s_alone(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o620, 0o604, 0o602, 0o610, 0o601, 0o644])
-def test_a_secret_that_others_can_have_is_refused(tmp_path: Path, mode: int) -> None:
+def test_secret_accessible_to_other_users_is_refused(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "key"
     write_new_file(path, "test key", b"secret")
     path.chmod(mode)
@@ -36,7 +36,7 @@ def test_a_secret_that_others_can_have_is_refused(tmp_path: Path, mode: int) -> 
 
 
 @pytest.mark.parametrize("mode", [0o660, 0o620, 0o602, 0o666])
-def test_a_public_key_that_others_can_change_is_refused(tmp_path: Path, mode: int) -> None:
+def test_public_key_writable_by_other_users_is_refused(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "key"
     write_new_file(path, "test key", b"public")
     path.chmod(0o644)
@@ -46,7 +46,7 @@ def test_a_public_key_that_others_can_change_is_refused(tmp_path: Path, mode: in
         KeptFile(path, "test key", limit=100).refuse_writers()
 
 
-def test_another_user_s_file_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its owner can change it at any time."""
     path = tmp_path / "key"
     write_new_file(path, "test key", b"secret")
@@ -59,10 +59,10 @@ def test_another_user_s_file_is_refused(tmp_path: Path, monkeypatch: pytest.Monk
         with pytest.raises(ConfigError, match=f"belongs to user {me}, who can put"):
             kept.refuse_writers()
     else:
-        kept.refuse_writers()  # root may change anything anyway
+        kept.refuse_writers()  # root can change any file anyway
 
 
-def test_a_key_is_never_overwritten(tmp_path: Path) -> None:
+def test_existing_file_is_not_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "key"
     write_new_file(path, "test key", b"first")
     with pytest.raises(ConfigError, match=r"test key.*exists"):
@@ -74,7 +74,7 @@ def test_a_key_is_never_overwritten(tmp_path: Path) -> None:
     assert not (tmp_path / "elsewhere").exists()
 
 
-def test_half_a_key_is_not_left_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_write_removes_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(descriptor: int) -> None:
         raise OSError(28, "No space left on device")
 
@@ -85,7 +85,7 @@ def test_half_a_key_is_not_left_behind(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("name", ["nowhere", "no/such/directory", ".", "null\0byte"])
-def test_what_cannot_be_read_or_made_is_said(tmp_path: Path, name: str) -> None:
+def test_unreadable_or_uncreatable_path_raises_config_error(tmp_path: Path, name: str) -> None:
     with pytest.raises(ConfigError, match="cannot be read"):
         read_secret_file(tmp_path / name, "test key", limit=100)
     if name != "nowhere":
@@ -93,7 +93,7 @@ def test_what_cannot_be_read_or_made_is_said(tmp_path: Path, name: str) -> None:
             write_new_file(tmp_path / name, "test key", b"secret")
 
 
-def test_a_file_has_a_longest_length(tmp_path: Path) -> None:
+def test_file_above_the_size_limit_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "key"
     write_new_file(path, "test key", bytes(101))
     with pytest.raises(ConfigError, match="longer than 100 bytes"):

@@ -1,4 +1,4 @@
-"""Tickets: named by what they are, never shown."""
+"""The `Ticket` value type."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from mosaik.primitives.ids import Digest
 from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
 
 
-def test_it_is_named_by_class_and_data() -> None:
+def test_ticket_id_depends_on_class_and_data() -> None:
     ticket = Ticket(Digest("class"), b"data")
     assert ticket.id == Digest("class").derive(b"data")
     assert ticket == Ticket(Digest("class"), b"data")
@@ -20,13 +20,13 @@ def test_it_is_named_by_class_and_data() -> None:
     assert ticket.id != Ticket(Digest("other"), b"data").id
 
 
-def test_it_is_ordered_by_class_then_data() -> None:
+def test_tickets_sort_by_class_then_data() -> None:
     low, high = sorted([Digest("a"), Digest("b")])
     mixed = [Ticket(high, b"0"), Ticket(low, b"2"), Ticket(low, b"11"), Ticket(low, b"1")]
     assert sorted(mixed) == mixed[::-1]
 
 
-def test_it_cannot_be_changed_and_does_not_show_its_data() -> None:
+def test_ticket_is_immutable_and_hides_its_data() -> None:
     ticket = Ticket(Digest("class"), b"secret-ish")
     with pytest.raises(AttributeError):
         ticket.data = b"x"  # type: ignore[misc]  # that is the point
@@ -44,13 +44,13 @@ def test_it_cannot_be_changed_and_does_not_show_its_data() -> None:
         (Digest("class"), bytes(MAX_TICKET_SIZE + 1)),
     ],
 )
-def test_what_is_no_ticket_is_refused(kind: Any, data: Any) -> None:
+def test_ticket_with_invalid_fields_is_refused(kind: Any, data: Any) -> None:
     with pytest.raises(ConfigError, match="a ticket"):
         Ticket(kind, data)
     assert Ticket(Digest("class"), bytes(MAX_TICKET_SIZE)).data
 
 
-def test_a_refusal_says_why_and_when_to_look_again() -> None:
+def test_invalid_ticket_error_carries_reason_and_retry_time() -> None:
     for error in (InvalidTicket("too early", retry_at=12.5), InvalidTicket("expired")):
         assert isinstance(error, MosaikError)
         again = pickle.loads(pickle.dumps(error))
