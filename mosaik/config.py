@@ -141,7 +141,7 @@ class ConsensusSection(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     bootstrap_expect: int | None = None
     max_voters: int | None = None
     dead_voter_timeout: float | None = None
-    on_state_loss: Literal["block", "forget"] | None = None
+    on_state_loss: Literal["block", "reset"] | None = None
     leadership: Literal["normal", "reluctant", "observer"] | None = None
 
     def settings(self) -> dict[str, Any]:
@@ -196,7 +196,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
             _from_arguments(arguments or {}),
         ):
             for setting in layer:
-                sections[setting.section][setting.name] = setting.checked()
+                sections[setting.section][setting.name] = setting.validated()
         return msgspec.convert(sections, cls)
 
 
@@ -215,7 +215,7 @@ _TYPES: Final = {
 
 #: Variables with one underscore where a setting has two, mapped to the correct spelling. Other
 #: `MOSAIK_` variables are ignored.
-_SLIPS: Final = {
+_MISSPELLED_VARIABLES: Final = {
     f"{_PREFIX}{section}_{name}".upper(): f"{_PREFIX}{section}{_SEPARATOR}{name}".upper()
     for section, name in _TYPES
 }
@@ -230,7 +230,7 @@ class _Setting(NamedTuple):
     source: str
     text: bool = False
 
-    def checked(self) -> Any:
+    def validated(self) -> Any:
         """Return the value converted to the setting's type.
 
         Raises:
@@ -281,25 +281,27 @@ def _from_file(path: Path) -> Iterator[_Setting]:
         if not isinstance(values, dict):
             raise ConfigError(f"{path}: {section!r} is outside a section such as [network]")
         for name, value in cast("dict[str, Any]", values).items():
-            placed = _beside(path, value) if (section, name) in _PATHS else value
-            yield _Setting(section, name, placed, str(path))
+            resolved = _resolve_paths(path, value) if (section, name) in _PATHS else value
+            yield _Setting(section, name, resolved, str(path))
 
 
-def _beside(path: Path, value: Any) -> Any:
+def _resolve_paths(path: Path, value: Any) -> Any:
     """Resolve a path, or a list of paths, relative to the directory of the configuration file."""
     if isinstance(value, list):
-        return [_joined(path, each) for each in value]  # pyright: ignore[reportUnknownVariableType]  # TOML may hold anything
-    return _joined(path, value)
+        return [_resolve_path(path, each) for each in value]  # pyright: ignore[reportUnknownVariableType]  # TOML may hold anything
+    return _resolve_path(path, value)
 
 
-def _joined(path: Path, value: Any) -> Any:
+def _resolve_path(path: Path, value: Any) -> Any:
     return str(path.parent / value) if isinstance(value, str) else value
 
 
 def _from_environment(environ: Mapping[str, str]) -> Iterator[_Setting]:
     for variable, value in sorted(environ.items()):
-        if variable in _SLIPS:
-            raise ConfigError(f"{variable} is not a setting; did you mean {_SLIPS[variable]}?")
+        if variable in _MISSPELLED_VARIABLES:
+            raise ConfigError(
+                f"{variable} is not a setting; did you mean {_MISSPELLED_VARIABLES[variable]}?"
+            )
         if variable.startswith(_PREFIX) and _SEPARATOR in variable:
             section, _, name = variable.removeprefix(_PREFIX).lower().partition(_SEPARATOR)
             yield _Setting(section, name, value, variable, text=True)

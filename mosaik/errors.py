@@ -103,10 +103,10 @@ class MosaikError(Exception):
     """The base class of all errors that mosaik raises."""
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _again, (type(self), self.args), self.__dict__
+        return _unpickle, (type(self), self.args), self.__dict__
 
 
-def _again(of: type[MosaikError], args: tuple[Any, ...]) -> MosaikError:
+def _unpickle(of: type[MosaikError], args: tuple[Any, ...]) -> MosaikError:
     """Rebuild an unpickled error without `__init__`, which would format the message a second time."""
     return of.__new__(of, *args)
 

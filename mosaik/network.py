@@ -98,7 +98,7 @@ class Network:
         self.network_id = name if isinstance(name, Digest) else Digest(name)
         directory = data_dir if data_dir is not None else settings.data_dir
         self._directory = None if directory is None else Path(directory).absolute()
-        self._identity_given = identity
+        self._identity_argument = identity
         self._bootstrap = _list(settings.bootstrap if bootstrap is None else bootstrap, "bootstrap")
         self._listen = listen or settings.listen or "127.0.0.1:0"
         self._advertise = _list(advertise, "advertise") or settings.advertise
@@ -201,8 +201,8 @@ class Network:
             from mosaik.groups import Groups
 
             tickets = running.tickets
-            asked = [tickets.validator] if tickets and tickets.validator else []
-            running.groups = Groups(_GroupsNode(self, running, self._handlers), asked)
+            validators = [tickets.validator] if tickets and tickets.validator else []
+            running.groups = Groups(_GroupsNode(self, running, self._handlers), validators)
             running.discovery.validators = running.groups.validators
         return running.groups
 
@@ -245,10 +245,10 @@ class Network:
             raise NetworkError(f"{self!r} was already started; create a new Network")
         async with AsyncExitStack() as undo:
             tickets = await asyncio.to_thread(
-                _tickets_of, self.config.group, self._allow_group_access
+                _load_tickets, self.config.group, self._allow_group_access
             )
             identity = await asyncio.to_thread(self._open_identity)
-            if identity is not self._identity_given:
+            if identity is not self._identity_argument:
                 undo.callback(identity.close)
             transport = self._make_transport(identity.secret, self.network_id)
             undo.push_async_callback(transport.close)
@@ -312,14 +312,14 @@ class Network:
         return self._running
 
     def _open_identity(self) -> Identity:
-        given = self._identity_given
-        if isinstance(given, Identity):
-            return given
-        if given is None or isinstance(given, SecretKey):
-            secret = given
+        argument = self._identity_argument
+        if isinstance(argument, Identity):
+            return argument
+        if argument is None or isinstance(argument, SecretKey):
+            secret = argument
         else:
             secret = Identity.from_key_file(
-                given, allow_group_access=self._allow_group_access
+                argument, allow_group_access=self._allow_group_access
             ).secret
         if self._directory is not None:
             return Identity.in_directory(
@@ -338,7 +338,7 @@ class Network:
         )
 
 
-def _tickets_of(group: GroupSection, allow_group_access: bool) -> NodeTickets | None:
+def _load_tickets(group: GroupSection, allow_group_access: bool) -> NodeTickets | None:
     if not group.has_tickets:
         return None
     # Imported lazily, because it adds half again to the import time.

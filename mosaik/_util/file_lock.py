@@ -18,10 +18,10 @@ from pathlib import Path
 from threading import RLock
 from typing import Final
 
-__all__ = ["FileLock", "Held"]
+__all__ = ["FileLock", "LockHeld"]
 
 
-class Held(Exception):
+class LockHeld(Exception):
     """The lock is already held.
 
     Attributes:
@@ -29,8 +29,8 @@ class Held(Exception):
     """
 
     def __init__(self, holder: str) -> None:
-        self.by: Final = f"process {holder}" if holder.isdigit() else "another process"
-        super().__init__(self.by)
+        self.holder: Final = f"process {holder}" if holder.isdigit() else "another process"
+        super().__init__(self.holder)
 
 
 class FileLock:
@@ -47,20 +47,20 @@ class FileLock:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._descriptor = -1
-        with _taking:
-            self._take()
+        with _registry_lock:
+            self._acquire()
         with suppress(OSError):  # a node must be able to start on a full disk
             os.ftruncate(self._descriptor, 0)
             os.pwrite(self._descriptor, str(os.getpid()).encode(), 0)
 
-    def _take(self) -> None:
+    def _acquire(self) -> None:
         descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             holder = os.pread(descriptor, 20, 0).decode("ascii", "replace").strip()
             os.close(descriptor)
-            raise Held(holder) from error
+            raise LockHeld(holder) from error
         except OSError:
             os.close(descriptor)
             raise
@@ -69,7 +69,7 @@ class FileLock:
 
     def release(self) -> None:
         """Release the lock. A second call does nothing."""
-        with _taking:
+        with _registry_lock:
             descriptor, self._descriptor = self._descriptor, -1
             if descriptor >= 0:
                 os.close(descriptor)
@@ -79,15 +79,17 @@ class FileLock:
 _held: Final[weakref.WeakSet[FileLock]] = weakref.WeakSet()
 #: Blocks a fork while `_held` and the descriptors disagree, since the child would keep its copy. It
 #: is reentrant because a finalizer may release a lock at any time.
-_taking: Final = RLock()
+_registry_lock: Final = RLock()
 
 
 def _release_in_child() -> None:
-    _taking.release()
+    _registry_lock.release()
     for lock in list(_held):
         lock.release()
 
 
 os.register_at_fork(
-    before=_taking.acquire, after_in_parent=_taking.release, after_in_child=_release_in_child
+    before=_registry_lock.acquire,
+    after_in_parent=_registry_lock.release,
+    after_in_child=_release_in_child,
 )

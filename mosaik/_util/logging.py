@@ -6,10 +6,10 @@ import logging
 import time
 from typing import Final
 
-__all__ = ["QuietLog"]
+__all__ = ["RateLimitedLog"]
 
 
-class QuietLog:
+class RateLimitedLog:
     """A logger that emits each message template at most once per interval, so a peer cannot flood it.
 
     Args:

@@ -17,7 +17,7 @@ import msgspec
 
 from mosaik.errors import ConfigError
 
-__all__ = ["FileAccess", "KeptFile", "read_secret_file", "write_new_file"]
+__all__ = ["FileAccess", "KeyFile", "read_secret_file", "write_new_file"]
 
 _VARIABLE: Final = "MOSAIK_NETWORK__ALLOW_GROUP_ACCESS"
 _HINT: Final = (
@@ -104,7 +104,7 @@ def _from_environment() -> bool:
         raise ConfigError(f"{_VARIABLE} is {value!r}; set it to true or false") from error
 
 
-class KeptFile:
+class KeyFile:
     """The content and permissions of a key file, read through one descriptor so that they match.
 
     Args:
@@ -139,7 +139,7 @@ class KeptFile:
             raise ConfigError(f"{self._name} is longer than {limit} bytes")
         self._access = FileAccess(self._path, status, allow_group_access)
 
-    def refuse_others(self) -> None:
+    def require_private(self) -> None:
         """Check that the file is safe for a secret.
 
         Raises:
@@ -148,7 +148,7 @@ class KeptFile:
         if problem := self._access.secret_problem():
             raise ConfigError(f"{self._name} {problem}")
 
-    def refuse_writers(self) -> None:
+    def require_trusted(self) -> None:
         """Check that the file is safe for a public key that this node trusts.
 
         Raises:
@@ -158,7 +158,7 @@ class KeptFile:
             raise ConfigError(f"{self._name} {problem}")
 
     def __repr__(self) -> str:
-        return f"KeptFile({self._path}, mode={self.mode:04o}, {len(self.content)} bytes)"
+        return f"KeyFile({self._path}, mode={self.mode:04o}, {len(self.content)} bytes)"
 
 
 def read_secret_file(
@@ -170,8 +170,8 @@ def read_secret_file(
         ConfigError: The file cannot be read, exceeds the limit, or is owned or readable by another
             user.
     """
-    file = KeptFile(path, what, limit=limit, allow_group_access=allow_group_access)
-    file.refuse_others()
+    file = KeyFile(path, what, limit=limit, allow_group_access=allow_group_access)
+    file.require_private()
     return file.content
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 import click
 
-from mosaik._util.secret_file import KeptFile
+from mosaik._util.secret_file import KeyFile
 from mosaik.cli.options import group_access_option
 from mosaik.cli.output import field_lines
 from mosaik.errors import ConfigError
@@ -97,7 +97,7 @@ def show(path: Path, as_json: bool, allow_group_access: bool) -> None:
 
 
 def _shown(path: Path, allow_group_access: bool) -> dict[str, str]:
-    content = KeptFile(path, "key", limit=64 * 1024).content.strip()
+    content = KeyFile(path, "key", limit=64 * 1024).content.strip()
     if not content.startswith((b"{", b"-----BEGIN")):
         group_key = GroupKey.from_file(path, allow_group_access=allow_group_access)
         return {"kind": "group key", "fingerprint": group_key.fingerprint.hex()}

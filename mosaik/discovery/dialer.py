@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-from mosaik._util.logging import QuietLog
+from mosaik._util.logging import RateLimitedLog
 from mosaik.discovery.catalog import Catalog
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.gossip_peer import GossipPeer
@@ -112,7 +112,7 @@ class NeighbourDialer:
         self._dialling: dict[_Target, asyncio.Task[None]] = {}
         self._wakeup = asyncio.Event()
         self._loop = asyncio.get_running_loop()
-        self._quiet = QuietLog(log)
+        self._quiet = RateLimitedLog(log)
 
     async def run(self) -> None:
         """Seeks until it is cancelled."""

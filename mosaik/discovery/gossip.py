@@ -25,7 +25,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
-from mosaik._util.logging import QuietLog
+from mosaik._util.logging import RateLimitedLog
 from mosaik.discovery.catalog import PeerTable, Tombstone, UpsertResult
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.gossip_peer import GossipPeer
@@ -86,7 +86,7 @@ class Gossip:
         self._handler = handler
         self._now_ms = now_ms
         self._loop = asyncio.get_running_loop()
-        self._quiet = QuietLog(log)
+        self._quiet = RateLimitedLog(log)
         self.neighbours: Final[dict[PeerId, GossipPeer]] = {}
         self._work: deque[tuple[GossipPeer, bytes | DepartureMessage | CatalogEnd]] = deque()
         self._working = False

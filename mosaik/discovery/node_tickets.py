@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from mosaik._util.secret_file import KeptFile
+from mosaik._util.secret_file import KeyFile
 from mosaik.config import GroupSection
 from mosaik.discovery.discovery import Discovery
 from mosaik.errors import ConfigError, InvalidTicket
@@ -58,7 +58,7 @@ class NodeTickets:
             "renew_tickets()"
         )
         try:
-            token = KeptFile(path, "ticket", limit=MAX_TOKEN + 2).content.strip()
+            token = KeyFile(path, "ticket", limit=MAX_TOKEN + 2).content.strip()
         except ConfigError as error:
             _logger.warning("no new ticket to show: %s; %s", error, remedy)
             return

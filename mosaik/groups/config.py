@@ -136,7 +136,7 @@ class ConsensusConfig:
     bootstrap_expect: int | None
     max_voters: int
     dead_voter_timeout: float
-    on_state_loss: Literal["block", "forget"]
+    on_state_loss: Literal["block", "reset"]
     leadership: LeadershipPreference
 
     def __init__(
@@ -153,7 +153,7 @@ class ConsensusConfig:
         bootstrap_expect: int | None = None,
         max_voters: int = 5,
         dead_voter_timeout: Seconds = 60.0,
-        on_state_loss: Literal["block", "forget"] = "block",
+        on_state_loss: Literal["block", "reset"] = "block",
         leadership: LeadershipPreference | None = None,
     ) -> None:
         """Every default is that of the table in ``docs/groups.md``.
@@ -209,8 +209,8 @@ class ConsensusConfig:
                 f"bootstrap_expect ({self.bootstrap_expect}) may not exceed max_voters "
                 f"({self.max_voters}): every founder votes"
             )
-        if self.on_state_loss not in ("block", "forget"):
-            raise ConfigError(f'on_state_loss is "block" or "forget", not {self.on_state_loss!r}')
+        if self.on_state_loss not in ("block", "reset"):
+            raise ConfigError(f'on_state_loss is "block" or "reset", not {self.on_state_loss!r}')
 
     @classmethod
     def default(cls) -> Self:
@@ -283,7 +283,7 @@ class ConsensusConfig:
             reluctance=preference.factor if isinstance(preference, Reluctant) else 1,
             observer=isinstance(preference, Observer),
             volatile=volatile,
-            reset_on_state_loss=self.on_state_loss == "forget",
+            reset_on_state_loss=self.on_state_loss == "reset",
             # A follower verifies a message at once: this much takes it one or two milliseconds.
             message_bytes=32 * 1024,
         )
@@ -346,7 +346,7 @@ class ConsensusConfigBuilder:
         """Sets the silence after which a learner replaces a voter. Default: 60 s."""
         return self._with("dead_voter_timeout", value)
 
-    def with_on_state_loss(self, value: Literal["block", "forget"]) -> Self:
+    def with_on_state_loss(self, value: Literal["block", "reset"]) -> Self:
         """Sets what a volatile group does when a majority lost its state. Default: ``"block"``."""
         return self._with("on_state_loss", value)
 

@@ -229,7 +229,7 @@ class Group(Generic[C, Q, R]):
             CodecError: it is not one, or it is too long or too deep.
         """
         _ = self._encoded([command])
-        return self._commands.in_order(command)
+        return self._commands.encode_canonical(command)
 
     def query(self, query: Q, consistency: Consistency = Consistency.STRONG) -> Pending[R]:
         """Asks the state machine.

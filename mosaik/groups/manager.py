@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
-from mosaik._util.logging import QuietLog
+from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import ConfigError, JoinConflict, LinkClosed, StoragePoisoned
 from mosaik.groups.bonds.dialer import Lanes
 from mosaik.groups.bonds.handshake import HandshakeFailed, read_start
@@ -29,7 +29,7 @@ from mosaik.transport.contract import CloseReason, Link
 __all__ = ["Groups"]
 
 log = logging.getLogger("mosaik.groups")
-_quiet: Final = QuietLog(log)
+_quiet: Final = RateLimitedLog(log)
 
 C = TypeVar("C")
 Q = TypeVar("Q")

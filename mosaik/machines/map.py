@@ -12,7 +12,7 @@ from mosaik.machines.machine import ApplyContext, StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.declared_types import require_round_trip
 from mosaik.primitives.encoding.fingerprint import describe_shape
-from mosaik.primitives.encoding.type_info import unhashable
+from mosaik.primitives.encoding.type_info import find_unhashable
 from mosaik.primitives.ids import Digest
 
 __all__ = ["Map", "MapCommand", "MapQuery"]
@@ -89,11 +89,11 @@ def _equal(one: Any, other: Any) -> bool:
         return False
 
 
-def _copied(codec: Codec[Any], value: Any) -> Any:
+def _copy(codec: Codec[Any], value: Any) -> Any:
     return codec.decode(codec.encode(value))
 
 
-def _of(generic: Any, *types: Any) -> Any:
+def _subscript(generic: Any, *types: Any) -> Any:
     """Subscript a generic with types that are known only at run time."""
     return generic[types]
 
@@ -139,31 +139,40 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
         self._value: Any = value
         self._items: dict[K, V] = {}
         try:
-            require_round_trip(_of(dict, self._key, self._value))
-            wrong = unhashable(self._key)
+            require_round_trip(_subscript(dict, self._key, self._value))
+            unhashable_part = find_unhashable(self._key)
             # A caller that modified a mutable result would change only this replica, so results are
             # copied. A round trip through the codec takes a fifth of the time of `deepcopy`.
-            self._copies = bool(unhashable(self._value))
-            self._keys: Codec[Any] = Codec(self._key, limit=sys.maxsize)
-            self._one: Codec[Any] = Codec(self._value, limit=sys.maxsize)
-            self._all: Codec[Any] = Codec(_of(dict, self._key, self._value), limit=sys.maxsize)
+            self._copy_results = bool(find_unhashable(self._value))
+            self._key_codec: Codec[Any] = Codec(self._key, limit=sys.maxsize)
+            self._value_codec: Codec[Any] = Codec(self._value, limit=sys.maxsize)
+            self._dict_codec: Codec[Any] = Codec(
+                _subscript(dict, self._key, self._value), limit=sys.maxsize
+            )
         except (CodecError, TypeError) as error:
             raise ConfigError(f"Map({key!r}, {value!r}): {error}") from error
-        if wrong:
+        if unhashable_part:
             raise ConfigError(
                 f"Map({key!r}, {value!r}): keys of that type are not hashable, or not "
-                f"always: {wrong}"
+                f"always: {unhashable_part}"
             )
-        self._signature = _SIGNATURE.derive(describe_shape(_of(dict, self._key, self._value)))
+        self._signature = _SIGNATURE.derive(
+            describe_shape(_subscript(dict, self._key, self._value))
+        )
 
     @property
     def command_type(self) -> Any:
         both = (self._key, self._value)
-        return _of(_Insert, *both) | _of(_Remove, self._key) | _of(_Exchange, *both) | _Clear
+        return (
+            _subscript(_Insert, *both)
+            | _subscript(_Remove, self._key)
+            | _subscript(_Exchange, *both)
+            | _Clear
+        )
 
     @property
     def query_type(self) -> Any:
-        return _of(_Get, self._key) | _Size | _Items
+        return _subscript(_Get, self._key) | _Size | _Items
 
     @property
     def result_type(self) -> Any:
@@ -221,12 +230,20 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", Any], Generic[K, V]):
                 if value is None:
                     # Stored keys have been through the codec, which turns a UUID into a string, for
                     # example.
-                    value = self._items.get(_copied(self._keys, query.key))
-                return _copied(self._one, value) if self._copies and value is not None else value
+                    value = self._items.get(_copy(self._key_codec, query.key))
+                return (
+                    _copy(self._value_codec, value)
+                    if self._copy_results and value is not None
+                    else value
+                )
             case _Size():
                 return len(self._items)
             case _Items():
-                return _copied(self._all, self._items) if self._copies else dict(self._items)
+                return (
+                    _copy(self._dict_codec, self._items)
+                    if self._copy_results
+                    else dict(self._items)
+                )
             case _:  # pyright: ignore[reportUnnecessaryComparison]  # untyped callers
                 raise CodecError(
                     f"{query!r} is not a query of a Map; use Get(key), Size() or Items()"

@@ -18,7 +18,7 @@ from typing import Final, Protocol
 import msgspec
 
 import mosaik
-from mosaik._util.logging import QuietLog
+from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import IdentityError, MosaikError
 from mosaik.groups.status import GroupReport
 from mosaik.operator.protocol import MAX_FRAME, MAX_REQUEST, Kind, NodeReport, Request, frame
@@ -28,7 +28,7 @@ from mosaik.transport.listener import Listener
 __all__ = ["Served", "serving_operator"]
 
 _logger = logging.getLogger("mosaik.node")
-_quiet: Final = QuietLog(_logger)
+_quiet: Final = RateLimitedLog(_logger)
 
 #: Seconds for a request to come, and for a frame to be taken.
 _PATIENCE: Final = 10.0

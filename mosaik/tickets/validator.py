@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Protocol, runtime_checkable
 
-from mosaik._util.logging import QuietLog
+from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.ids import Digest, short
 from mosaik.primitives.peer import PeerEntry
@@ -30,7 +30,7 @@ __all__ = [
 ]
 
 log = logging.getLogger("mosaik.tickets")
-_quiet: Final = QuietLog(log)
+_quiet: Final = RateLimitedLog(log)
 
 #: A reason names so many tickets, each in at most so many characters: peers choose how many they show.
 _MAX_REASONS: Final = 3

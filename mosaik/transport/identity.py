@@ -13,7 +13,7 @@ import warnings
 from pathlib import Path
 from typing import Final, Self
 
-from mosaik._util.file_lock import FileLock, Held
+from mosaik._util.file_lock import FileLock, LockHeld
 from mosaik._util.secret_file import FileAccess
 from mosaik.errors import IdentityError
 from mosaik.primitives.ids import DIGEST_SIZE, PeerId
@@ -215,9 +215,9 @@ class DirectoryLock(FileLock):
     def __init__(self, path: Path) -> None:
         try:
             super().__init__(path)
-        except Held as error:
+        except LockHeld as error:
             raise IdentityError(
-                f"the data directory {path.parent} is in use by {error.by}; stop it, or give this node "
+                f"the data directory {path.parent} is in use by {error.holder}; stop it, or give this node "
                 "another data_dir"
             ) from error
         except OSError as error:

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from mosaik._util.logging import QuietLog
+from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import CodecError, FrameTooLarge, LinkClosed, ProtocolViolation
 from mosaik.primitives.ids import PeerId
 from mosaik.transport.contract import MAX_FRAME, CloseReason
@@ -23,7 +23,7 @@ from mosaik.transport.contract import MAX_FRAME, CloseReason
 __all__ = ["BaseLink"]
 
 log = logging.getLogger("mosaik.transport")
-_quiet: Final = QuietLog(log)
+_quiet: Final = RateLimitedLog(log)
 
 
 class BaseLink(ABC):

@@ -29,7 +29,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from mosaik._util.descriptors import new_socket
-from mosaik._util.logging import QuietLog
+from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import (
     BindError,
     ConfigError,
@@ -74,7 +74,7 @@ MAX_UNREAD: Final = 1024 * 1024
 _FRAME_COST: Final = 64
 
 log = logging.getLogger("mosaik.transport")
-_quiet: Final = QuietLog(log)
+_quiet: Final = RateLimitedLog(log)
 
 
 class TlsLink(BaseLink):
@@ -208,7 +208,7 @@ class TlsTransport:
         self._announced: AnnouncedAddresses | None = None
         self._server_context = server_context(secret)
         self._client_context = client_context(secret)
-        self._quiet = QuietLog(log)
+        self._quiet = RateLimitedLog(log)
         self._accept: Callable[[Link], None] = _refuse
         self._listener: Listener | None = None
         self._half_open: dict[asyncio.Task[None], bytes] = {}  # and the source of each

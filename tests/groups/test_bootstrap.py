@@ -101,7 +101,7 @@ async def refusal(group: AnyGroup) -> GroupMismatch:
 async def test_node_with_other_local_settings_joins_and_logs_each_difference_once(
     nodes: Nodes, caplog: pytest.LogCaptureFixture
 ) -> None:
-    await nodes.running(fast(max_voters=1, on_state_loss="forget", dead_voter_timeout=9))
+    await nodes.running(fast(max_voters=1, on_state_loss="reset", dead_voter_timeout=9))
     late = nodes.join(await nodes.start(nodes.first), fast(bootstrap_expect=3))
     await late.when().online()
     assert (await late.execute(Counter.Increment(1))).result == 8

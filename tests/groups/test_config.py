@@ -87,7 +87,7 @@ def test_each_of_eight_parameters_changes_id_but_not_family(change: dict[str, An
         {"bootstrap_expect": 3},
         {"max_voters": 3},
         {"dead_voter_timeout": 30},
-        {"on_state_loss": "forget"},
+        {"on_state_loss": "reset"},
     ],
 )
 def test_other_settings_do_not_change_id(change: dict[str, Any]) -> None:
@@ -178,7 +178,7 @@ def test_a_wrong_value_is_refused_by_name(wrong: dict[str, Any], named: str) -> 
         ("bootstrap_expect", 3),
         ("max_voters", 3),
         ("dead_voter_timeout", 30),
-        ("on_state_loss", "forget"),
+        ("on_state_loss", "reset"),
     ],
 )
 def test_builder_setter_changes_one_setting_and_not_the_builder(name: str, value: Any) -> None:

@@ -22,7 +22,7 @@ from mosaik.storage import LogIdentity, open_storage
 
 SECRET = SecretKey.from_bytes(bytes(range(32)))
 PARAMETERS: dict[str, Any] = {"heartbeat_interval": 0.05, "bootstrap_delay": 0.05}
-FORMER: dict[str, Any] = {"max_voters": 3, "dead_voter_timeout": 20, "on_state_loss": "forget"}
+FORMER: dict[str, Any] = {"max_voters": 3, "dead_voter_timeout": 20, "on_state_loss": "reset"}
 
 
 async def add(directory: Path, amount: int, settings: dict[str, Any] = FORMER) -> int:

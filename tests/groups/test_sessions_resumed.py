@@ -209,7 +209,7 @@ values = {
 }
 for of, value in values.items():
     codec = Codec(of)
-    encoded = codec.in_order(value)
+    encoded = codec.encode_canonical(value)
     assert of == list[str] or codec.decode(encoded) == value
     print(encoded.hex())
 """
@@ -224,7 +224,7 @@ for of, value in values.items():
     }
     assert len(found) == 1
     numbered: Codec[dict[int, int]] = Codec(dict[int, int])
-    assert numbered.in_order({2: 1, 1: 2}) == numbered.in_order({1: 2, 2: 1})
+    assert numbered.encode_canonical({2: 1, 1: 2}) == numbered.encode_canonical({1: 2, 2: 1})
     for count in (15, 16, 1 << 16):
         many = {number: number for number in range(count)}
-        assert numbered.decode(numbered.in_order(many)) == many
+        assert numbered.decode(numbered.encode_canonical(many)) == many

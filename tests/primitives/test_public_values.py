@@ -67,7 +67,7 @@ SAMPLES: dict[Any, Any] = {
 def public_classes() -> list[type[Any]]:
     packages = [each.name for each in pkgutil.iter_modules(mosaik.__path__) if each.ispkg]
     names = [name for name in packages if name not in INTERNAL]
-    names += ["config", "primitives.errors", "testing.linearizability"]
+    names += ["config", "errors", "testing.linearizability"]
     modules = [mosaik, *(import_module(f"mosaik.{name}") for name in names)]
     found = [getattr(module, name) for module in modules for name in getattr(module, "__all__", ())]
     return list(dict.fromkeys(each for each in found if isinstance(each, type)))

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from mosaik._util.logging import QuietLog
+from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
@@ -52,7 +52,7 @@ def tickets(*data: bytes, kind: Digest = KIND) -> list[Ticket]:
 
 @pytest.fixture(autouse=True)
 def unthrottled_logs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(validator, "_quiet", QuietLog(validator.log, interval=0.0))
+    monkeypatch.setattr(validator, "_quiet", RateLimitedLog(validator.log, interval=0.0))
 
 
 def test_of_several_tickets_the_latest_counts() -> None:
@@ -164,7 +164,7 @@ def test_a_bug_is_logged_with_its_traceback_and_an_expected_refusal_is_not(
 def test_a_peer_cannot_fill_the_log_with_a_validator_s_bug(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(validator, "_quiet", QuietLog(validator.log, interval=60.0))
+    monkeypatch.setattr(validator, "_quiet", RateLimitedLog(validator.log, interval=60.0))
     for _ in range(50):
         with pytest.raises(InvalidTicket):
             ticket_expiration(Buggy(raising(ValueError("bug"))), entry(*tickets(b"x")), NOW)

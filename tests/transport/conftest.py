@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 
-from mosaik._util.logging import QuietLog
+from mosaik._util.logging import RateLimitedLog
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import Link, MemoryHub, TlsTransport, Transport, link, tls
@@ -32,7 +32,7 @@ def pytest_asyncio_loop_factories(
 def unthrottled_logs(monkeypatch: pytest.MonkeyPatch) -> None:
     """What one test had logged must not keep the next one's lines back."""
     for module in (link, tls):
-        monkeypatch.setattr(module, "_quiet", QuietLog(module.log, interval=0.0))
+        monkeypatch.setattr(module, "_quiet", RateLimitedLog(module.log, interval=0.0))
 
 
 class Nodes:

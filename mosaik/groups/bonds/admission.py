@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
-from mosaik._util.logging import QuietLog
+from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import InvalidTicket
 from mosaik.groups.config import GroupConfig
 from mosaik.primitives.ids import PeerId
@@ -56,7 +56,7 @@ class Admission:
     def __init__(self, config: GroupConfig, changed: Callable[[], None]) -> None:
         self._config = config
         self._changed = changed
-        self._quiet = QuietLog(log)
+        self._quiet = RateLimitedLog(log)
         self._judged: dict[PeerId, _Judgement] = {}
         self._unwatch = watch(config.auth, self._rotated)
 

@@ -38,7 +38,7 @@ import random
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
-from mosaik._util.logging import QuietLog
+from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import CodecError, GroupTerminated, LinkClosed, NetworkError
 from mosaik.groups.bonds.admission import NO_TICKET, Admission
 from mosaik.groups.bonds.bond import Bond, BondTable, Ending, Heard
@@ -55,7 +55,7 @@ from mosaik.transport.contract import CloseReason, Link
 __all__ = ["HANDSHAKE_TIMEOUT", "Mesh", "Owner"]
 
 log = logging.getLogger("mosaik.groups")
-_quiet: Final = QuietLog(log)
+_quiet: Final = RateLimitedLog(log)
 
 #: Seconds that either side waits for the other's part of a handshake.
 HANDSHAKE_TIMEOUT: Final = 2.0

@@ -170,7 +170,7 @@ class BootstrapGuard:
         consensus = self._config.consensus
         recorded = {
             "max_voters": settings.max_voters,
-            "on_state_loss": "forget" if settings.reset_on_state_loss else "block",
+            "on_state_loss": "reset" if settings.reset_on_state_loss else "block",
         }
         for name, value in recorded.items():
             if (own := getattr(consensus, name)) != value:

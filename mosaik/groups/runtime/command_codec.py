@@ -9,8 +9,8 @@ from typing import Any, Final
 from mosaik.errors import CodecError, FrameTooLarge
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.depth import MAX_NESTING, too_deep
-from mosaik.primitives.encoding.type_info import has_an_end
+from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
+from mosaik.primitives.encoding.type_info import has_bounded_depth
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
 from mosaik.primitives.session_header import SESSION_OVERHEAD, SessionOp, unwrap
 
@@ -40,7 +40,7 @@ class Commands:
         codec: Codec[Any] = Codec(machine.command_type, limit=_MAX_COMMAND)
         self._codec = codec
         #: What the type limits need not be looked for, value by value.
-        self._has_an_end = has_an_end(machine.command_type)
+        self._has_an_end = has_bounded_depth(machine.command_type)
 
     def encode(self, commands: Sequence[Any]) -> list[bytes]:
         """The commands' bytes, of which nobody knows yet whether they can be read.
@@ -53,9 +53,9 @@ class Commands:
         except CodecError:
             return [self._encoded(command) for command in commands]  # one of which raises
 
-    def in_order(self, command: Any) -> bytes:
-        """A command's bytes as every process has them; see `Codec.in_order`."""
-        return self._codec.in_order(command)
+    def encode_canonical(self, command: Any) -> bytes:
+        """A command's bytes as every process has them; see `Codec.encode_canonical`."""
+        return self._codec.encode_canonical(command)
 
     def _encoded(self, command: Any) -> bytes:
         try:
@@ -74,7 +74,7 @@ class Commands:
             CodecError: one of them is no command of the machine, or stands too deep in itself.
         """
         try:
-            self._codec.prove(commands, payloads)
+            self._codec.validate(commands, payloads)
         except CodecError:
             for command, payload in zip(commands, payloads, strict=True):  # one of which raises
                 self._prove(command, payload)
@@ -91,11 +91,11 @@ class Commands:
             and len(payload) > _LONG
             and self._codec.encode(self._codec.decode(payload)) == payload
         )
-        return not all_known and too_deep(payload)
+        return not all_known and is_too_deep(payload)
 
     def _prove(self, command: Any, payload: bytes) -> None:
         try:
-            self._codec.prove((command,), (payload,))
+            self._codec.validate((command,), (payload,))
         except CodecError as error:
             raise self._refused(command, str(error.__cause__)) from error
 

@@ -15,13 +15,13 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
-from mosaik.primitives.encoding.type_info import parts
+from mosaik.primitives.encoding.type_info import walk_type
 
-__all__ = ["has_an_order", "in_order"]
+__all__ = ["has_fixed_order", "encode_canonical"]
 
 #: Scalar types, which have only one encoding.
 _PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
-_FREE: Final = (
+_UNORDERED: Final = (
     inspect.AnyType,
     inspect.CustomType,
     inspect.SetType,
@@ -32,49 +32,54 @@ _FREE: Final = (
 )
 
 
-def has_an_order(of: Any) -> bool:
+def has_fixed_order(of: Any) -> bool:
     """Return True if no value of the type can contain a set or a dict."""
-    return not any(isinstance(part, _FREE) for part in parts(of))
+    return not any(isinstance(part, _UNORDERED) for part in walk_type(of))
 
 
-def in_order(value: Any, encode: Callable[[Any], bytes]) -> bytes:
+def encode_canonical(value: Any, encode: Callable[[Any], bytes]) -> bytes:
     """Encode a value with its sets and dicts sorted.
 
     Args:
         value: A value that `encode` accepts.
         encode: A MessagePack encoder, which may write sets and dicts in any order.
     """
-    return encode(_settled(value, encode))
+    return encode(_sorted_copy(value, encode))
 
 
-def _settled(value: Any, encode: Callable[[Any], bytes]) -> Any:
+def _sorted_copy(value: Any, encode: Callable[[Any], bytes]) -> Any:
     """Return a copy of `value` in which each set and dict is replaced by its sorted encoding."""
     if type(value) in _PLAIN:
         return value
     items: Any = value
     if isinstance(value, set | frozenset):
-        each = sorted(in_order(item, encode) for item in items)
-        return msgspec.Raw(_head(0x90, 0xDC, len(each)) + b"".join(each))
+        each = sorted(encode_canonical(item, encode) for item in items)
+        return msgspec.Raw(_container_header(0x90, 0xDC, len(each)) + b"".join(each))
     if isinstance(value, dict):
-        pairs = sorted((in_order(key, encode), in_order(of, encode)) for key, of in items.items())
-        return msgspec.Raw(_head(0x80, 0xDE, len(pairs)) + b"".join(map(b"".join, pairs)))
+        pairs = sorted(
+            (encode_canonical(key, encode), encode_canonical(of, encode))
+            for key, of in items.items()
+        )
+        return msgspec.Raw(
+            _container_header(0x80, 0xDE, len(pairs)) + b"".join(map(b"".join, pairs))
+        )
     if isinstance(value, list | tuple):
         if _PLAIN.issuperset(map(type, items)):
             return items
-        return [_settled(item, encode) for item in items]
+        return [_sorted_copy(item, encode) for item in items]
     names = _fields(value)
     if not names:
         return value
     # Encode a copy of the instance, because only its class knows which fields are renamed or
     # omitted.
-    settled = copy.copy(value)
+    result = copy.copy(value)
     put = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
     for name in names:
         before = getattr(value, name)
-        after = _settled(before, encode)
+        after = _sorted_copy(before, encode)
         if after is not before:
-            put(settled, name, after)
-    return settled
+            put(result, name, after)
+    return result
 
 
 def _fields(value: Any) -> tuple[str, ...]:
@@ -86,7 +91,7 @@ def _fields(value: Any) -> tuple[str, ...]:
     return tuple(each.name for each in getattr(value, "__attrs_attrs__", ()))
 
 
-def _head(short: int, long: int, count: int) -> bytes:
+def _container_header(short: int, long: int, count: int) -> bytes:
     """Return the MessagePack header of an array or map with `count` items."""
     if count < 16:
         return bytes((short | count,))

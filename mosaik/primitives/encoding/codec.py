@@ -10,8 +10,8 @@ import msgspec
 from msgspec import inspect
 
 from mosaik.errors import CodecError, FrameTooLarge
-from mosaik.primitives.encoding.canonical import has_an_order, in_order
-from mosaik.primitives.encoding.round_trip import equal, loss
+from mosaik.primitives.encoding.canonical import encode_canonical, has_fixed_order
+from mosaik.primitives.encoding.round_trip import describe_loss, equal
 from mosaik.primitives.ids import Digest
 
 __all__ = ["Codec"]
@@ -35,7 +35,7 @@ def _from_plain(of: type, value: Any) -> Any:
     raise NotImplementedError(f"Decoding objects of type {of.__name__} is unsupported")
 
 
-def _unknown(of: inspect.Type) -> Iterator[type[Any]]:
+def _unsupported_classes(of: inspect.Type) -> Iterator[type[Any]]:
     """Yield the classes within a type that neither msgspec nor the hooks above support."""
     todo: list[Any] = [of]
     seen: set[int] = set()  # types can be recursive
@@ -75,7 +75,7 @@ class Codec(Generic[T]):
             # msgspec accepts any class here and fails only on the first value, so check the classes
             # now.
             self._info = inspect.type_info(of)
-            unknown = next(_unknown(self._info), None)
+            unknown = next(_unsupported_classes(self._info), None)
         except (TypeError, NameError) as error:
             raise CodecError(f"{of!r} cannot be encoded: {error}") from error
         except KeyError as error:  # msgspec 0.22, for an attrs field without an annotation
@@ -112,20 +112,20 @@ class Codec(Generic[T]):
             )
         return encoded
 
-    def in_order(self, value: T) -> bytes:
+    def encode_canonical(self, value: T) -> bytes:
         """Encode a value so that equal values give equal bytes in every process.
 
         The order of a set depends on the hash seed, and that of a dict on insertion. Both are
         sorted by their encoded items.
         """
         if self._ordered is None:
-            self._ordered = has_an_order(self.of)
+            self._ordered = has_fixed_order(self.of)
         if self._ordered:
             # Fast path. It also sorts a set that the caller passed for a list, if its items are
             # comparable.
             with suppress(TypeError):
                 return self._sorting.encode(value)
-        return in_order(value, self._encoder.encode)
+        return encode_canonical(value, self._encoder.encode)
 
     def encode_all(self, values: Iterable[T]) -> list[bytes]:
         """Encode many values. This is much faster than calling `encode` for each.
@@ -143,7 +143,7 @@ class Codec(Generic[T]):
             raise FrameTooLarge(f"a value takes {longest} bytes; the limit is {self.limit}")
         return encoded
 
-    def prove(self, values: Iterable[T], encoded: Iterable[bytes]) -> None:
+    def validate(self, values: Iterable[T], encoded: Iterable[bytes]) -> None:
         """Check that each encoded value decodes to the value that it was made from.
 
         msgspec's encoder ignores the declared type; see `mosaik.primitives.encoding.round_trip`.
@@ -154,10 +154,10 @@ class Codec(Generic[T]):
         decode = self._decoder.decode
         try:
             for value, each in zip(values, encoded, strict=True):
-                arrived = decode(each)
-                if type(arrived) is type(value) and equal(value, arrived):
+                received = decode(each)
+                if type(received) is type(value) and equal(value, received):
                     continue
-                problem = loss(value, arrived, self._info)
+                problem = describe_loss(value, received, self._info)
                 # The caller may have changed the value since it was encoded.
                 if problem and self._encoder.encode(value) == each:
                     raise TypeError(problem)

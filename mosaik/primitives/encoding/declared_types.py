@@ -37,7 +37,7 @@ _REMEDIES: Final[dict[type[Any], str]] = {
     "can be made from",
 }
 #: The path to an annotation, and the annotation.
-_Place = tuple[str, Any]
+_Located = tuple[str, Any]
 #: The type arguments of the enclosing generic class, each with the bindings under which it was written.
 _Bindings = Mapping[Any, tuple[Any, "_Bindings"]]
 #: Annotations nest no deeper, unless a generic class contains itself with ever larger arguments.
@@ -55,7 +55,7 @@ def require_encodable(of: Any) -> None:
     except CodecError as error:
         if isinstance(error.__cause__, KeyError | RecursionError):
             raise  # msgspec cannot inspect the parts either
-        places = list(_places(of))
+        places = list(_annotations_within(of))
         for check in (_unknown_class, _rejected):
             for path, part in places:
                 if problem := check(part):
@@ -70,7 +70,7 @@ def require_round_trip(of: Any) -> None:
         CodecError: The message names the path to the offending field and the remedy.
     """
     require_encodable(of)
-    for path, part in _places(of):
+    for path, part in _annotations_within(of):
         if problem := _lossy(part):
             raise CodecError(_located(path, problem))
 
@@ -163,11 +163,11 @@ def _has_fields(cls: Any) -> bool:
     return any(hasattr(cls, mark) for mark in marks) and isinstance(cls, type)
 
 
-def _places(of: Any) -> Iterator[_Place]:
+def _annotations_within(of: Any) -> Iterator[_Located]:
     """Yield every annotation within a type, innermost first."""
     seen: set[object] = set()
 
-    def visit(part: Any, path: str, bindings: _Bindings, depth: int) -> Iterator[_Place]:
+    def visit(part: Any, path: str, bindings: _Bindings, depth: int) -> Iterator[_Located]:
         while isinstance(part, TypeVar):
             part, bindings = bindings.get(part, (part.__bound__ or Any, {}))
         origin = get_origin(part) or part
@@ -178,7 +178,7 @@ def _places(of: Any) -> Iterator[_Place]:
             if key in seen:
                 return
             seen.add(key)
-        for inner_path, inner, inner_bindings in _within(part, path, bindings):
+        for inner_path, inner, inner_bindings in _children(part, path, bindings):
             yield from visit(inner, inner_path, inner_bindings, depth + 1)
         yield path, _substituted(part, bindings)
 
@@ -193,7 +193,7 @@ def _substituted(part: Any, bindings: _Bindings) -> Any:
     return part[tuple(_substituted(each, bindings) for each in variables)] if variables else part
 
 
-def _within(part: Any, path: str, bindings: _Bindings) -> Iterator[tuple[str, Any, _Bindings]]:
+def _children(part: Any, path: str, bindings: _Bindings) -> Iterator[tuple[str, Any, _Bindings]]:
     origin, args = get_origin(part) or part, get_args(part)
     if _has_fields(origin):
         bound = _bind(origin, args, bindings)

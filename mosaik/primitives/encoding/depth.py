@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["MAX_NESTING", "too_deep"]
+__all__ = ["MAX_NESTING", "is_too_deep"]
 
 #: The maximum depth of nested containers. It is far below any interpreter's recursion limit.
 MAX_NESTING: Final = 128
 #: The number of tokens in the first, short scan. It covers a command that consists of a few large
 #: values.
-_FEW: Final = 32
+_QUICK_SCAN_TOKENS: Final = 32
 
 
 def _sizes() -> list[int]:
@@ -35,7 +35,7 @@ def _sizes() -> list[int]:
 
 _SIZES: Final = _sizes()
 #: Long strings, bytes and extensions: the size of the length field, and the header bytes after it.
-_LONG: Final = {
+_LONG_SCALARS: Final = {
     0xC4: (1, 0),
     0xC5: (2, 0),
     0xC6: (4, 0),
@@ -47,19 +47,19 @@ _LONG: Final = {
     0xC9: (4, 1),
 }
 #: Long containers: the size of the count field, and the number of values per item.
-_MANY: Final = {0xDC: (2, 1), 0xDD: (4, 1), 0xDE: (2, 2), 0xDF: (4, 2)}
+_LONG_CONTAINERS: Final = {0xDC: (2, 1), 0xDD: (4, 1), 0xDE: (2, 2), 0xDF: (4, 2)}
 _NO_CONTAINER: Final = bytes(
-    first for first in range(256) if not 0x80 <= first <= 0x9F and first not in _MANY
+    first for first in range(256) if not 0x80 <= first <= 0x9F and first not in _LONG_CONTAINERS
 )
 
 
-def too_deep(encoded: bytes) -> bool:
+def is_too_deep(encoded: bytes) -> bool:
     """Return True if containers are nested deeper than `MAX_NESTING`. Malformed input returns False."""
     # Try the cheap tests first: the value is short, has few tokens, or has few bytes that could
     # start a container. Only otherwise scan all of it.
     if len(encoded) <= MAX_NESTING:
         return False
-    found = _scan(encoded, _FEW)
+    found = _scan(encoded, _QUICK_SCAN_TOKENS)
     if found is None and len(encoded.translate(None, _NO_CONTAINER)) > MAX_NESTING:
         found = _scan(encoded, len(encoded))
     return bool(found)
@@ -79,15 +79,15 @@ def _scan(encoded: bytes, tokens: int) -> bool | None:
         size = _SIZES[first]
         if size:
             at += size
-        elif first in _LONG:
-            width, more = _LONG[first]
+        elif first in _LONG_SCALARS:
+            width, more = _LONG_SCALARS[first]
             at += 1 + width + more + int.from_bytes(encoded[at + 1 : at + 1 + width])
         else:
             outer.append(left)
             if len(outer) > MAX_NESTING:
                 return True
-            if first in _MANY:
-                width, each = _MANY[first]
+            if first in _LONG_CONTAINERS:
+                width, each = _LONG_CONTAINERS[first]
                 left = each * int.from_bytes(encoded[at + 1 : at + 1 + width])
                 at += 1 + width
             else:

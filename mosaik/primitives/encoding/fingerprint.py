@@ -139,7 +139,7 @@ def _node(part: inspect.Type) -> _Node:
             return ("any" if cls is object else "digest"), ()
     if type(part) not in _KINDS:
         raise TypeError(f"{part!r} has no known encoding")
-    limits = {name: _whole(getattr(part, name, None)) for name in _CONSTRAINTS}
+    limits = {name: _normalize_limit(getattr(part, name, None)) for name in _CONSTRAINTS}
     label = _label(_KINDS[type(part)], **limits)
     if isinstance(part, inspect.DictType | inspect.FrozenDictType):
         return label, (part.key_type, part.value_type)
@@ -202,12 +202,12 @@ def _default(field: inspect.Field) -> str | None:
     if field.default is msgspec.NODEFAULT:
         return None
     try:
-        return Codec[Any](Any).in_order(field.default).hex()
+        return Codec[Any](Any).encode_canonical(field.default).hex()
     except (CodecError, NotImplementedError):  # a sentinel, which is encoded by omitting the field
         return None
 
 
-def _whole(limit: object) -> object:
+def _normalize_limit(limit: object) -> object:
     """Convert a whole float to an int, so that `ge=0` and `ge=0.0` are the same constraint."""
     return int(limit) if isinstance(limit, float) and limit.is_integer() else limit
 

@@ -20,7 +20,7 @@ from msgspec import inspect
 
 from mosaik.primitives.encoding.type_info import class_of
 
-__all__ = ["equal", "loss"]
+__all__ = ["equal", "describe_loss"]
 
 _ANY: Final = inspect.AnyType()
 _ARRAYS: Final = (list, tuple, set, frozenset)
@@ -29,31 +29,31 @@ _RECORDS: Final = (inspect.StructType, inspect.DataclassType, inspect.NamedTuple
 _Part = tuple[str, Any, Any, inspect.Type]
 
 
-def loss(sent: Any, arrived: Any, declared: inspect.Type, path: str = "") -> str:
+def describe_loss(sent: Any, received: Any, declared: inspect.Type, path: str = "") -> str:
     """Describe the first part of a value that the round trip changed. Return "" if there is none."""
     # A class may define an equality that ignores what its subclass adds.
-    if equal(sent, arrived) and (type(sent) is type(arrived) or not _has_fields(_class(sent))):
+    if equal(sent, received) and (type(sent) is type(received) or not _has_fields(_class(sent))):
         return ""
-    declared = _member(declared, arrived)
-    if problem := _changed(sent, arrived, declared):
+    declared = _member(declared, received)
+    if problem := _changed(sent, received, declared):
         return f"at {path.lstrip('.')}, {problem}" if path else problem
-    for step, before, after, of in _parts(sent, arrived, declared):
-        if problem := loss(before, after, of, path + step):
+    for step, before, after, of in _parts(sent, received, declared):
+        if problem := describe_loss(before, after, of, path + step):
             return problem
     return ""
 
 
-def equal(sent: Any, arrived: Any) -> bool:
+def equal(sent: Any, received: Any) -> bool:
     """Return True if two values compare equal, and False if they differ or cannot be compared."""
     try:
-        return bool(sent == arrived)
+        return bool(sent == received)
     except Exception:  # noqa: BLE001 - Decimal("sNaN") raises, and so may a user's __eq__
         return False
 
 
-def _changed(sent: Any, arrived: Any, declared: inspect.Type) -> str:
+def _changed(sent: Any, received: Any, declared: inspect.Type) -> str:
     """Describe the difference between two unequal values, without examining their children."""
-    before, after = _class(sent), _class(arrived)
+    before, after = _class(sent), _class(received)
     if before is not after and declared is _ANY:
         if issubclass(before, list | dict):  # a subclass is compared by its items
             return ""
@@ -61,88 +61,88 @@ def _changed(sent: Any, arrived: Any, declared: inspect.Type) -> str:
     if before is not after and _has_fields(before):
         return f"{_change(before, after)}; declare that class, or a union of tagged structs"
     if isinstance(declared, inspect.TypedDictType):
-        extra = [key for key in sent if key not in arrived]
+        extra = [key for key in sent if key not in received]
         return f"the key {extra[0]!r} would be dropped; declare it" if extra else ""
     if before is not after:  # converted to the declared type
         return "UNSET would arrive as the field's default" if sent is msgspec.UNSET else ""
     if issubclass(before, (*_ARRAYS, dict)):
-        if len(sent) == len(arrived):
+        if len(sent) == len(received):
             return ""
-    elif _has_fields(before) or _same_content(sent, arrived):
+    elif _has_fields(before) or _same_content(sent, received):
         return ""
     return (
-        f"{reprlib.repr(sent)} would arrive as {reprlib.repr(arrived)}; __post_init__ runs again on every "
+        f"{reprlib.repr(sent)} would arrive as {reprlib.repr(received)}; __post_init__ runs again on every "
         "node and must leave an initialized value unchanged"
     )
 
 
-def _same_content(sent: Any, arrived: Any) -> bool:
+def _same_content(sent: Any, received: Any) -> bool:
     """Return True if two scalars of one class have the same content although they compare unequal."""
-    if isinstance(sent, datetime) and sent.tzinfo and arrived.tzinfo:
-        return bool(sent.astimezone(UTC) == arrived)  # an ambiguous local time equals no UTC time
+    if isinstance(sent, datetime) and sent.tzinfo and received.tzinfo:
+        return bool(sent.astimezone(UTC) == received)  # an ambiguous local time equals no UTC time
     return msgspec.msgpack.encode(sent, enc_hook=bytes) == msgspec.msgpack.encode(
-        arrived, enc_hook=bytes
+        received, enc_hook=bytes
     )
 
 
-def _member(declared: inspect.Type, arrived: Any) -> inspect.Type:
+def _member(declared: inspect.Type, received: Any) -> inspect.Type:
     """Return the member of a union that a value was decoded as."""
     if isinstance(declared, inspect.Metadata):
-        return _member(declared.type, arrived)
+        return _member(declared.type, received)
     if isinstance(declared, inspect.AnyType) or getattr(declared, "cls", None) is object:
         return _ANY
     if not isinstance(declared, inspect.UnionType):
         return declared
-    members = [_member(each, arrived) for each in declared.types]
+    members = [_member(each, received) for each in declared.types]
     if any(each is _ANY for each in members):
         return _ANY
-    return next((each for each in members if _holds(each, arrived)), declared)
+    return next((each for each in members if _matches(each, received)), declared)
 
 
-def _holds(member: inspect.Type, arrived: Any) -> bool:
+def _matches(member: inspect.Type, received: Any) -> bool:
     if isinstance(member, _RECORDS):
-        return type(arrived) is class_of(member)
+        return type(received) is class_of(member)
     if isinstance(member, inspect.DictType | inspect.TypedDictType):
-        return isinstance(arrived, dict)
+        return isinstance(received, dict)
     return (
-        isinstance(member, inspect.CollectionType | inspect.TupleType) and type(arrived) in _ARRAYS
+        isinstance(member, inspect.CollectionType | inspect.TupleType) and type(received) in _ARRAYS
     )
 
 
-def _parts(sent: Any, arrived: Any, declared: inspect.Type) -> Iterator[_Part]:
+def _parts(sent: Any, received: Any, declared: inspect.Type) -> Iterator[_Part]:
     if isinstance(declared, _RECORDS):
-        for field in declared.fields if type(sent) is type(arrived) else ():
+        for field in declared.fields if type(sent) is type(received) else ():
             name = field.name
-            yield f".{name}", getattr(sent, name, None), getattr(arrived, name, None), field.type
+            yield f".{name}", getattr(sent, name, None), getattr(received, name, None), field.type
     elif isinstance(declared, inspect.TypedDictType):
         for field in declared.fields:
-            if field.name in sent and field.name in arrived:
-                yield f"[{field.name!r}]", sent[field.name], arrived[field.name], field.type
-    elif isinstance(sent, dict) and isinstance(arrived, dict):
-        yield from _entries(sent, arrived, declared)
-    elif isinstance(sent, _ARRAYS) and isinstance(arrived, _ARRAYS):
-        yield from _items(sent, arrived, declared)
+            if field.name in sent and field.name in received:
+                yield f"[{field.name!r}]", sent[field.name], received[field.name], field.type
+    elif isinstance(sent, dict) and isinstance(received, dict):
+        yield from _entries(sent, received, declared)
+    elif isinstance(sent, _ARRAYS) and isinstance(received, _ARRAYS):
+        yield from _items(sent, received, declared)
 
 
-def _entries(sent: Any, arrived: Any, declared: inspect.Type) -> Iterator[_Part]:
+def _entries(sent: Any, received: Any, declared: inspect.Type) -> Iterator[_Part]:
     keys, values = getattr(declared, "key_type", _ANY), getattr(declared, "value_type", _ANY)
     # The order of `dict.items` is the one that was encoded, also for an OrderedDict.
-    pairs: Iterable[Any] = zip(dict[Any, Any].items(sent), arrived.items(), strict=False)
+    pairs: Iterable[Any] = zip(dict[Any, Any].items(sent), received.items(), strict=False)
     for (key, before), (new_key, after) in pairs:
         yield "[key]", key, new_key, keys
         yield f"[{reprlib.repr(key)}]", before, after, values
 
 
-def _items(sent: Any, arrived: Any, declared: inspect.Type) -> Iterator[_Part]:
+def _items(sent: Any, received: Any, declared: inspect.Type) -> Iterator[_Part]:
     item: inspect.Type = getattr(declared, "item_type", _ANY)
-    if type(arrived) in (set, frozenset):
+    if type(received) in (set, frozenset):
         # The items of a set cannot be paired. Only an item whose class did not arrive is examined.
-        classes = set(map(type, arrived))
-        for before in sent if arrived else ():
-            if type(before) not in classes and (before.__hash__ is None or before not in arrived):
-                yield "[item]", before, next(iter(arrived)), item
+        classes = set(map(type, received))
+        for before in sent if received else ():
+            if type(before) not in classes and (before.__hash__ is None or before not in received):
+                yield "[item]", before, next(iter(received)), item
         return
-    for number, (before, after) in enumerate(zip(sent, arrived, strict=False)):
+    for number, (before, after) in enumerate(zip(sent, received, strict=False)):
         of = declared.item_types[number] if isinstance(declared, inspect.TupleType) else item
         yield f"[{number}]", before, after, of
 

@@ -10,7 +10,7 @@ from msgspec import inspect
 
 from mosaik.primitives.ids import Digest
 
-__all__ = ["class_of", "has_an_end", "parts", "unhashable"]
+__all__ = ["class_of", "has_bounded_depth", "walk_type", "find_unhashable"]
 
 _FIELDS: Final = (
     inspect.StructType,
@@ -19,9 +19,9 @@ _FIELDS: Final = (
     inspect.TypedDictType,
 )
 #: Types that can hold any value.
-_ANYTHING: Final = (inspect.AnyType, inspect.RawType, inspect.CustomType, inspect.ExtType)
+_UNTYPED: Final = (inspect.AnyType, inspect.RawType, inspect.CustomType, inspect.ExtType)
 #: Types whose values are unhashable, or hashable only in some cases.
-_NEVER: Final = (
+_UNHASHABLE: Final = (
     inspect.AnyType,
     inspect.RawType,
     inspect.CustomType,
@@ -35,7 +35,7 @@ _NEVER: Final = (
 )
 
 
-def parts(of: Any) -> Iterator[inspect.Type]:
+def walk_type(of: Any) -> Iterator[inspect.Type]:
     """Yield a type and every type within it, each once.
 
     Raises:
@@ -48,26 +48,26 @@ def parts(of: Any) -> Iterator[inspect.Type]:
         if id(part) not in seen:  # types can be recursive
             seen.add(id(part))
             yield part
-            waiting += _within(part)
+            waiting += _children(part)
 
 
-def has_an_end(of: Any) -> bool:
+def has_bounded_depth(of: Any) -> bool:
     """Return True if the type bounds the nesting depth of its values: it is not recursive and has no
     `Any`.
 
     Raises:
         TypeError: msgspec does not support the type.
     """
-    return _ends(inspect.type_info(of), ())
+    return _is_bounded(inspect.type_info(of), ())
 
 
-def _ends(part: inspect.Type, around: tuple[int, ...]) -> bool:
-    if isinstance(part, _ANYTHING) or id(part) in around:
+def _is_bounded(part: inspect.Type, ancestors: tuple[int, ...]) -> bool:
+    if isinstance(part, _UNTYPED) or id(part) in ancestors:
         return False
-    return all(_ends(each, (*around, id(part))) for each in _within(part))
+    return all(_is_bounded(each, (*ancestors, id(part))) for each in _children(part))
 
 
-def _within(part: inspect.Type) -> list[inspect.Type]:
+def _children(part: inspect.Type) -> list[inspect.Type]:
     if isinstance(part, _FIELDS):
         return [field.type for field in part.fields]
     if isinstance(part, inspect.CollectionType):
@@ -81,18 +81,18 @@ def _within(part: inspect.Type) -> list[inspect.Type]:
     return [part.type] if isinstance(part, inspect.Metadata) else []
 
 
-def unhashable(of: Any) -> str:
+def find_unhashable(of: Any) -> str:
     """Return the name of a part of the type that is not hashable by value, or "" if there is none.
 
     Raises:
         TypeError: msgspec does not support the type.
     """
-    for part in parts(of):
-        made_of: type[Any] | None = getattr(part, "cls", None)
-        if isinstance(part, inspect.CustomType) and issubclass(made_of or object, Digest):
+    for part in walk_type(of):
+        cls: type[Any] | None = getattr(part, "cls", None)
+        if isinstance(part, inspect.CustomType) and issubclass(cls or object, Digest):
             continue
-        if isinstance(part, _NEVER) or not _by_value(part):
-            return made_of.__name__ if made_of is not None else type(part).__name__
+        if isinstance(part, _UNHASHABLE) or not _is_hashed_by_value(part):
+            return cls.__name__ if cls is not None else type(part).__name__
     return ""
 
 
@@ -101,16 +101,16 @@ def class_of(part: inspect.StructType | inspect.DataclassType | inspect.NamedTup
     return get_origin(part.cls) or part.cls
 
 
-def _by_value(part: inspect.Type) -> bool:
+def _is_hashed_by_value(part: inspect.Type) -> bool:
     """Return True if a record type is frozen and hashed by its fields."""
     if isinstance(part, inspect.StructType):
         config = class_of(part).__struct_config__
         return bool(config.frozen and config.eq)
     if isinstance(part, inspect.DataclassType):
-        made_of = class_of(part)
-        if dataclasses.is_dataclass(made_of):
-            made: Any = getattr(made_of, "__dataclass_params__")  # noqa: B009 - unknown to type checkers
+        cls = class_of(part)
+        if dataclasses.is_dataclass(cls):
+            made: Any = getattr(cls, "__dataclass_params__")  # noqa: B009 - unknown to type checkers
             return bool(made.frozen and made.eq)
         # attrs generates `__hash__` only for classes that are frozen and compared by value.
-        return made_of.__hash__ not in (None, object.__hash__)
+        return cls.__hash__ not in (None, object.__hash__)
     return True

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 
 from mosaik._util.descriptors import track_files
-from mosaik._util.file_lock import FileLock, Held
+from mosaik._util.file_lock import FileLock, LockHeld
 from mosaik._util.fs import make_directory, sync_directory
 from mosaik.errors import (
     ConfigError,
@@ -88,9 +88,9 @@ class StoreLock(FileLock):
         self._pid = os.getpid()
         try:
             super().__init__(path)
-        except Held as error:
+        except LockHeld as error:
             raise StorageLocked(
-                f"{error.by} has this store open, and holds {path}; a store has one opener at a time. Close "
+                f"{error.holder} has this store open, and holds {path}; a store has one opener at a time. Close "
                 f"the other; a `mosaik node` can be asked itself, too (`mosaik node inspect`, `node backup`)"
             ) from error
         except OSError as error:

@@ -72,7 +72,9 @@ def _holds(entry: Entry[Any] | None, command: Any) -> bool:
     # Some values are not equal to what is decoded of them, such as NaN, objects of a class without `==`, or a
     # tuple where anything is allowed.
     found = entry.command
-    return bool(found == command) or _CODEC.in_order(found) == _CODEC.in_order(command)
+    return bool(found == command) or _CODEC.encode_canonical(found) == _CODEC.encode_canonical(
+        command
+    )
 
 
 def _parted(logs: Mapping[str, Sequence[Entry[Any]]], last: int) -> Iterable[str]:

@@ -20,7 +20,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, ClassVar, Final, NoReturn, Self
 
-from mosaik._util.secret_file import KeptFile, write_new_file
+from mosaik._util.secret_file import KeyFile, write_new_file
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import Digest
 from mosaik.tickets.keys.encoding import MAX_KEY_TEXT, jwk_members, unhex
@@ -151,11 +151,11 @@ class Key(ABC):
             ConfigError: it cannot be read, holds another kind of key, a secret that others than its owner
                 may read, or a key that others may change.
         """
-        file = KeptFile(path, FILE_KIND, limit=MAX_KEY_TEXT, allow_group_access=allow_group_access)
+        file = KeyFile(path, FILE_KIND, limit=MAX_KEY_TEXT, allow_group_access=allow_group_access)
         if cls.secret:
-            file.refuse_others()
+            file.require_private()
         else:
-            file.refuse_writers()
+            file.require_trusted()
         return cls.from_content(path, file.content)
 
     @classmethod

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from mosaik._util.secret_file import KeptFile
+from mosaik._util.secret_file import KeyFile
 from mosaik.errors import ConfigError
 from mosaik.tickets.keys.base import FILE_KIND, Key, SigningKey, VerifyingKey
 from mosaik.tickets.keys.ecdsa import (
@@ -64,15 +64,15 @@ def load_signing_key(path: str | Path, *, allow_group_access: bool | None = None
 
 
 def _load(path: str | Path, kinds: tuple[type[K], ...], allow_group_access: bool | None) -> K:
-    file = KeptFile(path, FILE_KIND, limit=MAX_KEY_TEXT, allow_group_access=allow_group_access)
+    file = KeyFile(path, FILE_KIND, limit=MAX_KEY_TEXT, allow_group_access=allow_group_access)
     try:
         kind, secret = _kind(file.content.strip())
     except ConfigError as error:
         raise ConfigError(f"{error} [{path}]") from None
     if secret:  # whatever becomes of it: others have seen it
-        file.refuse_others()
+        file.require_private()
     else:
-        file.refuse_writers()
+        file.require_trusted()
     for known in kinds:
         if kind in ((known.kty, known.crv), (known.kty, known.algorithm)):
             return known.from_content(path, file.content)

@@ -211,9 +211,9 @@ class Autumn(tzinfo):
     def tzname(self, dt: datetime | None) -> None: ...
 
 
-def prove(declared: Any, value: Any) -> None:
+def validate(declared: Any, value: Any) -> None:
     codec = Codec[Any](declared)
-    codec.prove([value], [codec.encode(value)])
+    codec.validate([value], [codec.encode(value)])
 
 
 @pytest.mark.parametrize(
@@ -243,7 +243,7 @@ def prove(declared: Any, value: Any) -> None:
 )
 def test_value_that_would_lose_content_is_refused(declared: Any, value: Any, message: str) -> None:
     with pytest.raises(CodecError, match=message):
-        prove(declared, value)
+        validate(declared, value)
 
 
 KEPT: list[tuple[Any, Any]] = [
@@ -262,11 +262,11 @@ KEPT: list[tuple[Any, Any]] = [
 
 @pytest.mark.parametrize(("declared", "value"), KEPT)
 def test_value_that_keeps_its_content_is_accepted(declared: Any, value: Any) -> None:
-    prove(declared, value)
+    validate(declared, value)
 
 
 def test_value_changed_after_encoding_is_accepted() -> None:
     codec, value = Codec[Any](list[int]), [1]
     encoded = codec.encode(value)
     value.append(2)
-    codec.prove([value], [encoded])
+    codec.validate([value], [encoded])

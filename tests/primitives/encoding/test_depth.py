@@ -9,7 +9,7 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from mosaik.primitives.encoding.depth import MAX_NESTING, too_deep
+from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
 
 encode = msgspec.msgpack.Encoder().encode
 
@@ -39,11 +39,11 @@ CORES: list[Any] = [1, "x" * 500, b"\x91" * 70_000, list(range(40)), [[]] * 300]
 @pytest.mark.parametrize("core", CORES)
 def test_depth_limit_is_exact(core: Any, mapped: bool) -> None:
     within = MAX_NESTING - depth(core)
-    assert not too_deep(encode(nested(within, core, mapped=mapped)))
-    assert too_deep(encode(nested(within + 1, core, mapped=mapped)))
+    assert not is_too_deep(encode(nested(within, core, mapped=mapped)))
+    assert is_too_deep(encode(nested(within + 1, core, mapped=mapped)))
     aside = [nested(within, core, mapped=mapped), "after", 1.5, -1, 2**60]
-    assert too_deep(encode(aside))
-    assert not too_deep(encode([core, *aside[1:]]))
+    assert is_too_deep(encode(aside))
+    assert not is_too_deep(encode([core, *aside[1:]]))
 
 
 @pytest.mark.slow
@@ -75,12 +75,12 @@ def test_depth_check_agrees_with_the_depth_of_any_value() -> None:
 
     for _ in range(60):
         value = grown(rng.randint(MAX_NESTING - 3, MAX_NESTING + 3))
-        assert too_deep(encode(value)) == (depth(value) > MAX_NESTING)
+        assert is_too_deep(encode(value)) == (depth(value) > MAX_NESTING)
 
 
 def test_depth_check_leaves_malformed_input_to_the_decoder() -> None:
     rng = random.Random(7)
     for _ in range(200):
-        too_deep(rng.randbytes(400))
-    assert not too_deep(b"\xdd\xff\xff\xff\xff" + bytes(200))
-    assert not too_deep(b"")
+        is_too_deep(rng.randbytes(400))
+    assert not is_too_deep(b"\xdd\xff\xff\xff\xff" + bytes(200))
+    assert not is_too_deep(b"")

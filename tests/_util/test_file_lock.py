@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from mosaik._util import file_lock
-from mosaik._util.file_lock import FileLock, Held
+from mosaik._util.file_lock import FileLock, LockHeld
 
 
 def test_lock_is_released_when_its_process_dies(tmp_path: Path) -> None:
@@ -30,7 +30,7 @@ def test_lock_is_released_when_its_process_dies(tmp_path: Path) -> None:
     with holder:
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"held\n"
-        with pytest.raises(Held, match=f"process {holder.pid}"):
+        with pytest.raises(LockHeld, match=f"process {holder.pid}"):
             FileLock(tmp_path / "lock")
         holder.send_signal(signal.SIGKILL)
         holder.wait()
@@ -53,7 +53,7 @@ def test_lock_is_acquired_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.Mon
 
     monkeypatch.setattr(os, "pwrite", full)
     lock = FileLock(tmp_path / "lock")
-    with pytest.raises(Held, match="another process"):
+    with pytest.raises(LockHeld, match="another process"):
         FileLock(tmp_path / "lock")
     lock.release()
 
@@ -118,7 +118,7 @@ def test_child_keeps_the_lock_without_the_fork_hook(tmp_path: Path) -> None:
     child = _forked()
     lock.release()
     try:
-        with pytest.raises(Held):
+        with pytest.raises(LockHeld):
             FileLock(tmp_path / "lock")
     finally:
         os.kill(child, signal.SIGKILL)

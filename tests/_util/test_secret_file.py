@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik._util.secret_file import KeptFile, read_secret_file, write_new_file
+from mosaik._util.secret_file import KeyFile, read_secret_file, write_new_file
 from mosaik.errors import ConfigError
 
 
@@ -30,9 +30,9 @@ def test_secret_accessible_to_other_users_is_refused(tmp_path: Path, mode: int) 
     path.chmod(mode)
     with pytest.raises(ConfigError, match=f"mode {mode:04o}.*chmod 600 {path}"):
         read_secret_file(path, "test key", limit=100)
-    kept = KeptFile(path, "test key", limit=100)
+    kept = KeyFile(path, "test key", limit=100)
     assert kept.content == b"secret", "what is no secret may be read by anybody"
-    assert repr(kept) == f"KeptFile({path}, mode={mode:04o}, 6 bytes)"
+    assert repr(kept) == f"KeyFile({path}, mode={mode:04o}, 6 bytes)"
 
 
 @pytest.mark.parametrize("mode", [0o660, 0o620, 0o602, 0o666])
@@ -40,10 +40,10 @@ def test_public_key_writable_by_other_users_is_refused(tmp_path: Path, mode: int
     path = tmp_path / "key"
     write_new_file(path, "test key", b"public")
     path.chmod(0o644)
-    KeptFile(path, "test key", limit=100).refuse_writers()
+    KeyFile(path, "test key", limit=100).require_trusted()
     path.chmod(mode)
     with pytest.raises(ConfigError, match=f"mode {mode:04o}.*chmod go-w {path}"):
-        KeptFile(path, "test key", limit=100).refuse_writers()
+        KeyFile(path, "test key", limit=100).require_trusted()
 
 
 def test_file_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -54,12 +54,12 @@ def test_file_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.Mon
     monkeypatch.setattr(os, "geteuid", lambda: me + 1)
     with pytest.raises(ConfigError, match=f"belongs to user {me}, not to {me + 1}"):
         read_secret_file(path, "test key", limit=100)
-    kept = KeptFile(path, "test key", limit=100)
+    kept = KeyFile(path, "test key", limit=100)
     if me:
         with pytest.raises(ConfigError, match=f"belongs to user {me}, who can put"):
-            kept.refuse_writers()
+            kept.require_trusted()
     else:
-        kept.refuse_writers()  # root can change any file anyway
+        kept.require_trusted()  # root can change any file anyway
 
 
 def test_existing_file_is_not_overwritten(tmp_path: Path) -> None:
