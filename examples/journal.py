@@ -1,4 +1,4 @@
-"""A log store for mosaik in one class; docs/storage-backends.md explains it."""
+"""A log store for mosaik in one class; docs/how-to/write-a-store.md explains it."""
 
 import sqlite3
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Raft as a pure function of its inputs, with mosaik's membership (``docs/consensus.md``).
+"""Raft as a pure function of its inputs, with mosaik's membership (``docs/explanation/consensus.md``).
 
 No clock, no chance of its own, no I/O: time, randomness and messages are arguments.
 """

@@ -1,4 +1,4 @@
-"""What replicas say to each other. The meaning of each message is in ``docs/membership.md`` and in
+"""What replicas say to each other. The meaning of each message is in ``docs/explanation/membership.md`` and in
 Ongaro's thesis, whose names these are.
 
 Every message travels in an `Envelope` that names the history it is about and the exact replica it is

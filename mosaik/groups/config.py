@@ -156,7 +156,7 @@ class ConsensusConfig:
         on_state_loss: Literal["block", "reset"] = "block",
         leadership: LeadershipPreference | None = None,
     ) -> None:
-        """Every default is that of the table in ``docs/groups.md``.
+        """Every default is that of the table in ``docs/reference/groups.md``.
 
         Args:
             heartbeat_jitter: when not given, 0.15 s, or less with short heartbeats.

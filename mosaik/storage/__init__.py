@@ -2,7 +2,7 @@
 
 An application passes a built-in store such as `LmdbLogStore`, or its own `Storage`, to
 ``with_log_storage``. `Engine` with `EnginePlugin` is the lower level, on which the built-in backends stand.
-``docs/storage-backends.md`` shows both, and ``docs/storage.md`` has the rules.
+``docs/how-to/write-a-store.md`` shows both, and ``docs/explanation/storage.md`` has the rules.
 
 `open_storage` opens a store, `Store.log` opens a group's log in it, and `Writer` makes the
 blocking calls off the event loop.

@@ -8,7 +8,7 @@ group in it. Every change goes through one door, `Store.commit`; the rest of the
 are one-line calls of it.
 
 Every method blocks. The framework calls them from the environment's one writer thread, never from an
-event loop. The rules that an implementation keeps are written out, numbered, in ``docs/storage.md``.
+event loop. The rules that an implementation keeps are written out, numbered, in ``docs/explanation/storage.md``.
 """
 
 from __future__ import annotations

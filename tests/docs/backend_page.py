@@ -8,7 +8,9 @@ from typing import Final
 
 __all__ = ["PAGE", "commands", "files", "is_of_a_file"]
 
-PAGE: Final = Path(__file__).resolve().parent.parent.parent / "docs" / "storage-backends.md"
+PAGE: Final = (
+    Path(__file__).resolve().parent.parent.parent / "docs" / "how-to" / "write-an-engine.md"
+)
 #: The line above a block that is part of a file.
 _CAPTION: Final = r"^\*\*`([^`]+)`\*\*(?:, further)?$"
 _FILE: Final = re.compile(_CAPTION + r"\n\n```\w+\n(.*?)\n```$", re.MULTILINE | re.DOTALL)

@@ -14,7 +14,7 @@ from mosaik.storage import list_backends
 from tests.docs.backend_page import files
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-PAGE = ROOT / "docs" / "crash-recovery.md"
+PAGE = ROOT / "docs" / "how-to" / "test-crash-recovery.md"
 
 #: What the page breaks, and how.
 WHOLE = "        return left\n\n    def query"

@@ -7,11 +7,11 @@ from pathlib import Path
 from mosaik.testing.storage import Mark, rules
 from mosaik.testing.storage.page import page
 
-PAGE = Path(__file__).resolve().parent.parent.parent / "docs" / "storage-rules.md"
+PAGE = Path(__file__).resolve().parent.parent.parent / "docs" / "reference" / "storage-rules.md"
 
 
 def test_the_page_is_made_from_the_rules() -> None:
-    told = "run python -m mosaik.testing.storage.page > docs/storage-rules.md"
+    told = "run python -m mosaik.testing.storage.page > docs/reference/storage-rules.md"
     assert PAGE.read_text() == page(), told
 
 

@@ -59,7 +59,7 @@ def _vouched_for(core: Core) -> Cursor:
     Of one without a vote it stands before the configuration which says so. Whoever asks it all the same has
     another configuration, and among those whom it needs is one who knows what was committed since, and
     refuses. If a learner refused for an entry that perhaps nobody else has any more, it could keep the voters
-    from ever electing a leader (``docs/membership.md``).
+    from ever electing a leader (``docs/explanation/membership.md``).
     """
     if core.is_voter:
         return core.log.last_cursor

@@ -10,7 +10,7 @@ either: a store in an earlier life than one it was seen in has forgotten how tha
 A store that went back to when it was the only voter enters new terms by itself, and so claims more than
 ever. It notices when a leader contradicts it (`mosaik.consensus.raft.follower`).
 
-This detects, on a best effort; it cannot prevent (see ``docs/membership.md`` for its limits).
+This detects, on a best effort; it cannot prevent (see ``docs/explanation/membership.md`` for its limits).
 """
 
 from __future__ import annotations

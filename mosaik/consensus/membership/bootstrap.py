@@ -17,7 +17,7 @@ A founder that knows an attempt can never be founded, because its own life is pa
 bound elsewhere, says ``DEAD``; a pristine founder that is asked to give up first ends its life, and
 then says so. ``DEAD`` is a proof, and whoever hears it erases this life at once. Any majority of the
 founders can decide, and a crashed minority locks nothing. Why two founded histories never share a
-store is argued in ``docs/membership.md``.
+store is argued in ``docs/explanation/membership.md``.
 
 Who proposes, and when, is only a matter of liveness: ranks by reluctance and peer id stagger the proposals.
 The proposer leads term 1, so a reluctant replica also waits out the bootstrap delay of the others.

@@ -2,7 +2,7 @@
 
 A life may be ended only when nothing that this replica ever said can be missed: it gives up an attempt
 that it has not accepted or that is provably dead, its history was dissolved, or it joined one and never
-acknowledged anything (``docs/membership.md``).
+acknowledged anything (``docs/explanation/membership.md``).
 """
 
 from __future__ import annotations

@@ -478,7 +478,7 @@ class Replica:
             self.pipeline.raise_all(lambda: ClusterLost("this node's history ended in flight"))
         else:
             # It was given up or dissolved, which happens only to one that never held a command
-            # (docs/membership.md).
+            # (docs/explanation/membership.md).
             self.pipeline.discard(
                 "this node found no leader to join, or its newly bootstrapped cluster was abandoned; "
                 "it keeps looking for the group"

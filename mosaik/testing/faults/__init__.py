@@ -1,6 +1,6 @@
 """Faults for tests of applications: disks that fail, fill up or are slow, and two stores compared.
 
-Each stands in front of a store of any backend, and is named by its URL: see ``docs/storage-backends.md``. A
+Each stands in front of a store of any backend, and is named by its URL: see ``docs/how-to/write-a-store.md``. A
 wrapper of your own is a `Wrapper` around a `WrappedEnvironment` that overrides `WrappedEnvironment.write`,
 registered as an entry point like any backend.
 """

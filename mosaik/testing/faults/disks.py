@@ -6,7 +6,7 @@
     slow+lmdb:///var/lib/app/raft?delay=200ms
     full+rocksdb:///var/lib/app/raft?after=1MiB
 
-They do on purpose, at a commit that a test chooses, what `docs/storage.md` says of a real one.
+They do on purpose, at a commit that a test chooses, what `docs/explanation/storage.md` says of a real one.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Whole groups in one process, on virtual time, under faults: one function of a seed.
 
-``mosaik simulate`` runs it from the command line. See ``docs/simulation.md``.
+``mosaik simulate`` runs it from the command line. See ``docs/reference/simulator.md``.
 """
 
 from __future__ import annotations

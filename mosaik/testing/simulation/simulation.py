@@ -272,7 +272,7 @@ class Simulation:
         """What a core is told: what the group's members agreed on, but for what nobody else can notice.
 
         Once clients give commands nobody founds a history alone: with commands in it, it would stay apart.
-        Nor do several who come when there is one: `docs/membership.md` promises one history to those who
+        Nor do several who come when there is one: `docs/explanation/membership.md` promises one history to those who
         started before it was founded.
         """
         held = {

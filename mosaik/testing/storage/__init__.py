@@ -1,6 +1,6 @@
 """A conformance kit for storage backends: rules, a report card, and a pytest class.
 
-See ``docs/storage-backends.md`` for how to write a backend and try it.
+See ``docs/how-to/write-a-store.md`` for how to write a backend and try it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The documentation's page of rules: ``python -m mosaik.testing.storage.page > docs/storage-rules.md``."""
+"""The documentation's page of rules: ``python -m mosaik.testing.storage.page > docs/reference/storage-rules.md``."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ them on one backend and prints its report card; `StorageConformance` makes a pyt
 earns a mark when every rule of it is kept. [Storage](storage.md) says what the rules are for.
 
 This page is made from the rules themselves:
-`python -m mosaik.testing.storage.page > docs/storage-rules.md`.
+`python -m mosaik.testing.storage.page > docs/reference/storage-rules.md`.
 """
 
 _MARKS = {

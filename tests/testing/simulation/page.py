@@ -1,4 +1,4 @@
-"""The tables of ``docs/simulation.md``; ``python -m tests.testing.simulation.page`` prints them."""
+"""The tables of ``docs/reference/simulator.md``; ``python -m tests.testing.simulation.page`` prints them."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ import pytest
 from mosaik.testing.simulation import Property
 from tests.testing.simulation import page
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "simulation.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference" / "simulator.md"
 
 
 @pytest.mark.parametrize("table", [page.bugs, page.faults])

@@ -1,4 +1,4 @@
-"""The rules of ``docs/membership.md``: one history per life, founding by all, and lawful endings."""
+"""The rules of ``docs/explanation/membership.md``: one history per life, founding by all, and lawful endings."""
 
 from __future__ import annotations
 

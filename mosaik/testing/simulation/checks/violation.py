@@ -8,7 +8,7 @@ __all__ = ["Property", "Violation"]
 
 
 class Property(StrEnum):
-    """The rules that are checked after every step; thesis figure 3.2 and ``docs/membership.md``."""
+    """The rules that are checked after every step; thesis figure 3.2 and ``docs/explanation/membership.md``."""
 
     # Raft's own, and the steps of its proof that can be seen from outside.
     ELECTION_SAFETY = "Election Safety"

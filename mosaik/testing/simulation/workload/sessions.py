@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-An application does what `docs/groups.md` asks of it: before it gives a command it notes its number and the
+An application does what `docs/reference/groups.md` asks of it: before it gives a command it notes its number and the
 next one, where no fault reaches. It gives several at a time. What it has no answer for, since it gave it up
 or since its process died, it gives again under its number, and before anything new.
 
