@@ -1,6 +1,6 @@
 """Consensus groups: how they are joined, asked and awaited."""
 
-from mosaik.groups.bonds.bond import Bond, Bonds, Ending
+from mosaik.groups.bonds.bond import Bond, Bonds, BondTermination
 from mosaik.groups.builder import KeyStage, MachineStage, StorageStage
 from mosaik.groups.config import (
     ConsensusConfig,
@@ -24,11 +24,11 @@ from mosaik.tickets.validator import TicketValidator
 __all__ = [
     "AppliedRange",
     "Bond",
+    "BondTermination",
     "Bonds",
     "ConsensusConfig",
     "ConsensusConfigBuilder",
     "Consistency",
-    "Ending",
     "Group",
     "GroupConfig",
     "GroupKey",

@@ -51,7 +51,7 @@ class Joiner(Protocol):
         ...
 
 
-class WrongOrder(ConfigError, AttributeError):
+class BuilderOrderError(ConfigError, AttributeError):
     """A builder's step was called before the step that it belongs after."""
 
 
@@ -59,7 +59,7 @@ class _Stage:
     """What every step offers."""
 
     #: Why a step that belongs elsewhere cannot stand here.
-    _later: ClassVar[dict[str, str]] = {}
+    _misplaced: ClassVar[dict[str, str]] = {}
 
     def __init__(
         self,
@@ -118,16 +118,16 @@ class _Stage:
     if not TYPE_CHECKING:  # a type checker has to see the missing method itself
 
         def __getattr__(self, name: str) -> NoReturn:
-            hint = self._later.get(name)
+            hint = self._misplaced.get(name)
             if hint is None:
                 raise AttributeError(f"{type(self).__name__} has no attribute {name!r}")
-            raise WrongOrder(f"{name}() cannot stand here: {hint}")
+            raise BuilderOrderError(f"{name}() cannot stand here: {hint}")
 
 
 class KeyStage(_Stage):
     """A group with a key."""
 
-    _later: ClassVar[dict[str, str]] = {
+    _misplaced: ClassVar[dict[str, str]] = {
         "with_log_storage": "storage is typed by the machine's command, so call "
         "with_state_machine() first",
         "with_key": "the group has a key already",
@@ -198,7 +198,7 @@ class _Joinable(_Stage, Generic[C, Q, R]):
 class MachineStage(_Joinable[C, Q, R]):
     """A group with a key and a machine."""
 
-    _later: ClassVar[dict[str, str]] = {"with_state_machine": "the group has a machine already"}
+    _misplaced: ClassVar[dict[str, str]] = {"with_state_machine": "the group has a machine already"}
 
     def with_log_storage(
         self,
@@ -226,7 +226,7 @@ class MachineStage(_Joinable[C, Q, R]):
 class StorageStage(_Joinable[C, Q, R]):
     """A group with a key, a machine and a storage."""
 
-    _later: ClassVar[dict[str, str]] = {
+    _misplaced: ClassVar[dict[str, str]] = {
         "with_state_machine": "the storage was typed by the machine that came before it",
         "with_log_storage": "the group has a storage already",
     }

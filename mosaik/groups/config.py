@@ -43,7 +43,7 @@ _IN_GROUP_ID: Final = (
 )
 
 
-def _whole(name: str, value: object, least: int, most: int) -> int:
+def _require_int(name: str, value: object, least: int, most: int) -> int:
     if isinstance(value, bool) or not isinstance(value, int):
         raise ConfigError(f"{name} is a whole number, not {value!r}")
     if not least <= value <= most:
@@ -51,7 +51,7 @@ def _whole(name: str, value: object, least: int, most: int) -> int:
     return value
 
 
-def _written(value: float | str) -> str:
+def _format_component(value: float | str) -> str:
     # Rounded, so that 0.1 + 0.2 and timedelta(seconds=0.3) name the same group.
     return f"{round(value, 6)!r} s" if isinstance(value, float) else str(value)
 
@@ -70,7 +70,7 @@ class Reluctant(msgspec.Struct, frozen=True):
     factor: int = 3
 
     def __post_init__(self) -> None:
-        _whole("Reluctant.factor", self.factor, 1, 1000)
+        _require_int("Reluctant.factor", self.factor, 1, 1000)
 
 
 class Observer(msgspec.Struct, frozen=True):
@@ -121,7 +121,7 @@ class ConsensusConfig:
         max_voters: at most so many members vote; the rest learn.
         dead_voter_timeout: while this node leads, it replaces a voter that is silent for so long.
         on_state_loss: what a group on memory storage does when a majority forgot: ``"block"``
-            refuses writes until somebody decides; ``"forget"`` starts a new history, as a cache may.
+            refuses writes until somebody decides; ``"reset"`` starts a new history, as a cache may.
         leadership: how gladly this node leads.
     """
 
@@ -169,7 +169,7 @@ class ConsensusConfig:
         values: dict[str, Any] = {
             "heartbeat_interval": interval,
             "heartbeat_jitter": seconds("heartbeat_jitter", jitter),
-            "max_missed_heartbeats": _whole(
+            "max_missed_heartbeats": _require_int(
                 "max_missed_heartbeats", max_missed_heartbeats, 1, 10**6
             ),
             "election_timeout": seconds("election_timeout", election_timeout, least=0.001),
@@ -178,7 +178,7 @@ class ConsensusConfig:
             "forward_timeout": seconds("forward_timeout", forward_timeout, least=0.001),
             "query_timeout": seconds("query_timeout", query_timeout, least=0.001),
             "bootstrap_expect": bootstrap_expect,
-            "max_voters": _whole("max_voters", max_voters, 1, 1000),
+            "max_voters": _require_int("max_voters", max_voters, 1, 1000),
             "dead_voter_timeout": seconds("dead_voter_timeout", dead_voter_timeout, least=0.001),
             "on_state_loss": on_state_loss,
             "leadership": _preference(leadership),
@@ -204,7 +204,10 @@ class ConsensusConfig:
                 f"election_timeout ({self.election_timeout} s)"
             )
         expect = self.bootstrap_expect
-        if expect is not None and _whole("bootstrap_expect", expect, 1, 1000) > self.max_voters:
+        if (
+            expect is not None
+            and _require_int("bootstrap_expect", expect, 1, 1000) > self.max_voters
+        ):
             raise ConfigError(
                 f"bootstrap_expect ({self.bootstrap_expect}) may not exceed max_voters "
                 f"({self.max_voters}): every founder votes"
@@ -264,9 +267,9 @@ class ConsensusConfig:
         return self.with_leadership(Reluctant(factor))
 
     @property
-    def parts(self) -> dict[str, str]:
+    def components(self) -> dict[str, str]:
         """The eight parameters that are part of the group id, as text, in a fixed order."""
-        return {name: _written(getattr(self, name)) for name in _IN_GROUP_ID}
+        return {name: _format_component(getattr(self, name)) for name in _IN_GROUP_ID}
 
     def parameters(self, group: bytes, *, volatile: bool) -> Parameters:
         """What the consensus core is told."""
@@ -387,7 +390,7 @@ class GroupConfig:
         ConfigError: the machine's signature, or a validator's, is no `Digest`.
     """
 
-    __slots__ = ("auth", "consensus", "family", "group_id", "key", "parts")
+    __slots__ = ("auth", "components", "consensus", "family", "group_id", "key")
 
     def __init__(
         self,
@@ -401,8 +404,12 @@ class GroupConfig:
         self.auth = tuple(auth)
         _require_digest("the machine's signature()", machine)
         tickets = {f"ticket.{n}": signature_of(v).hex() for n, v in enumerate(self.auth)}
-        self.parts: Mapping[str, str] = {**consensus.parts, "machine": machine.hex(), **tickets}
-        written = [text.encode() for part in self.parts.items() for text in part]
+        self.components: Mapping[str, str] = {
+            **consensus.components,
+            "machine": machine.hex(),
+            **tickets,
+        }
+        written = [text.encode() for part in self.components.items() for text in part]
         lengths = [len(text).to_bytes(4, "big") for text in written]
         framed = [piece for pair in zip(lengths, written, strict=True) for piece in pair]
         self.family = Digest.hash(_FAMILY, key.fingerprint, machine)[:_FAMILY_SIZE]

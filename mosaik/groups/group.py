@@ -16,9 +16,9 @@ from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.results import Consistency, Pending
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.reads import answer
-from mosaik.groups.runtime.request import PROVEN_AT_ONCE, AppliedRange, Call
-from mosaik.groups.session import Session, beyond, open_session
+from mosaik.groups.runtime.reads import run_query
+from mosaik.groups.runtime.request import VALIDATED_PER_TURN, AppliedRange, WriteRequest
+from mosaik.groups.session import Session, open_session, skip_ahead
 from mosaik.groups.status import GroupReport, report_on, stream_group
 from mosaik.groups.when import When
 from mosaik.primitives.ids import Digest, PeerId
@@ -46,9 +46,9 @@ class Group(Generic[C, Q, R]):
 
     def __init__(self, running: RunningGroup) -> None:
         self._running = running
-        self._replica = running.replica
+        self._driver = running.driver
         self._loop = asyncio.get_running_loop()
-        self._commands = running.replica.commands
+        self._codec = running.driver.codec
         self._pid = os.getpid()
         self._open = True
         running.handles += 1
@@ -92,7 +92,7 @@ class Group(Generic[C, Q, R]):
     @property
     def applied(self) -> Index:
         """The index of the last entry that this node's state machine has applied."""
-        return self._running.state.committed.value
+        return self._running.state.applied.value
 
     @property
     def committed(self) -> Index:
@@ -125,7 +125,7 @@ class Group(Generic[C, Q, R]):
             ClusterLost: the group forgot what it had acknowledged and refuses writes, or this node's store
                 was rolled back.
         """
-        return self._give([command], many=False, feed=False)
+        return self._propose([command], many=False, feed=False)
 
     def execute_many(self, commands: Sequence[C]) -> Pending[AppliedRange[R]]:
         """Replicates commands in order, with no others between them (up to 512 of them, and 512 KiB).
@@ -136,34 +136,34 @@ class Group(Generic[C, Q, R]):
         Raises:
             NoCommands: there are none. Otherwise as `execute`.
         """
-        return self._give(commands, many=True, feed=False)
+        return self._propose(commands, many=True, feed=False)
 
     def feed(self, command: C) -> Pending[Index]:
         """Hands a command to the leader; resolves when the leader has appended it, before it is
         committed. Raises as `execute`."""
-        return self._give([command], many=False, feed=True)
+        return self._propose([command], many=False, feed=True)
 
     def feed_many(self, commands: Sequence[C]) -> Pending[IndexRange]:
         """Hands commands to the leader; resolves when the leader has appended them. Raises as
         `execute_many`."""
-        return self._give(commands, many=True, feed=True)
+        return self._propose(commands, many=True, feed=True)
 
-    def _give(self, commands: Sequence[C], *, many: bool, feed: bool) -> Pending[Any]:
+    def _propose(self, commands: Sequence[C], *, many: bool, feed: bool) -> Pending[Any]:
         self._require_writable()
         commands = list(commands)
         if not commands:
             raise NoCommands("an empty batch of commands")
-        return self._put(commands, self._encoded(commands), many=many, feed=feed)
+        return self._enqueue(commands, self._encode(commands), many=many, feed=feed)
 
-    def _encoded(self, commands: Sequence[C]) -> list[bytes]:
-        """The commands' bytes; as many as there is time for are proven, see `Call`."""
-        payloads = self._commands.encode(commands)
-        self._commands.prove(commands[:PROVEN_AT_ONCE], payloads[:PROVEN_AT_ONCE])
+    def _encode(self, commands: Sequence[C]) -> list[bytes]:
+        """The commands' bytes; as many as there is time for are proven, see `WriteRequest`."""
+        payloads = self._codec.encode(commands)
+        self._codec.validate(commands[:VALIDATED_PER_TURN], payloads[:VALIDATED_PER_TURN])
         return payloads
 
     def _require_writable(self) -> None:
         self._require_open()
-        view = self._replica.view
+        view = self._driver.view
         if view is not None and view.lost:
             raise ClusterLost(
                 "a majority of this group's volatile stores forgot its history, so it takes no more "
@@ -176,7 +176,7 @@ class Group(Generic[C, Q, R]):
             )
 
     def _require_open(self) -> None:
-        if self._running.over:
+        if self._running.has_ended:
             raise self._running.terminated()
         if self._running.closing:
             raise GroupTerminated(f"the group {self.id.short} is being closed on this node")
@@ -186,50 +186,52 @@ class Group(Generic[C, Q, R]):
                 "on by another one"
             )
 
-    def _put(
+    def _enqueue(
         self, commands: Sequence[Any], payloads: Sequence[bytes], *, many: bool, feed: bool
     ) -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=self._loop)
-        prove = self._commands.prove if len(commands) > PROVEN_AT_ONCE else None
-        call = Call(commands, payloads, pending, many=many, feed=feed, prove=prove)
-        self._replica.pipeline.put(call)
-        self._replica.wake()
+        validate = self._codec.validate if len(commands) > VALIDATED_PER_TURN else None
+        request = WriteRequest(commands, payloads, pending, many=many, feed=feed, validate=validate)
+        self._driver.pipeline.submit(request)
+        self._driver.wake()
         return pending
 
-    async def session(self, id: int | None = None, *, next: int | None = None) -> Session[C, Q, R]:
+    async def session(
+        self, id: int | None = None, *, next_sequence: int | None = None
+    ) -> Session[C, Q, R]:
         """Opens a session, whose commands are applied once however often they have to be given.
 
         Args:
             id, next: of one that is open, to go on with it after a restart: what `Session.id` and
-                `Session.next` said. They go together.
+                `Session.next_sequence` said. They go together.
 
         Raises:
             ConfigError: there is one of the two without the other.
             ClusterLost: the group forgot what it had acknowledged and refuses writes, or this node's store
                 was rolled back.
         """
-        if (id is None) != (next is None):
+        if (id is None) != (next_sequence is None):
             raise ConfigError(
                 "a session goes on from its id and its next number: keep both, and give both"
             )
-        if id is None or next is None:
+        if id is None or next_sequence is None:
             return await open_session(self)
-        return Session(self, id, next=beyond(next))
+        return Session(self, id, next_sequence=skip_ahead(next_sequence))
 
-    def give(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
+    def _propose_payload(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
         """Replicates a payload as it is, for a `Session`; outcomes as `execute` tells them."""
         self._require_writable()
-        return self._put([command], [payload], many=False, feed=False)
+        return self._enqueue([command], [payload], many=False, feed=False)
 
-    def encoded(self, command: C) -> bytes:
+    def _encode_canonical(self, command: C) -> bytes:
         """A command's bytes, proven to be one that the machine can read, for a `Session`: whoever gives it
         again after a restart has to come to the same.
 
         Raises:
             CodecError: it is not one, or it is too long or too deep.
         """
-        _ = self._encoded([command])
-        return self._commands.encode_canonical(command)
+        _ = self._encode([command])
+        return self._codec.encode_canonical(command)
 
     def query(self, query: Q, consistency: Consistency = Consistency.STRONG) -> Pending[R]:
         """Asks the state machine.
@@ -251,10 +253,10 @@ class Group(Generic[C, Q, R]):
         self._require_open()
         pending: Pending[R] = Pending(loop=self._loop)
         if wanted is Consistency.STRONG:
-            self._replica.reads.ask(query, pending)
-            self._replica.wake()
+            self._driver.reads.submit(query, pending)
+            self._driver.wake()
         else:
-            answer(self._running.machine.query, query, pending)
+            run_query(self._running.machine.query, query, pending)
         return pending
 
     # -- for whoever looks after it -----------------------------------------------------------------
@@ -341,7 +343,7 @@ class Group(Generic[C, Q, R]):
             return  # a forked child's copy; the replica is the parent's
         if not self._open:
             if self._running.handles == 0:
-                await self._running.ended()
+                await self._running.wait_ended()
             return
         self._open = False
         self._running.handles -= 1
@@ -369,13 +371,13 @@ class Group(Generic[C, Q, R]):
 
     def __del__(self) -> None:
         if getattr(self, "_open", False) and self._pid == os.getpid():
-            over = self._running.over
+            has_ended = self._running.has_ended
             self._running.handle_dropped()  # first: a warning filter may raise
-            if not over:
+            if not has_ended:
                 warnings.warn(
                     f"{self!r} was never closed", ResourceWarning, stacklevel=2, source=self
                 )
 
     def __repr__(self) -> str:
-        state = "ended" if self._running.over or not self._open else "running"
+        state = "ended" if self._running.has_ended or not self._open else "running"
         return f"<Group {self.id.short} {state}>"

@@ -14,7 +14,7 @@ from mosaik._util.secret_file import read_secret_file, write_new_file
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 
-__all__ = ["GroupKey", "Signed"]
+__all__ = ["GroupKey", "HasSignature"]
 
 _FINGERPRINT: Final = b"mosaik group key fingerprint 1"
 _PROOF: Final = b"mosaik group key proof 1"
@@ -27,7 +27,7 @@ _WRITTEN: Final = re.compile(rb"[0-9a-fA-F]{64}")
 
 
 @runtime_checkable
-class Signed(Protocol):
+class HasSignature(Protocol):
     """Anything with a signature that two nodes agree on, as a ticket validator has."""
 
     @property
@@ -100,7 +100,7 @@ class GroupKey:
         return cls(derived)
 
     @classmethod
-    def from_validator(cls, validator: Signed) -> Self:
+    def from_validator(cls, validator: HasSignature) -> Self:
         """A key that everybody derives who is configured with the same validator.
 
         It keeps groups with different validators apart, and no more: **it is no secret** unless the

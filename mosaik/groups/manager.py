@@ -10,7 +10,8 @@ from weakref import WeakValueDictionary
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import ConfigError, JoinConflict, LinkClosed, StoragePoisoned
-from mosaik.groups.bonds.dialer import Lanes
+from mosaik.groups._host import HostNode
+from mosaik.groups.bonds.dialer import DialLimits
 from mosaik.groups.bonds.handshake import HandshakeFailed, read_start
 from mosaik.groups.bonds.mesh import HANDSHAKE_TIMEOUT
 from mosaik.groups.bonds.wire import PROTOCOL
@@ -18,7 +19,6 @@ from mosaik.groups.builder import KeyStage
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
-from mosaik.groups.runtime.host import Node
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.open import StorageChoice
 from mosaik.machines.machine import StateMachine
@@ -55,11 +55,11 @@ class Groups:
         auth: judge the tickets that the configuration asks for, in every group.
     """
 
-    def __init__(self, node: Node, auth: Sequence[TicketValidator] = ()) -> None:
+    def __init__(self, node: HostNode, auth: Sequence[TicketValidator] = ()) -> None:
         self._node = node
         self._auth = tuple(auth)
         self._active: dict[Digest, RunningGroup] = {}
-        self._lanes = Lanes()
+        self._dial_limits = DialLimits()
         self._half_open: dict[asyncio.Task[None], Link] = {}
         self._closed = False
         node.accept(PROTOCOL, self._accept)
@@ -94,7 +94,7 @@ class Groups:
         running = self._active.get(config.group_id)
         if running is not None:
             running.release_dropped()
-        if running is None or running.over or running.closing:
+        if running is None or running.has_ended or running.closing:
             _require_unused(machine, running)
             after = running.task if running is not None else None
             running = RunningGroup(
@@ -102,10 +102,10 @@ class Groups:
                 config,
                 machine,
                 storage,
-                self._lanes,
+                self._dial_limits,
                 after,
-                self._ended,
-                self._poisoned,
+                self._on_ended,
+                self._on_poisoned,
             )
             self._active[config.group_id] = _machines[id(machine)] = running
         else:
@@ -116,16 +116,16 @@ class Groups:
         """Returns the ticket validators of all groups that run on this node."""
         return [each for running in self._active.values() for each in running.config.auth]
 
-    def _ended(self, running: RunningGroup) -> None:
+    def _on_ended(self, running: RunningGroup) -> None:
         if self._active.get(running.config.group_id) is running:
             del self._active[running.config.group_id]
 
-    def _poisoned(self, found: RunningGroup, error: StoragePoisoned) -> None:
+    def _on_poisoned(self, reporter: RunningGroup, error: StoragePoisoned) -> None:
         """All groups of a poisoned store let go of it, or none could open it again."""
-        store = found.store
+        store = reporter.store
         for running in list(self._active.values()):
-            if running is not found and running.store is store:
-                running.let_go(error)
+            if running is not reporter and running.store is store:
+                running.release_store(error)
 
     # -- links that arrive --------------------------------------------------------------------------
 
@@ -164,7 +164,7 @@ class Groups:
             raise
         else:
             running = self._active.get(Digest.from_bytes(start.group))
-            if running is None or running.over:
+            if running is None or running.has_ended:
                 self._refuse(link, CloseReason.GROUP_NOT_FOUND, "this group does not run here")
             else:
                 await running.mesh.accept(link, start)
@@ -186,7 +186,7 @@ class Groups:
         await asyncio.gather(*self._half_open, return_exceptions=True)
 
 
-def _require_unused(machine: StateMachine[Any, Any, Any], before: RunningGroup | None) -> None:
+def _require_unused(machine: StateMachine[Any, Any, Any], previous: RunningGroup | None) -> None:
     """A machine holds the state of one replica: two would each apply their commands to it.
 
     Args:
@@ -196,7 +196,7 @@ def _require_unused(machine: StateMachine[Any, Any, Any], before: RunningGroup |
         JoinConflict: it belongs to another replica that runs in this process.
     """
     user = _machines.get(id(machine))
-    if user is not None and user is not before and not user.task.done():
+    if user is not None and user is not previous and not user.task.done():
         raise JoinConflict(
             f"this {type(machine).__name__} object is the state of a replica in {user.config} already; give "
             "each replica one of its own"

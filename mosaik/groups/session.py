@@ -18,7 +18,13 @@ from mosaik.errors import (
     SessionExpired,
     SessionFull,
 )
-from mosaik.groups.runtime.session_table import MAX_ANSWERS, Answer, Expired, Past, Taken
+from mosaik.groups.runtime.session_table import (
+    MAX_RESULTS,
+    CachedResult,
+    ResultDiscarded,
+    SequenceReused,
+    UnknownSession,
+)
 from mosaik.primitives.position import MAX_COUNT, Applied
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 
@@ -32,13 +38,13 @@ Q = TypeVar("Q")
 R = TypeVar("R")
 
 #: Commands of one session that may be under way. Half of what replicas remember, so that stragglers fit.
-_MAX_UNDER_WAY: Final = MAX_ANSWERS // 2
+_MAX_CONCURRENT: Final = MAX_RESULTS // 2
 #: Bytes of the random number by which a session leaps over numbers that other processes may have used.
-_LEAP: Final = 5
+_SKIP_BYTES: Final = 5
 #: How long a client waits, at most, before it tries again after nobody took its command. Seconds.
-_RETRY: Final = 0.1
+_RETRY_DELAY: Final = 0.1
 #: How long it waits for a leader before it asks again whether there can be one. Seconds.
-_PATIENCE: Final = 2.0
+_ONLINE_TIMEOUT: Final = 2.0
 
 
 class Session(Generic[C, Q, R]):
@@ -52,34 +58,34 @@ class Session(Generic[C, Q, R]):
         id: names it: a number that was drawn when it was opened.
     """
 
-    def __init__(self, group: Group[C, Q, R], id: int, *, next: int = 1) -> None:
+    def __init__(self, group: Group[C, Q, R], id: int, *, next_sequence: int = 1) -> None:
         self._group = group
         self.id: Final = id
-        self._next = next
+        self._next_sequence = next_sequence
         #: Numbers that were reserved and not given yet. Of all dicts this one finds its first key at once.
         self._reserved: OrderedDict[int, None] = OrderedDict()
         #: The highest number that was given here.
         self._highest = 0
         #: Given numbers without an answer: replicas keep what they answer to these, and to those after them.
-        self._open: set[int] = set()
+        self._unanswered: set[int] = set()
         #: Those of them that somebody waits for. The others were given up, and may be asked for later.
-        self._under_way: set[int] = set()
-        self._room = asyncio.Semaphore(_MAX_UNDER_WAY)
+        self._awaited: set[int] = set()
+        self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
         #: Whether a command was given here under a new number. Before that, whoever went on with the session
         #: may ask for any answer that is still kept, in any order.
-        self._began = False
+        self._has_submitted = False
         self._closed = False
 
     @property
-    def next(self) -> int:
+    def next_sequence(self) -> int:
         """The lowest number that is free. Whoever keeps it, with `id`, can go on after a restart.
 
         It leaps there: new commands then have numbers that no process before can have used.
         """
-        return self._next
+        return self._next_sequence
 
     def reserve(self) -> int:
-        """Takes a number for one command, which is then given by ``execute(command, number=number)``.
+        """Takes a number for one command, which is then given by ``execute(command, sequence=sequence)``.
 
         Whoever may die in between keeps it, with `id`, before he gives the command: the next process gives it
         again under the same number.
@@ -87,12 +93,12 @@ class Session(Generic[C, Q, R]):
         Give them in about this order: no command can be given that is 1,024 numbers ahead of the lowest one
         that was reserved and has not been given yet (`SessionFull`).
         """
-        number, self._next = self._next, self._next + 1
-        self._reserved[number] = None
-        return number
+        sequence, self._next_sequence = self._next_sequence, self._next_sequence + 1
+        self._reserved[sequence] = None
+        return sequence
 
     async def execute(
-        self, command: C, *, number: int | None = None, timeout: float | None = None
+        self, command: C, *, sequence: int | None = None, timeout: float | None = None
     ) -> Applied[R]:
         """Replicates a command, and gives it again until it is applied.
 
@@ -117,116 +123,130 @@ class Session(Generic[C, Q, R]):
         """
         if self._closed:
             raise SessionExpired(f"session {self.id} was closed")
-        if number is not None and not 0 < number < MAX_COUNT:
-            raise ConfigError(f"a command's number is from 1 to {MAX_COUNT - 1}, and not {number}")
-        payload = self._group.encoded(command)
-        until = None if timeout is None else asyncio.get_running_loop().time() + timeout
+        if sequence is not None and not 0 < sequence < MAX_COUNT:
+            raise ConfigError(
+                f"a command's number is from 1 to {MAX_COUNT - 1}, and not {sequence}"
+            )
+        payload = self._group._encode_canonical(command)
+        deadline = None if timeout is None else asyncio.get_running_loop().time() + timeout
         try:
-            async with asyncio.timeout_at(until):
-                await self._room.acquire()
+            async with asyncio.timeout_at(deadline):
+                await self._slots.acquire()
         except TimeoutError as error:
             # One with a number may have been given before, by a process that is gone.
-            kind = Offline if number is None else OutcomeUnknown
-            raise kind(
-                f"{_MAX_UNDER_WAY} commands of session {self.id} have had no answer for {timeout} s, so this "
+            error_type = Offline if sequence is None else OutcomeUnknown
+            raise error_type(
+                f"{_MAX_CONCURRENT} commands of session {self.id} have had no answer for {timeout} s, so this "
                 "one was not given",
                 [command],
             ) from error
         try:
-            if number is not None:
-                self._require_near(number)
-                self._next = max(self._next, number + 1)
-                return await self._numbered(command, payload, number, until)
+            if sequence is not None:
+                self._require_within_window(sequence)
+                self._next_sequence = max(self._next_sequence, sequence + 1)
+                return await self._execute_sequence(command, payload, sequence, deadline)
             while True:
-                self._require_near(self._next)
+                self._require_within_window(self._next_sequence)
                 try:
-                    return await self._numbered(command, payload, self.reserve(), until, new=True)
+                    return await self._execute_sequence(
+                        command, payload, self.reserve(), deadline, is_new=True
+                    )
                 except SequenceConflict:
                     continue  # another process has gone on with the session
         finally:
-            self._room.release()
+            self._slots.release()
 
-    def _require_near(self, number: int) -> None:
-        first = next(iter(self._reserved), number)
-        if number - first >= MAX_ANSWERS:
+    def _require_within_window(self, sequence: int) -> None:
+        first = next(iter(self._reserved), sequence)
+        if sequence - first >= MAX_RESULTS:
             raise SessionFull(
-                f"command {number} of session {self.id} was not given: number {first} was reserved before, "
-                f"has not been given yet, and replicas keep no more than {MAX_ANSWERS} answers. Give that "
+                f"command {sequence} of session {self.id} was not given: number {first} was reserved before, "
+                f"has not been given yet, and replicas keep no more than {MAX_RESULTS} answers. Give that "
                 "one first, or go on in a new session"
             )
 
-    async def _numbered(
-        self, command: C, payload: bytes, number: int, until: float | None, *, new: bool = False
+    async def _execute_sequence(
+        self,
+        command: C,
+        payload: bytes,
+        sequence: int,
+        deadline: float | None,
+        *,
+        is_new: bool = False,
     ) -> Applied[R]:
-        if number in self._reserved:
-            del self._reserved[number]
-            self._began = True
-        self._highest = max(self._highest, number)
-        self._under_way.add(number)
+        if sequence in self._reserved:
+            del self._reserved[sequence]
+            self._has_submitted = True
+        self._highest = max(self._highest, sequence)
+        self._awaited.add(sequence)
         try:
-            async with asyncio.timeout_at(until):
-                applied = await self._until_known(command, payload, number, new)
+            async with asyncio.timeout_at(deadline):
+                applied = await self._retry_until_known(command, payload, sequence, is_new)
         except TimeoutError as error:
             raise OutcomeUnknown(
-                f"command {number} of session {self.id} has no answer in the given time; give it again "
+                f"command {sequence} of session {self.id} has no answer in the given time; give it again "
                 "under its number to learn what became of it",
                 [command],
             ) from error
         finally:
-            self._under_way.discard(number)
-        self._open.discard(number)
+            self._awaited.discard(sequence)
+        self._unanswered.discard(sequence)
         return applied
 
-    def _floor(self, number: int) -> int:
+    def _first_unanswered(self, sequence: int) -> int:
         """The lowest number whose answer replicas have to keep, when this one is given.
 
-        They keep `MAX_ANSWERS`. A number that was given up is let go when so many were given after it: its
+        They keep `MAX_RESULTS`. A number that was given up is let go when so many were given after it: its
         caller was told that the outcome is unknown.
         """
-        self._open.add(number)
-        if not self._began:
+        self._unanswered.add(sequence)
+        if not self._has_submitted:
             return 0
-        oldest = min(number, self._highest + 1 - MAX_ANSWERS)
-        floor = min(self._open)
-        if floor < oldest:
-            for floor in sorted(self._open):
-                if floor >= oldest or floor in self._under_way:
+        oldest = min(sequence, self._highest + 1 - MAX_RESULTS)
+        first_unanswered = min(self._unanswered)
+        if first_unanswered < oldest:
+            for first_unanswered in sorted(self._unanswered):
+                if first_unanswered >= oldest or first_unanswered in self._awaited:
                     break
-                self._open.discard(floor)
-        return min(floor, next(iter(self._reserved), floor))
+                self._unanswered.discard(first_unanswered)
+        return min(first_unanswered, next(iter(self._reserved), first_unanswered))
 
-    async def _until_known(self, command: C, payload: bytes, number: int, new: bool) -> Applied[R]:
-        """Gives a command until it is answered; ``new`` says that it was never given under its number."""
+    async def _retry_until_known(
+        self, command: C, payload: bytes, sequence: int, is_new: bool
+    ) -> Applied[R]:
+        """Gives a command until it is answered; ``is_new`` says that it was never given under its number."""
         while True:
-            header = SessionHeader(SessionOp.COMMAND, self.id, number, self._floor(number))
+            header = SessionHeader(
+                SessionOp.COMMAND, self.id, sequence, self._first_unanswered(sequence)
+            )
             try:
-                applied = await self._group.give(command, wrap(header, payload))
+                applied = await self._group._propose_payload(command, wrap(header, payload))
             except (Offline, OutcomeUnknown) as error:
-                new = new and isinstance(error, Offline)  # which is certainly not done
-                await _leader_back(self._group)
+                is_new = is_new and isinstance(error, Offline)  # which is certainly not done
+                await _wait_before_retry(self._group)
                 continue
-            answer = applied.result
-            if isinstance(answer, Answer):
-                return Applied(answer.at, answer.result)
-            self._open.discard(number)
-            if isinstance(answer, Past):
-                if self._next <= answer.floor:
-                    self._next = beyond(answer.floor)
+            outcome = applied.result
+            if isinstance(outcome, CachedResult):
+                return Applied(outcome.applied_at, outcome.result)
+            self._unanswered.discard(sequence)
+            if isinstance(outcome, ResultDiscarded):
+                if self._next_sequence <= outcome.first_unanswered:
+                    self._next_sequence = skip_ahead(outcome.first_unanswered)
                     self._reserved.clear()  # all of them are past
-                if new:
+                if is_new:
                     raise SequenceConflict(
                         f"session {self.id} has gone past the number of a new command"
                     )
                 raise OutcomeUnknown(
-                    f"session {self.id} has gone past command {number}, and its answer is not kept any more; "
+                    f"session {self.id} has gone past command {sequence}, and its answer is not kept any more; "
                     "after a restart, give what had no answer before anything new",
                     [command],
                 )
-            if isinstance(answer, Taken):
+            if isinstance(outcome, SequenceReused):
                 raise SequenceConflict(
-                    f"command {number} of session {self.id} was another one; this one was not applied"
+                    f"command {sequence} of session {self.id} was another one; this one was not applied"
                 )
-            assert isinstance(answer, Expired), answer
+            assert isinstance(outcome, UnknownSession), outcome
             raise SessionExpired(
                 f"the replicas have forgotten session {self.id}: it was closed, was not used for a day of "
                 "the log's time, or there were too many. What its last commands came to is not known: "
@@ -241,27 +261,27 @@ class Session(Generic[C, Q, R]):
             with suppress(
                 GroupError
             ):  # whatever kept it from them: they forget the session in time
-                await self._group.give(None, wrap(header))
+                await self._group._propose_payload(None, wrap(header))
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(
         self,
-        kind: type[BaseException] | None,
+        error_type: type[BaseException] | None,
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
         await self.close()
 
 
-def beyond(number: int) -> int:
+def skip_ahead(sequence: int) -> int:
     """A number for new commands of a session in which others may have used this one, and some after it.
 
     Who goes on with a session cannot know how many commands were given in it since its number was noted
     down. Under a number of theirs, a new command that equals the old one would get the old one's answer.
     """
-    return number + 1 + int.from_bytes(os.urandom(_LEAP))
+    return sequence + 1 + int.from_bytes(os.urandom(_SKIP_BYTES))
 
 
 async def open_session(group: Group[C, Q, R]) -> Session[C, Q, R]:
@@ -271,21 +291,21 @@ async def open_session(group: Group[C, Q, R]) -> Session[C, Q, R]:
     payload = wrap(SessionHeader(SessionOp.OPEN, id_))
     while True:
         try:
-            await group.give(None, payload)
+            await group._propose_payload(None, payload)
         except (Offline, OutcomeUnknown):
-            await _leader_back(group)
+            await _wait_before_retry(group)
         else:
             return Session(group, id_)
 
 
-async def _leader_back(group: Group[Any, Any, Any]) -> None:
+async def _wait_before_retry(group: Group[Any, Any, Any]) -> None:
     """Waits until a command is likely to be taken again."""
     # Not for ever: a group that has lost its history is never online again, and says so to whoever gives one.
     with suppress(TimeoutError):
-        async with asyncio.timeout(_PATIENCE):
+        async with asyncio.timeout(_ONLINE_TIMEOUT):
             await group.when().online()
     # Online is what this node believes; a leader that has just died may still be believed in. So the next
     # attempt comes with news of the log, or after a moment.
     with suppress(TimeoutError):
-        async with asyncio.timeout(_RETRY):
+        async with asyncio.timeout(_RETRY_DELAY):
             await group.when().log().changed()

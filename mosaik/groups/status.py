@@ -43,7 +43,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     role: str
     volatile: bool = False
     bonded: bool
-    leads: bool
+    is_leader: bool
 
 
 class LogReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,8 +62,8 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
     sync: str
     capabilities: tuple[str, ...]
     settings: Mapping[str, str]
-    pruned: int
-    last: int
+    pruned_index: int
+    last_index: int
     suspect: tuple[int, int] | None
 
 
@@ -87,18 +87,18 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     group: str
-    parts: Mapping[str, str]
+    components: Mapping[str, str]
     cluster_id: str
     bootstrapped: bool
     online: bool
-    lost: bool
+    cluster_lost: bool
     quarantined: bool
     role: str
     leader: str | None
     term: int
-    committed: int
+    commit_index: int
     applied: int
-    last: int
+    last_index: int
     kind: Literal["durable", "volatile"] | None = None
     members: tuple[MemberReport, ...]
     bonds: tuple[str, ...]
@@ -113,7 +113,7 @@ async def report_on(running: RunningGroup) -> GroupReport:
         StorageUnavailable: its store is not open.
     """
     log = await _log_report(running)
-    view = running.replica.view
+    view = running.driver.view
     if view is None:
         raise _not_open(running)
     peers = {bond.remote for bond in running.bonds}
@@ -125,24 +125,24 @@ async def report_on(running: RunningGroup) -> GroupReport:
             role=member.role.name.lower(),
             volatile=member.volatile,
             bonded=member.replica.peer in peers or member.replica.peer == running.node.peer,
-            leads=member.replica == view.leader,
+            is_leader=member.replica == view.leader,
         )
         for member in view.configuration.members
     )
     return GroupReport(
         group=running.config.group_id.hex(),
-        parts=running.config.parts,
+        components=running.config.components,
         cluster_id=view.cluster_id.hex(),
         bootstrapped=view.bootstrapped,
         online=running.state.online.value,
-        lost=view.lost,
+        cluster_lost=view.lost,
         quarantined=view.quarantined,
         role=view.role,
         leader=view.leader.peer.hex() if view.leader else None,
         term=view.term,
-        committed=running.state.commit_index,
-        applied=running.replica.applier.applied,
-        last=view.last_index,
+        commit_index=running.state.commit_index,
+        applied=running.driver.applier.applied,
+        last_index=view.last_index,
         kind=("durable" if view.configuration.durable else "volatile") if members else None,
         members=members,
         bonds=tuple(sorted(peer.hex() for peer in peers)),
@@ -166,8 +166,8 @@ async def _log_report(running: RunningGroup) -> LogReport:
             sync=described.sync,
             capabilities=tuple(sorted(described.capabilities)),
             settings=described.settings,
-            pruned=log.last_pruned.index,
-            last=log.last_id.index,
+            pruned_index=log.last_pruned.index,
+            last_index=log.last_id.index,
             suspect=(suspect.start, suspect.end) if suspect else None,
         )
 
@@ -175,26 +175,26 @@ async def _log_report(running: RunningGroup) -> LogReport:
 
 
 def _not_open(running: RunningGroup) -> StorageUnavailable:
-    if running.over:
+    if running.has_ended:
         return StorageUnavailable(f"the group {running.config.group_id.short} has ended here")
     return StorageUnavailable(
         f"the store of group {running.config.group_id.short} is being opened; try again in a moment"
     )
 
 
-async def _learn_what_is_committed(running: RunningGroup) -> None:
+async def _wait_for_catch_up(running: RunningGroup) -> None:
     try:
-        await asyncio.wait_for(running.caught_up(), running.patience)
+        await asyncio.wait_for(running.caught_up(), running.leader_timeout)
     except TimeoutError:
         volatile = running.opened is not None and running.opened.volatile
-        cure = (
+        remedy = (
             "do not stop it: what it holds is in memory only"
             if volatile
             else "once the node is stopped, `mosaik log backup` keeps all that it has"
         )
         raise StorageUnavailable(
-            f"this node could not learn within {running.patience:g} s what the group has committed, or lacks "
-            f"some of it; {cure}"
+            f"this node could not learn within {running.leader_timeout:g} s what the group has committed, or lacks "
+            f"some of it; {remedy}"
         ) from None
 
 
@@ -208,15 +208,15 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
     """
     if running.store is None:
         raise _not_open(running)
-    lost = running.replica.view is not None and running.replica.view.lost
+    lost = running.driver.view is not None and running.driver.view.lost
     if not lost:  # nobody can tell any more: then all that is here is kept
-        await _learn_what_is_committed(running)
-    opened, view = running.opened, running.replica.view
+        await _wait_for_catch_up(running)
+    opened, view = running.opened, running.driver.view
     if opened is None or view is None:
         raise _not_open(running)
     # Since the store was opened again the core may know of fewer commits than were applied before.
     committed = (
-        view.last_index if lost else max(view.applicable_index, running.replica.applier.applied)
+        view.last_index if lost else max(view.applicable_index, running.driver.applier.applied)
     )
     log, identity = opened.storage, opened.identity
 

@@ -19,7 +19,7 @@ from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor, Index, IndexRange
 
-__all__ = ["CommittedWatcher", "LogWatcher", "Publisher", "State", "Watch", "When"]
+__all__ = ["CommittedWatcher", "GroupState", "LogWatcher", "StatePublisher", "Watch", "When"]
 
 
 T = TypeVar("T")
@@ -28,30 +28,30 @@ T = TypeVar("T")
 class Watch(Generic[T]):
     """One value, and those who wait for it to become something."""
 
-    __slots__ = ("_crowded", "_ended", "_waiting", "value")
+    __slots__ = ("_make_error", "_prune_at", "_waiters", "value")
 
     def __init__(self, value: T) -> None:
         self.value = value
-        self._waiting: list[tuple[Callable[[T], bool], Pending[T]]] = []
+        self._waiters: list[tuple[Callable[[T], bool], Pending[T]]] = []
         #: When so many wait, it is looked who of them does not any more.
-        self._crowded = 1
-        self._ended: Callable[[], GroupTerminated] | None = None
+        self._prune_at = 1
+        self._make_error: Callable[[], GroupTerminated] | None = None
 
     def set(self, value: T) -> None:
         """Changes the value and wakes whoever waited for one like it."""
         if value == self.value:
             return
         self.value = value
-        if not self._waiting:
+        if not self._waiters:
             return
-        waiting, self._waiting = self._waiting, []
-        for wanted, pending in waiting:
+        waiters, self._waiters = self._waiters, []
+        for wanted, pending in waiters:
             if pending.done():
                 continue
             if wanted(value):
                 pending.set_result(value)
             else:
-                self._waiting.append((wanted, pending))
+                self._waiters.append((wanted, pending))
 
     def until(self, wanted: Callable[[T], bool]) -> Pending[T]:
         """The first value, from now on, that is wanted; the present one if it is.
@@ -60,22 +60,22 @@ class Watch(Generic[T]):
             GroupTerminated: the group ended before that.
         """
         pending: Pending[T] = Pending(loop=asyncio.get_running_loop())
-        if self._ended is not None:
-            _fail(pending, self._ended())
+        if self._make_error is not None:
+            _fail(pending, self._make_error())
         elif wanted(self.value):
             pending.set_result(self.value)
         else:
-            if len(self._waiting) >= self._crowded:
-                self._waiting = [each for each in self._waiting if not each[1].done()]
-                self._crowded = max(1, 2 * len(self._waiting))
-            self._waiting.append((wanted, pending))
+            if len(self._waiters) >= self._prune_at:
+                self._waiters = [each for each in self._waiters if not each[1].done()]
+                self._prune_at = max(1, 2 * len(self._waiters))
+            self._waiters.append((wanted, pending))
         return pending
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:
         """No value will come any more."""
-        self._ended = error
-        waiting, self._waiting = self._waiting, []
-        for _, pending in waiting:
+        self._make_error = error
+        waiters, self._waiters = self._waiters, []
+        for _, pending in waiters:
             if not pending.done():
                 _fail(pending, error())
 
@@ -86,7 +86,7 @@ def _fail(pending: Pending[T], error: GroupTerminated) -> None:
     pending.exception()
 
 
-class State:
+class GroupState:
     """What a group shows of itself.
 
     Attributes:
@@ -101,8 +101,8 @@ class State:
     """
 
     __slots__ = (
+        "applied",
         "commit_index",
-        "committed",
         "leader",
         "log",
         "online",
@@ -117,7 +117,7 @@ class State:
         self.voter: Watch[bool] = Watch(value=False)
         self.term = 0
         self.commit_index = 0
-        self.committed: Watch[Index] = Watch(Index(0))
+        self.applied: Watch[Index] = Watch(Index(0))
         self.log: Watch[Cursor] = Watch(Cursor())
         self.quorum_lost: Watch[bool] = Watch(value=False)
 
@@ -126,7 +126,7 @@ class State:
         self.leader.end(error)
         self.online.end(error)
         self.voter.end(error)
-        self.committed.end(error)
+        self.applied.end(error)
         self.log.end(error)
         self.quorum_lost.end(error)
 
@@ -191,22 +191,22 @@ class When:
 
     __slots__ = ("_me", "_state")
 
-    def __init__(self, state: State, me: PeerId) -> None:
+    def __init__(self, state: GroupState, me: PeerId) -> None:
         self._state = state
         self._me = me
 
     def leader_elected(self) -> Pending[PeerId]:
         """Resolves to the leader once one is known."""
-        return _known(self._state.leader.until(lambda leader: leader is not None))
+        return _not_none(self._state.leader.until(lambda leader: leader is not None))
 
     def leader_changed(self) -> Pending[PeerId]:
         """Resolves to the next leader that is not the one at the time of the call."""
         before = self._state.leader.value
-        return _known(self._state.leader.until(lambda now: now is not None and now != before))
+        return _not_none(self._state.leader.until(lambda now: now is not None and now != before))
 
     def leader_is(self, peer: PeerId) -> Pending[PeerId]:
         """Resolves once ``peer`` leads."""
-        return _known(self._state.leader.until(lambda leader: leader == peer))
+        return _not_none(self._state.leader.until(lambda leader: leader == peer))
 
     def is_leader(self) -> Pending[PeerId]:
         """Resolves once this node leads."""
@@ -242,14 +242,14 @@ class When:
 
     def committed(self) -> CommittedWatcher:
         """Watches what this node has applied."""
-        return CommittedWatcher(self._state.committed)
+        return CommittedWatcher(self._state.applied)
 
     def log(self) -> LogWatcher:
         """Watches this node's log."""
         return LogWatcher(self._state.log)
 
 
-def _known(pending: Pending[PeerId | None]) -> Pending[PeerId]:
+def _not_none(pending: Pending[PeerId | None]) -> Pending[PeerId]:
     # Every caller waits for a value that is not None, which a predicate cannot tell the type checker.
     return cast("Pending[PeerId]", pending)
 
@@ -270,19 +270,19 @@ _LEVELS: Final = {
 }
 
 
-class Publisher:
-    """Keeps a group's `State` up to date and its log file informed."""
+class StatePublisher:
+    """Keeps a group's `GroupState` up to date and its log file informed."""
 
     __slots__ = ("_catch_up_index", "_leader", "_name", "_state")
 
-    def __init__(self, name: str, state: State) -> None:
+    def __init__(self, name: str, state: GroupState) -> None:
         self._name = name
         self._state = state
         self._leader: Replica | None = None
         #: The node is online once it has applied this index; 0 while applying cannot make it so.
         self._catch_up_index = 0
 
-    def show(self, view: View, *, writable: bool = True) -> None:
+    def publish(self, view: View, *, writable: bool = True) -> None:
         """Consensus has made a step.
 
         Args:
@@ -298,34 +298,34 @@ class Publisher:
         state.voter.set(view.is_voter)
         connected = view.online and view.bootstrapped and writable
         self._catch_up_index = view.catch_up_index if connected else 0
-        self._show_online()
+        self._update_online()
         if connected:
             # A core that was built anew has not lost any quorum, and will not say that it is back.
             state.quorum_lost.set(False)
         state.log.set(Cursor(view.last_term, view.last_index))
 
-    def applied(self, index: int) -> None:
+    def on_applied(self, index: int) -> None:
         """The state machine has applied the log up to ``index``."""
-        self._state.committed.set(Index(index))
-        self._show_online()
+        self._state.applied.set(Index(index))
+        self._update_online()
 
-    def emptied(self) -> None:
+    def on_machine_reset(self) -> None:
         """The state machine was reset, and the log that follows may be another one."""
         self._state.commit_index = self._catch_up_index = 0
-        self.applied(0)
+        self.on_applied(0)
 
-    def _show_online(self) -> None:
-        self._state.online.set(0 < self._catch_up_index <= self._state.committed.value)
+    def _update_online(self) -> None:
+        self._state.online.set(0 < self._catch_up_index <= self._state.applied.value)
 
-    def hide(self) -> None:
+    def on_detached(self) -> None:
         """There is no consensus to show: the store is being opened."""
         self._leader = None
         self._state.leader.set(None)
         self._state.voter.set(False)
         self._catch_up_index = 0
-        self._show_online()
+        self._update_online()
 
-    def heard(self, event: Event) -> None:
+    def on_event(self, event: Event) -> None:
         """Something happened that people want to hear of."""
         notice = event.kind
         log.log(_LEVELS.get(notice, logging.INFO), "%s: %s: %s", self._name, notice, event.detail)

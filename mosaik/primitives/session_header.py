@@ -61,15 +61,15 @@ class SessionHeader(NamedTuple):
 
     op: SessionOp
     session: int
-    number: int = 0
-    floor: int = 0
+    sequence: int = 0
+    first_unanswered: int = 0
 
     def __str__(self) -> str:
         if self.op is SessionOp.OPEN:
             return f"opens session {self.session}"
         if self.op is SessionOp.CLOSE:
             return f"closes session {self.session}"
-        return f"session {self.session}, number {self.number}"
+        return f"session {self.session}, number {self.sequence}"
 
 
 def wrap(header: SessionHeader, command: bytes = b"") -> bytes:

@@ -16,7 +16,7 @@ import pytest
 
 from mosaik.cli import main, output
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.reads import Reads, answer
+from mosaik.groups.runtime.reads import ReadQueue, run_query
 from mosaik.testing.simulation import Property, run_seed
 from mosaik.testing.simulation.world.scratch import SCRATCH
 
@@ -78,10 +78,10 @@ def test_many_seeds_in_two_processes_and_in_one(run: Run) -> None:
 def test_what_is_broken_is_shrunk_and_can_be_seen_again(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def at_once(reads: Reads, query: object, pending: Pending[object]) -> None:
-        answer(reads._answer, query, pending)
+    def at_once(reads: ReadQueue, query: object, pending: Pending[object]) -> None:
+        run_query(reads._evaluate, query, pending)
 
-    monkeypatch.setattr(Reads, "ask", at_once)
+    monkeypatch.setattr(ReadQueue, "submit", at_once)
     monkeypatch.setattr(output, "_PAUSE", 0.0)
     first = next(seed for seed in range(20) if run_seed(seed).violation)
     status, out, err = run("--seeds", "2", "--seed", str(first), "--workers", "1", "--json")

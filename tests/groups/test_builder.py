@@ -49,7 +49,7 @@ async def test_without_a_machine_it_is_noop_on_memory(node: FakeNode) -> None:
     async with node.groups.with_key(KEY).with_consensus_config(FAST).join() as group:
         await group.when().online()
         assert (await group.execute(None)).result is None
-        assert group.config.parts["machine"] == NoOp().signature().hex()
+        assert group.config.components["machine"] == NoOp().signature().hex()
 
 
 @pytest.mark.parametrize(("named", "warned"), [(None, True), ("memory", False)])
@@ -137,7 +137,7 @@ async def test_a_ticket_may_be_required_at_every_stage(node: FakeNode) -> None:
     )
     assert config.auth == (first, second)
     assert config.group_id != other.group_id, "their order matters"
-    assert config.parts["ticket.0"] == first.signature.hex()
+    assert config.components["ticket.0"] == first.signature.hex()
 
 
 async def test_builder_step_leaves_its_stage_unchanged(node: FakeNode) -> None:
@@ -340,7 +340,7 @@ async def test_a_log_of_ones_own_is_taken(node: FakeNode) -> None:
     stage = node.groups.with_key(KEY).with_state_machine(Counter()).with_consensus_config(FAST)
     config = stage._config(Counter())
     identity = LogIdentity(
-        group=config.group_id, peer=node.peer, key=KEY.fingerprint, components=config.parts
+        group=config.group_id, peer=node.peer, key=KEY.fingerprint, components=config.components
     )
     log = store.log(identity)
     async with stage.with_log_storage(log).join() as group:

@@ -125,11 +125,11 @@ def test_the_id_is_what_its_documentation_says() -> None:
     """Computed a second time from the words; a change here is a change of every group's id."""
     config = GroupConfig(KEY, ConsensusConfig(), MACHINE, [Validator(b"v")])
     written = b""
-    for name, value in config.parts.items():
+    for name, value in config.components.items():
         for text in (name.encode(), value.encode()):
             written += len(text).to_bytes(4, "big") + text
-    assert list(config.parts)[-2:] == ["machine", "ticket.0"]
-    assert config.parts["election_timeout"] == "2.0 s"
+    assert list(config.components)[-2:] == ["machine", "ticket.0"]
+    assert config.components["election_timeout"] == "2.0 s"
     whole = Digest.hash(b"mosaik group id 2", KEY.fingerprint, written)
     family = Digest.hash(b"mosaik group family 1", KEY.fingerprint, MACHINE)
     assert config.group_id == whole[:24] + family[:8]

@@ -89,7 +89,7 @@ async def formed(
 
 def voters(group: CounterGroup) -> list[bytes]:
     """Who votes, as this node knows."""
-    view = group._replica.view
+    view = group._driver.view
     assert view is not None
     return [replica.peer for replica in view.configuration.voters]
 

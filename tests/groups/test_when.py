@@ -9,7 +9,7 @@ import pytest
 
 from mosaik.errors import GroupTerminated
 from mosaik.groups.results import Pending
-from mosaik.groups.when import State, When
+from mosaik.groups.when import GroupState, When
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Cursor, Index, IndexRange
 
@@ -17,16 +17,16 @@ ME, OTHER = PeerId.from_bytes(b"m" * 32), PeerId.from_bytes(b"o" * 32)
 
 
 @pytest.fixture
-def state() -> State:
-    return State()
+def state() -> GroupState:
+    return GroupState()
 
 
 @pytest.fixture
-def when(state: State) -> When:
+def when(state: GroupState) -> When:
     return When(state, ME)
 
 
-async def test_leaders(state: State, when: When) -> None:
+async def test_leaders(state: GroupState, when: When) -> None:
     elected, changed, mine = when.leader_elected(), when.leader_changed(), when.is_leader()
     assert when.is_follower().done()  # nobody leads
     state.leader.set(OTHER)
@@ -45,7 +45,7 @@ async def test_leaders(state: State, when: When) -> None:
     assert not when.leader_is(OTHER).done()
 
 
-async def test_online_and_quorum(state: State, when: When) -> None:
+async def test_online_and_quorum(state: GroupState, when: When) -> None:
     assert when.offline().done()
     assert when.quorum_restored().done()
     online, lost = when.online(), when.quorum_lost()
@@ -57,23 +57,23 @@ async def test_online_and_quorum(state: State, when: When) -> None:
     assert not when.quorum_restored().done()
 
 
-async def test_positions(state: State, when: When) -> None:
-    state.committed.set(Index(5))
+async def test_positions(state: GroupState, when: When) -> None:
+    state.applied.set(Index(5))
     watch = when.committed()
     changed, advanced, reverted = watch.changed(), watch.advanced(), watch.reverted()
     reached, later = watch.reaches(5), watch.reaches(IndexRange(1, 9))
     assert await reached == 5
-    state.committed.set(Index(7))
+    state.applied.set(Index(7))
     assert await changed == 7
     assert await advanced == 7
     assert not later.done()
-    state.committed.set(Index(0))
+    state.applied.set(Index(0))
     assert await reverted == 0
-    state.committed.set(Index(9))
+    state.applied.set(Index(9))
     assert await later == 9
 
 
-async def test_the_log(state: State, when: When) -> None:
+async def test_the_log(state: GroupState, when: When) -> None:
     by_cursor, by_index = when.log().reaches(Cursor(2, 3)), when.log().reaches(5)
     state.log.set(Cursor(1, 5))
     assert await by_index == Cursor(1, 5)
@@ -90,7 +90,7 @@ async def test_the_log(state: State, when: When) -> None:
     ["leader_elected", "leader_changed", "is_leader", "online", "quorum_lost"],
 )
 async def test_nothing_waits_for_a_group_that_has_ended(
-    state: State, when: When, wait: str
+    state: GroupState, when: When, wait: str
 ) -> None:
     cause = ValueError("the reason")
 
@@ -104,22 +104,22 @@ async def test_nothing_waits_for_a_group_that_has_ended(
     abandoned = when.log().changed()
     state.end(error)
     after: Any = getattr(when, wait)()
-    for waiting in (before, position, after, when.log().reaches(1)):
+    for waiters in (before, position, after, when.log().reaches(1)):
         with pytest.raises(GroupTerminated) as ended:
-            await waiting
+            await waiters
         assert ended.value.__cause__ is cause
     assert abandoned.done()
 
 
-async def test_giving_up_waiting_leaves_nothing_behind(state: State, when: When) -> None:
+async def test_giving_up_waiting_leaves_nothing_behind(state: GroupState, when: When) -> None:
     for _ in range(100):
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(when.leader_elected(), 0)
-    assert len(state.leader._waiting) <= 1
+    assert len(state.leader._waiters) <= 1
 
 
 async def test_many_who_wait_cost_no_more_each_than_few(
-    state: State, when: When, monkeypatch: pytest.MonkeyPatch
+    state: GroupState, when: When, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     looked = 0
 
@@ -129,9 +129,9 @@ async def test_many_who_wait_cost_no_more_each_than_few(
         return super(Pending, pending).done()
 
     monkeypatch.setattr(Pending, "done", counted)
-    waiting = [when.online() for _ in range(1000)]
-    assert looked < 4 * len(waiting)
-    for each in waiting:
+    waiters = [when.online() for _ in range(1000)]
+    assert looked < 4 * len(waiters)
+    for each in waiters:
         each.cancel()
     _ = [when.online() for _ in range(2000)]
-    assert len(state.online._waiting) < 2 * len(waiting) + 1, "who gave up is not kept"
+    assert len(state.online._waiters) < 2 * len(waiters) + 1, "who gave up is not kept"

@@ -30,18 +30,18 @@ Capsys = pytest.CaptureFixture[str]
 
 REPORT = GroupReport(
     group="ab" * 32,
-    parts={},
+    components={},
     cluster_id="",
     bootstrapped=False,
     online=True,
-    lost=False,
+    cluster_lost=False,
     quarantined=False,
     role="leader",
     leader=None,
     term=3,
-    committed=7,
+    commit_index=7,
     applied=7,
-    last=9,
+    last_index=9,
     members=(),
     bonds=(),
     refused={},
@@ -360,7 +360,7 @@ def test_a_listener_that_says_nonsense_is_named(tmp_path: Path) -> None:
 
 def test_the_report_fits_80_columns() -> None:
     member = MemberReport(
-        peer=PEER.hex(), store="cd" * 16, incarnation=1, role="voter", bonded=True, leads=True
+        peer=PEER.hex(), store="cd" * 16, incarnation=1, role="voter", bonded=True, is_leader=True
     )
     log = LogReport(
         url="sqlite:///var/lib/app/raft.db",
@@ -368,8 +368,8 @@ def test_the_report_fits_80_columns() -> None:
         sync="full",
         capabilities=("kill-safe",),
         settings={},
-        pruned=0,
-        last=9,
+        pruned_index=0,
+        last_index=9,
         suspect=(8, 9),
     )
     refused = {"NOT_ALLOWED": 3, "TIMEOUT": 1}

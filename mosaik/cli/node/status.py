@@ -126,7 +126,7 @@ def _lines(report: NodeReport) -> list[str]:
     rows = [("MEMBER", "STORE", "ROLE", "BONDED", "LEADS", "KIND")]
     for each in group.members:
         me = " (this)" if each.peer == report.peer else ""
-        bonded, leads = ("yes" if it else "no" for it in (each.bonded, each.leads))
+        bonded, leads = ("yes" if it else "no" for it in (each.bonded, each.is_leader))
         store = f"{each.store[:10]}.{each.incarnation}"
         kind = "volatile" if each.volatile else "durable"
         rows.append((f"{each.peer[:10]}{me}", store, each.role, bonded, leads, kind))
@@ -139,17 +139,20 @@ def _group_fields(group: GroupReport) -> list[tuple[str, object]]:
         ("role", group.role),
         ("leader", group.leader[:10] if group.leader else "unknown"),
         ("term", group.term),
-        ("last", group.last),
-        ("committed", group.committed),
+        ("last", group.last_index),
+        ("committed", group.commit_index),
         ("applied", group.applied),
         ("cluster_id", group.cluster_id[:10] or "none yet"),
         ("kind", group.kind or "not known yet"),
-        ("parts", ", ".join(f"{name}={printable(value)}" for name, value in group.parts.items())),
+        (
+            "parts",
+            ", ".join(f"{name}={printable(value)}" for name, value in group.components.items()),
+        ),
     ]
     fields += [("refused", f"{count} {name}") for name, count in sorted(group.refused.items())]
     if group.quarantined:
         fields.append(("quarantine", "yes: it takes no part in anything"))
-    if group.lost:
+    if group.cluster_lost:
         fields.append(("lost", "yes: a majority forgot; it refuses writes"))
     if (log := group.log) is not None:
         fields += [
@@ -157,7 +160,7 @@ def _group_fields(group: GroupReport) -> list[tuple[str, object]]:
             ("engine", log.engine),
             ("sync", log.sync),
             ("declares", ", ".join(log.capabilities) or "nothing"),
-            ("pruned", log.pruned or "none"),
+            ("pruned", log.pruned_index or "none"),
         ]
         if log.suspect:
             first, last = log.suspect

@@ -33,7 +33,7 @@ log = logging.getLogger("mosaik.groups")
 NO_TICKET: Final = "no ticket that this group asks for"
 
 
-class _Judgement(NamedTuple):
+class _Verdict(NamedTuple):
     """Of one version of an entry.
 
     Attributes:
@@ -53,61 +53,61 @@ class Admission:
         changed: called when the validators' keys have changed, so that everybody has to be judged anew.
     """
 
-    def __init__(self, config: GroupConfig, changed: Callable[[], None]) -> None:
+    def __init__(self, config: GroupConfig, on_keys_changed: Callable[[], None]) -> None:
         self._config = config
-        self._changed = changed
+        self._on_keys_changed = on_keys_changed
         self._quiet = RateLimitedLog(log)
-        self._judged: dict[PeerId, _Judgement] = {}
-        self._unwatch = watch(config.auth, self._rotated)
+        self._verdicts: dict[PeerId, _Verdict] = {}
+        self._unwatch = watch(config.auth, self._on_keys_rotated)
 
     def allows(self, entry: SignedPeerEntry) -> bool:
         """Whether this entry lets its peer bond now."""
-        found = self.found(entry)
-        if found is None:
-            judgement = self._judged[entry.entry.peer] = self._judge(entry, time.time())
-            found = judgement.allowed
-        return found
+        allowed = self.cached_verdict(entry)
+        if allowed is None:
+            verdict = self._verdicts[entry.entry.peer] = self._evaluate(entry, time.time())
+            allowed = verdict.allowed
+        return allowed
 
-    def found(self, entry: SignedPeerEntry) -> bool | None:
+    def cached_verdict(self, entry: SignedPeerEntry) -> bool | None:
         """What `allows` has said of this entry, if that still holds. Costs next to nothing."""
         if not self._config.auth:
             return True
-        known = self._judged.get(entry.entry.peer)
+        known = self._verdicts.get(entry.entry.peer)
         if known is None or known.entry != entry or time.time() >= known.until:
             return None
         return known.allowed
 
-    def _judge(self, entry: SignedPeerEntry, now: float) -> _Judgement:
+    def _evaluate(self, entry: SignedPeerEntry, now: float) -> _Verdict:
         try:
             expiration = self._config.authorize_peer(entry.entry, now)
         except InvalidTicket as error:
             peer = entry.entry.peer.short
             self._quiet.warning("%s: %s may not bond: %s", self._config, peer, error.reason)
             retry = float("inf") if error.retry_at is None else error.retry_at
-            return _Judgement(entry, allowed=False, until=retry)
-        return _Judgement(entry, allowed=True, until=expiration.seconds)
+            return _Verdict(entry, allowed=False, until=retry)
+        return _Verdict(entry, allowed=True, until=expiration.seconds)
 
     @property
-    def look_again(self) -> float:
+    def next_expiry(self) -> float:
         """Seconds from now until some judgement ends; infinite when none does."""
-        ends = min((each.until for each in self._judged.values()), default=float("inf"))
+        ends = min((each.until for each in self._verdicts.values()), default=float("inf"))
         return max(0.0, ends - time.time())
 
-    def forget_ended(self) -> None:
+    def drop_expired(self) -> None:
         """Forgets what does not hold any more."""
         now = time.time()
-        for peer in [peer for peer, each in self._judged.items() if now >= each.until]:
-            del self._judged[peer]
+        for peer in [peer for peer, each in self._verdicts.items() if now >= each.until]:
+            del self._verdicts[peer]
 
-    def forget_all_but(self, peers: Iterable[PeerId]) -> None:
+    def retain(self, peers: Iterable[PeerId]) -> None:
         """Forgets whoever is not there any more."""
-        staying = set(peers)
-        for peer in [peer for peer in self._judged if peer not in staying]:
-            del self._judged[peer]
+        kept = set(peers)
+        for peer in [peer for peer in self._verdicts if peer not in kept]:
+            del self._verdicts[peer]
 
-    def _rotated(self) -> None:
-        self._judged.clear()
-        self._changed()
+    def _on_keys_rotated(self) -> None:
+        self._verdicts.clear()
+        self._on_keys_changed()
 
     def end(self) -> None:
         """Nobody is judged any more."""

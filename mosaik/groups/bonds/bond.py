@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from mosaik.errors import GroupTerminated
-from mosaik.groups.bonds.wire import BondMessage, Departure, Listening, Ping, Pong, bond_codec
+from mosaik.groups.bonds.wire import BondMessage, Goodbye, Ping, Pong, Receiving, bond_codec
 from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.results import Pending
 from mosaik.groups.when import Watch
@@ -20,7 +20,15 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["Arriving", "Bond", "BondTable", "Bonds", "Ending", "Heard", "Heartbeat"]
+__all__ = [
+    "Bond",
+    "BondEvent",
+    "BondTable",
+    "BondTermination",
+    "Bonds",
+    "Heartbeat",
+    "PartialMessage",
+]
 
 
 class Heartbeat:
@@ -39,49 +47,49 @@ class Heartbeat:
 
     __slots__ = (
         "_config",
-        "_dead",
-        "_look_first",
         "_loop",
         "_missed",
+        "_on_tick",
+        "_on_timeout",
         "_ping",
         "_timer",
-        "heard",
-        "said",
+        "received",
+        "sent",
     )
 
     def __init__(
         self,
         config: ConsensusConfig,
-        look: Callable[[], None],
+        on_tick: Callable[[], None],
         ping: Callable[[], None],
-        dead: Callable[[], None],
+        on_timeout: Callable[[], None],
     ) -> None:
         self._config = config
-        self._look_first = look
+        self._on_tick = on_tick
         self._ping = ping
-        self._dead = dead
+        self._on_timeout = on_timeout
         self._loop = asyncio.get_running_loop()
         self._missed = 0
-        self.heard = True
+        self.received = True
         """Something was heard since the last look; set it with every message that arrives."""
-        self.said = True
+        self.sent = True
         """Something was said since the last look; set it with every message that is sent."""
         self._timer = self._schedule()
 
     def _schedule(self) -> asyncio.TimerHandle:
         # Chance spreads the pings of many bonds; it protects nothing.
         jitter = random.random() * self._config.heartbeat_jitter  # noqa: S311
-        return self._loop.call_later(self._config.heartbeat_interval - jitter, self._look)
+        return self._loop.call_later(self._config.heartbeat_interval - jitter, self._tick)
 
-    def _look(self) -> None:
-        self._look_first()
-        self._missed = 0 if self.heard else self._missed + 1
+    def _tick(self) -> None:
+        self._on_tick()
+        self._missed = 0 if self.received else self._missed + 1
         if self._missed >= self._config.max_missed_heartbeats:
-            self._dead()
+            self._on_timeout()
             return
-        if not self.said:
+        if not self.sent:
             self._ping()
-        self.heard = self.said = False
+        self.received = self.sent = False
         self._timer = self._schedule()
 
     def stop(self) -> None:
@@ -89,15 +97,15 @@ class Heartbeat:
         self._timer.cancel()
 
 
-class Arriving(NamedTuple):
+class PartialMessage(NamedTuple):
     """A part of a long message has arrived: what a bond says to its owner, and no peer can say."""
 
 
 #: What is heard on a bond.
-Heard = BondMessage | Arriving
+BondEvent = BondMessage | PartialMessage
 
 
-class Ending(NamedTuple):
+class BondTermination(NamedTuple):
     """How a bond ended.
 
     Attributes:
@@ -113,7 +121,7 @@ class Ending(NamedTuple):
     departed: bool = False
 
     @property
-    def goodbye(self) -> bool:
+    def is_graceful(self) -> bool:
         """Whether one side announced that it closes the group or shuts down."""
         return self.code == CloseReason.GRACEFUL_SHUTDOWN
 
@@ -124,13 +132,13 @@ class Bond:
     __slots__ = (
         "__weakref__",
         "_awaited",
-        "_ended",
         "_entry",
         "_heartbeat",
         "_link",
         "_loop",
         "_on_message",
-        "_waiting",
+        "_termination",
+        "_waiters",
         "formed_at",
         "remote",
     )
@@ -140,26 +148,28 @@ class Bond:
         link: Link,
         entry: SignedPeerEntry,
         config: ConsensusConfig,
-        on_message: Callable[[Bond, Heard], None],
-        on_end: Callable[[Bond, Ending], None],
+        on_message: Callable[[Bond, BondEvent], None],
+        on_end: Callable[[Bond, BondTermination], None],
     ) -> None:
         self._link = link
         self._entry = entry
         self._on_message = on_message
-        self._ended: Ending | None = None
-        self._waiting: list[Pending[Ending]] = []
+        self._termination: BondTermination | None = None
+        self._waiters: list[Pending[BondTermination]] = []
         self._loop = asyncio.get_running_loop()
         self.remote: PeerId = link.remote
         self.formed_at = self._loop.time()
         self._awaited = 0
-        self._heartbeat = Heartbeat(config, self._look, self._ping, self._silent)
+        self._heartbeat = Heartbeat(config, self._tick, self._ping, self._on_timeout)
 
         def closed(code: int, reason: str, died: bool) -> None:
-            self._finish(Ending(code, reason, died or code == CloseReason.GRACEFUL_SHUTDOWN))
-            on_end(self, self._ended or Ending(code, reason, died))
+            self._finish(
+                BondTermination(code, reason, died or code == CloseReason.GRACEFUL_SHUTDOWN)
+            )
+            on_end(self, self._termination or BondTermination(code, reason, died))
 
         link.on_close = closed
-        link.on_frame = self._arrived
+        link.on_frame = self._on_frame
 
     @property
     def id(self) -> Digest:
@@ -184,49 +194,51 @@ class Bond:
 
     def send(self, message: BondMessage) -> None:
         """Queues a message. Does nothing on a bond that has ended."""
-        self._heartbeat.said = True
+        self._heartbeat.sent = True
         self._link.send(bond_codec.encode(message))
 
-    def _arrived(self, frame: bytes) -> None:
-        self._heartbeat.heard = True
+    def _on_frame(self, frame: bytes) -> None:
+        self._heartbeat.received = True
         message = bond_codec.decode(frame)
         if isinstance(message, Ping):
             self.send(Pong())
-        elif isinstance(message, Departure):
+        elif isinstance(message, Goodbye):
             self._finish(
-                Ending(CloseReason.GRACEFUL_SHUTDOWN, message.reason, died=True, departed=True)
+                BondTermination(
+                    CloseReason.GRACEFUL_SHUTDOWN, message.reason, died=True, departed=True
+                )
             )
             self._link.close(CloseReason.SUCCESS, "goodbye")
         elif not isinstance(message, Pong):
             self._on_message(self, message)
 
-    def _look(self) -> None:
+    def _tick(self) -> None:
         """Notices that a long frame is arriving. Both ends have to know: neither is silent, and whoever takes
         the other for dead would have to hear, or to say, the whole of it again."""
         before, self._awaited = self._awaited, self._link.missing_bytes
-        if not self._heartbeat.heard and self._awaited not in (0, before):
-            self._heartbeat.heard = True
-            self.send(Listening())
-            self._on_message(self, Arriving())
+        if not self._heartbeat.received and self._awaited not in (0, before):
+            self._heartbeat.received = True
+            self.send(Receiving())
+            self._on_message(self, PartialMessage())
 
     def _ping(self) -> None:
         self.send(Ping())
 
-    def _silent(self) -> None:
+    def _on_timeout(self) -> None:
         self.end(CloseReason.TIMEOUT, "the peer fell silent")
 
     @property
     def is_terminated(self) -> bool:
         """Whether it has ended."""
-        return self._ended is not None or self._link.closed
+        return self._termination is not None or self._link.closed
 
-    def terminated(self) -> Pending[Ending]:
+    def terminated(self) -> Pending[BondTermination]:
         """Resolves to how it ended."""
-        pending: Pending[Ending] = Pending(loop=self._loop)
-        if self._ended is not None:
-            pending.set_result(self._ended)
+        pending: Pending[BondTermination] = Pending(loop=self._loop)
+        if self._termination is not None:
+            pending.set_result(self._termination)
         else:
-            self._waiting.append(pending)
+            self._waiters.append(pending)
         return pending
 
     def end(self, code: CloseReason, reason: str) -> None:
@@ -236,27 +248,27 @@ class Bond:
 
     def depart(self, reason: str) -> None:
         """Says goodbye and closes."""
-        self.send(Departure(reason))
+        self.send(Goodbye(reason))
         self.end(CloseReason.GRACEFUL_SHUTDOWN, reason)
 
-    def close(self, reason: str = "closed by the application") -> Pending[Ending]:
+    def close(self, reason: str = "closed by the application") -> Pending[BondTermination]:
         """Ends the bond; resolves when it has ended. The two may bond again."""
         ended = self.terminated()
         self.end(CloseReason.SUCCESS, reason)
         return ended
 
-    def _finish(self, ending: Ending) -> None:
+    def _finish(self, termination: BondTermination) -> None:
         self._heartbeat.stop()
-        if self._ended is not None:
+        if self._termination is not None:
             return
-        self._ended = ending
-        waiting, self._waiting = self._waiting, []
-        for pending in waiting:
+        self._termination = termination
+        waiters, self._waiters = self._waiters, []
+        for pending in waiters:
             if not pending.done():
-                pending.set_result(ending)
+                pending.set_result(termination)
 
     def __repr__(self) -> str:
-        state = f"ended {self._ended.code}" if self._ended else "open"
+        state = f"ended {self._termination.code}" if self._termination else "open"
         return f"<Bond {self.remote.short} {state}>"
 
 

@@ -23,10 +23,10 @@ from contextlib import suppress
 from typing import Final
 
 from mosaik.errors import CodecError, GroupMismatch, LinkClosed
+from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.handshake import Handshake, HandshakeFailed
 from mosaik.groups.bonds.wire import MAX_HANDSHAKE, Comparison, comparison_codec
 from mosaik.groups.config import GroupConfig
-from mosaik.groups.runtime.host import Node
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
@@ -45,14 +45,14 @@ class Comparisons:
         timeout: seconds to wait for each frame.
     """
 
-    def __init__(self, node: Node, config: GroupConfig, timeout: float) -> None:
+    def __init__(self, node: HostNode, config: GroupConfig, timeout: float) -> None:
         self._node = node
         self._config = config
         self._timeout = timeout
         #: The result for each peer and its group; None where the machines turned out to differ.
         self._results: dict[tuple[PeerId, Digest], GroupMismatch | None] = {}
         self._reported: set[Digest] = set()
-        self._news: list[GroupMismatch] = []
+        self._new_mismatches: list[GroupMismatch] = []
 
     def other_group(self, signed: SignedPeerEntry) -> Digest | None:
         """The group of this family that a peer lists in place of ours, if any."""
@@ -69,17 +69,17 @@ class Comparisons:
             for signed in self._node.peers()
             if (group := self.other_group(signed)) is not None
         }
-        self._results = {key: found for key, found in self._results.items() if key in listed}
+        self._results = {key: mismatch for key, mismatch in self._results.items() if key in listed}
         return [signed for key, signed in listed.items() if key not in self._results]
 
     def mismatch(self) -> GroupMismatch | None:
         """A proven mismatch with a peer that still lists its group."""
-        return next((found for found in self._results.values() if found is not None), None)
+        return next((mismatch for mismatch in self._results.values() if mismatch is not None), None)
 
-    def take_news(self) -> list[GroupMismatch]:
+    def take_new_mismatches(self) -> list[GroupMismatch]:
         """The mismatches found since the last call; one for each differing group."""
-        news, self._news = self._news, []
-        return news
+        mismatches, self._new_mismatches = self._new_mismatches, []
+        return mismatches
 
     def handshake(self, other: Digest) -> Handshake:
         """Makes and checks the proofs of a comparison with the group ``other``."""
@@ -98,7 +98,7 @@ class Comparisons:
         theirs = await self._receive(link)
         handshake.check(link, theirs.proof, by_initiator=False)
         if theirs.components is not None:
-            link.send(comparison_codec.encode(Comparison(b"", dict(self._config.parts))))
+            link.send(comparison_codec.encode(Comparison(b"", dict(self._config.components))))
             # The acceptor closes the link once it has read them. This node may stop right after the result.
             with suppress(LinkClosed, TimeoutError):
                 await link.receive(self._timeout)
@@ -112,7 +112,7 @@ class Comparisons:
             admitted: this node accepts the initiator's tickets.
         """
         proof = self.handshake(other).proof(link, by_initiator=False)
-        ours = Comparison(proof, dict(self._config.parts) if admitted else None)
+        ours = Comparison(proof, dict(self._config.components) if admitted else None)
         try:
             link.limit_frames(MAX_HANDSHAKE)
             link.send(comparison_codec.encode(ours))
@@ -130,15 +130,15 @@ class Comparisons:
             raise HandshakeFailed(CloseReason.INVALID_HANDSHAKE, str(error)) from error
 
     def _record(self, peer: PeerId, other: Digest, theirs: Mapping[str, str] | None) -> None:
-        found = _mismatch(peer, other, self._config.parts, theirs)
-        self._results[peer, other] = found
+        mismatch = _mismatch(peer, other, self._config.components, theirs)
+        self._results[peer, other] = mismatch
         if (
-            found is not None
+            mismatch is not None
             and other not in self._reported
             and len(self._reported) < _MAX_REPORTED
         ):
             self._reported.add(other)
-            self._news.append(found)
+            self._new_mismatches.append(mismatch)
 
 
 def _mismatch(
@@ -159,7 +159,8 @@ def _mismatch(
     if not differences or "machine" in differences:
         return None
     listed = "; ".join(
-        f"{name} is {here} here and {there} there" for name, (here, there) in differences.items()
+        f"{name} is {local} here and {remote} there"
+        for name, (local, remote) in differences.items()
     )
     return GroupMismatch(
         f"{what}, but {listed}. Use the same values on every node, or another key for a separate group",

@@ -31,57 +31,59 @@ from weakref import WeakValueDictionary
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 
-__all__ = ["AT_ONCE", "IDLE", "REST", "Lane", "Lanes", "Search"]
+__all__ = ["FAILURE_DELAY", "IDLE_FACTOR", "MAX_ATTEMPTS", "DialLimit", "DialLimits", "PeerSearch"]
 
 
 #: Fewer than a node lets one peer leave half open (`mosaik.groups.manager`).
-_AT_ONCE: Final = 4
+_MAX_DIALS_PER_ADDRESS: Final = 4
 
 
-class Lane:
+class DialLimit:
     """The way to one address of a peer.
 
     Attributes:
         turns: is held while a link is made.
-        in_vain: when somebody last got no answer there; a time of the event loop.
+        failed_at: when somebody last got no answer there; a time of the event loop.
     """
 
     def __init__(self) -> None:
-        self.turns: Final = asyncio.Semaphore(_AT_ONCE)
-        self.in_vain = -math.inf
+        self.slots: Final = asyncio.Semaphore(_MAX_DIALS_PER_ADDRESS)
+        self.failed_at = -math.inf
 
 
-class Lanes:
+class DialLimits:
     """The lanes of one node, shared by its groups; each lasts while somebody is on it."""
 
     def __init__(self) -> None:
-        self._lanes: Final[WeakValueDictionary[tuple[PeerId, str], Lane]] = WeakValueDictionary()
+        self._limits: Final[WeakValueDictionary[tuple[PeerId, str], DialLimit]] = (
+            WeakValueDictionary()
+        )
 
-    def to(self, peer: PeerId, address: str) -> Lane:
+    def for_address(self, peer: PeerId, address: str) -> DialLimit:
         """The one to this address."""
-        return self._lanes.setdefault((peer, address), Lane())
+        return self._limits.setdefault((peer, address), DialLimit())
 
 
 #: Strangers who have their turn at the same time.
-AT_ONCE: Final = 16
+MAX_ATTEMPTS: Final = 16
 #: Seconds after a turn in vain before somebody else has his: without them, quick refusals would be dialled
 #: as fast as the machine can.
-REST: Final = 0.2
+FAILURE_DELAY: Final = 0.2
 #: The pause before the same stranger's next turn doubles from the first to the last of these, in seconds.
-_FIRST_PAUSE: Final = 0.05
-_LONGEST_PAUSE: Final = 2.0
+_MIN_BACKOFF: Final = 0.05
+_MAX_BACKOFF: Final = 2.0
 #: After looking for so long, nobody looks for so many times as long.
-IDLE: Final = 9
+IDLE_FACTOR: Final = 9
 
 
-class _Tried(NamedTuple):
+class _RetryState(NamedTuple):
     """What became of a stranger's turns: he had so many, and has no other before this time of the loop."""
 
-    times: int
+    attempts: int
     due: float
 
 
-class Search:
+class PeerSearch:
     """Gives strangers their turns.
 
     Args:
@@ -93,17 +95,17 @@ class Search:
 
     def __init__(
         self,
-        strangers: Callable[[], Iterable[SignedPeerEntry]],
+        candidates: Callable[[], Iterable[SignedPeerEntry]],
         neighbours: Callable[[], Collection[PeerId]],
         admits: Callable[[SignedPeerEntry], bool],
         attempt: Callable[[PeerId, str], Awaitable[bool]],
     ) -> None:
-        self._strangers = strangers
+        self._candidates = candidates
         self._neighbours = neighbours
         self._admits = admits
         self._attempt = attempt
-        self._tried: dict[PeerId, _Tried] = {}
-        self._turns: dict[PeerId, asyncio.Task[None]] = {}
+        self._retries: dict[PeerId, _RetryState] = {}
+        self._tasks: dict[PeerId, asyncio.Task[None]] = {}
         self._awake = asyncio.Event()
         self._loop = asyncio.get_running_loop()
 
@@ -117,51 +119,55 @@ class Search:
             while True:
                 self._awake.clear()
                 began = self._loop.time()
-                wait = self._begin() if len(self._turns) < AT_ONCE else None
+                wait = self._start_next() if len(self._tasks) < MAX_ATTEMPTS else None
                 # The loop is for members first, however many strangers there are.
-                await asyncio.sleep(IDLE * (self._loop.time() - began))
+                await asyncio.sleep(IDLE_FACTOR * (self._loop.time() - began))
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(wait):
                         await self._awake.wait()
         finally:
-            turns = list(self._turns.values())
-            for turn in turns:
-                turn.cancel()
-            await asyncio.gather(*turns, return_exceptions=True)
+            tasks = list(self._tasks.values())
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _begin(self) -> float | None:
+    def _start_next(self) -> float | None:
         """Begins somebody's turn; returns after how many seconds to look for the next one."""
         now = self._loop.time()
-        waiting = [each for each in self._strangers() if each.entry.peer not in self._turns]
+        waiting = [each for each in self._candidates() if each.entry.peer not in self._tasks]
         peers = (each.entry.peer for each in waiting)
-        self._tried = {peer: self._tried[peer] for peer in peers if peer in self._tried}
+        self._retries = {peer: self._retries[peer] for peer in peers if peer in self._retries}
         due = [each for each in waiting if self._due(each) <= now]
         if not due:
             return min((self._due(each) - now for each in waiting), default=None)
         neighbours = self._neighbours()
-        there = [each for each in due if each.entry.peer in neighbours]
+        connected = [each for each in due if each.entry.peer in neighbours]
         # Chance spreads the turns; no secret depends on it.
-        chosen = random.choice(random.choice((there, due)) or due)  # noqa: S311
+        chosen = random.choice(random.choice((connected, due)) or due)  # noqa: S311
         if not self._admits(chosen):
             return 0.0
         peer = chosen.entry.peer
-        tried = self._tried.pop(peer, _Tried(0, 0.0))
+        retry = self._retries.pop(peer, _RetryState(0, 0.0))
         name = f"mosaik search {peer.short}"
-        self._turns[peer] = self._loop.create_task(self._turn(chosen, tried.times), name=name)
+        self._tasks[peer] = self._loop.create_task(
+            self._run_attempt(chosen, retry.attempts), name=name
+        )
         return 0.0
 
-    def _due(self, stranger: SignedPeerEntry) -> float:
-        tried = self._tried.get(stranger.entry.peer)
-        return 0.0 if tried is None else tried.due
+    def _due(self, candidate: SignedPeerEntry) -> float:
+        retry = self._retries.get(candidate.entry.peer)
+        return 0.0 if retry is None else retry.due
 
-    async def _turn(self, stranger: SignedPeerEntry, times: int) -> None:
-        peer, addresses = stranger.entry.peer, stranger.entry.addresses
+    async def _run_attempt(self, candidate: SignedPeerEntry, attempts: int) -> None:
+        peer, addresses = candidate.entry.peer, candidate.entry.addresses
         try:
-            if not addresses or not await self._attempt(peer, addresses[times % len(addresses)]):
-                await asyncio.sleep(REST)  # or quick refusals would be dialled as fast as it goes
+            if not addresses or not await self._attempt(peer, addresses[attempts % len(addresses)]):
+                await asyncio.sleep(
+                    FAILURE_DELAY
+                )  # or quick refusals would be dialled as fast as it goes
         finally:
-            pause = min(_FIRST_PAUSE * 2.0 ** min(times, 32), _LONGEST_PAUSE)
+            pause = min(_MIN_BACKOFF * 2.0 ** min(attempts, 32), _MAX_BACKOFF)
             pause *= random.uniform(0.5, 1.5)  # noqa: S311  # no secret
-            self._tried[peer] = _Tried(times + 1, self._loop.time() + pause)
-            del self._turns[peer]
+            self._retries[peer] = _RetryState(attempts + 1, self._loop.time() + pause)
+            del self._tasks[peer]
             self._awake.set()

@@ -40,19 +40,19 @@ from typing import Final, Protocol
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import CodecError, GroupTerminated, LinkClosed, NetworkError
+from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.admission import NO_TICKET, Admission
-from mosaik.groups.bonds.bond import Bond, BondTable, Ending, Heard
+from mosaik.groups.bonds.bond import Bond, BondEvent, BondTable, BondTermination
 from mosaik.groups.bonds.comparison import Comparisons
-from mosaik.groups.bonds.dialer import IDLE, Lane, Lanes, Search
+from mosaik.groups.bonds.dialer import IDLE_FACTOR, DialLimit, DialLimits, PeerSearch
 from mosaik.groups.bonds.handshake import Handshake, HandshakeFailed
 from mosaik.groups.bonds.wire import BondFormed, EntryUpdate, HandshakeStart
 from mosaik.groups.config import GroupConfig
-from mosaik.groups.runtime.host import Node
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerVersion, SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["HANDSHAKE_TIMEOUT", "Mesh", "Owner"]
+__all__ = ["HANDSHAKE_TIMEOUT", "BondListener", "Mesh"]
 
 log = logging.getLogger("mosaik.groups")
 _quiet: Final = RateLimitedLog(log)
@@ -61,12 +61,12 @@ _quiet: Final = RateLimitedLog(log)
 HANDSHAKE_TIMEOUT: Final = 2.0
 _DIAL_TIMEOUT: Final = 5.0
 #: The pause after a failed attempt doubles from the first to the last of these, in seconds.
-_FIRST_PAUSE: Final = 0.05
-_LONGEST_PAUSE: Final = 2.0
+_MIN_BACKOFF: Final = 0.05
+_MAX_BACKOFF: Final = 2.0
 #: Seconds after which a bond has proven that bonding with its peer is worthwhile.
-_LASTING: Final = 10.0
+_STABLE_AGE: Final = 10.0
 #: A calendar may be set meanwhile, so nobody waits longer than so many seconds for a ticket to expire.
-_LONGEST_LOOK: Final = 30.0
+_MAX_RECHECK_INTERVAL: Final = 30.0
 #: A peer that closes a link with one of these does not run the group that it lists.
 _NOT_A_MEMBER: Final = (
     CloseReason.INVALID_PROOF,
@@ -75,52 +75,59 @@ _NOT_A_MEMBER: Final = (
 )
 
 
-class Owner(Protocol):
+class BondListener(Protocol):
     """Whoever the bonds are for."""
 
-    def named(self) -> Iterable[PeerId]:
+    def member_peers(self) -> Iterable[PeerId]:
         """The peers that the log names as members."""
         ...
 
-    def bonded(self, bond: Bond) -> None: ...
+    def on_bonded(self, bond: Bond) -> None: ...
 
-    def unbonded(self, bond: Bond, ending: Ending) -> None: ...
+    def on_unbonded(self, bond: Bond, termination: BondTermination) -> None: ...
 
-    def received(self, bond: Bond, message: Heard) -> None: ...
+    def on_message(self, bond: Bond, message: BondEvent) -> None: ...
 
 
 class Mesh:
     """Keeps the bonds of one group."""
 
     def __init__(
-        self, node: Node, config: GroupConfig, bonds: BondTable, owner: Owner, lanes: Lanes
+        self,
+        node: HostNode,
+        config: GroupConfig,
+        bonds: BondTable,
+        listener: BondListener,
+        dial_limits: DialLimits,
     ) -> None:
         self._node = node
-        self._lanes = lanes
+        self._dial_limits = dial_limits
         self._config = config
-        self._owner = owner
+        self._listener = listener
         self._handshake = Handshake(config, node.peer, node.network_id)
         self.comparisons: Final = Comparisons(node, config, HANDSHAKE_TIMEOUT)
         #: The entries whose peers answered and did not prove the key.
         self._disproved: dict[PeerId, SignedPeerEntry | None] = {}
-        self._pursuits: dict[PeerId, asyncio.Task[None]] = {}
+        self._redials: dict[PeerId, asyncio.Task[None]] = {}
         #: In the order in which they became known.
         self._known: dict[PeerId, None] = {}
-        self._search = Search(self._strangers, node.neighbours, self._judge_stranger, self._attempt)
+        self._search = PeerSearch(
+            self._search_candidates, node.neighbours, self._admit_candidate, self._attempt
+        )
         self._searching: asyncio.Task[None] | None = None
         #: Who dials us is judged by one at a time, and not before this time of the loop.
-        self._judging = asyncio.Lock()
-        self._judge_at = 0.0
+        self._admission_lock = asyncio.Lock()
+        self._next_admission_at = 0.0
         #: Peers that we dial or shake hands with at this moment.
         self._dialled: set[PeerId] = set()
         #: Those of them that answered our dial.
-        self._shaking: set[PeerId] = set()
+        self._handshaking: set[PeerId] = set()
         #: What to wait after the next end of a bond with a peer whose last one did not last.
-        self._pauses: dict[PeerId, float] = {}
-        self._told: PeerVersion | None = None
-        self._admission = Admission(config, self._look)
+        self._backoffs: dict[PeerId, float] = {}
+        self._announced_version: PeerVersion | None = None
+        self._admission = Admission(config, self._reconcile)
         self._timer: asyncio.TimerHandle | None = None
-        self._behind = False
+        self._has_unchecked = False
         """Some members wait to be judged."""
         self._stopped = False
         self._unwatch: Callable[[], None] | None = None
@@ -128,24 +135,24 @@ class Mesh:
 
     def start(self) -> None:
         """Begins to pursue members and to accept links."""
-        self._unwatch = self._node.watch(self._entries_changed)
+        self._unwatch = self._node.watch(self._on_entries_changed)
         name = f"mosaik search {self._config.group_id.short}"
         self._searching = asyncio.get_running_loop().create_task(self._search.run(), name=name)
-        self._entries_changed()
+        self._on_entries_changed()
 
     # -- who is to be bonded ------------------------------------------------------------------------
 
-    def _entries_changed(self) -> None:
+    def _on_entries_changed(self) -> None:
         if self._stopped:
             return
-        self._look()
+        self._reconcile()
         own = self._node.entry()
-        if self._told != own.entry.version:
-            self._told = own.entry.version
+        if self._announced_version != own.entry.version:
+            self._announced_version = own.entry.version
             for bond in self.bonds:
                 bond.send(EntryUpdate(own.raw))
 
-    def _look(self) -> None:
+    def _reconcile(self) -> None:
         """Bonds whose peer may not bond any more end, and known peers without a bond are pursued.
 
         In each turn of the loop one of them is judged, if there are any to judge: after an exchange of keys
@@ -153,40 +160,40 @@ class Mesh:
         """
         if self._stopped or self._unwatch is None:
             return
-        self._admission.forget_ended()
+        self._admission.drop_expired()
         for bond in self.bonds:
             # Also of one that does not say any more that it is in the group.
             newest = self._node.entry_of(bond.remote)
             if newest is not None:
                 bond.update(newest)
-        for peer in [*self._owner.named(), *self._known]:
+        for peer in [*self._listener.member_peers(), *self._known]:
             self._known[peer] = None
             if self._node.entry_of(peer) is None:
                 del self._known[peer]
         missing = [entry for peer in self._known if (entry := self._missing(peer)) is not None]
         shown = [*(bond.peer() for bond in self.bonds), *missing]
-        waiting = [entry for entry in shown if self._admission.found(entry) is None]
+        waiting = [entry for entry in shown if self._admission.cached_verdict(entry) is None]
         if waiting:
             self._admission.allows(waiting[0])
-        self._behind = len(waiting) > 1
+        self._has_unchecked = len(waiting) > 1
         for bond in self.bonds:
-            if self._admission.found(bond.peer()) is False:
+            if self._admission.cached_verdict(bond.peer()) is False:
                 self._refuse(bond)
         for entry in missing:
-            if self._admission.found(entry):
-                self._pursue(entry.entry.peer, 0.0, _FIRST_PAUSE)
+            if self._admission.cached_verdict(entry):
+                self._start_redial(entry.entry.peer, 0.0, _MIN_BACKOFF)
         self._search.wake()
-        self._look_again()
+        self._schedule_reconcile()
 
-    def _look_again(self) -> None:
+    def _schedule_reconcile(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
         self._timer = None
         if self._config.auth and not self._stopped:
             # A little late: the clock of the loop and the calendar do not tick together.
-            wait = min(self._admission.look_again, _LONGEST_LOOK) + 0.01
-            wait = 0.0 if self._behind else wait
-            self._timer = asyncio.get_running_loop().call_later(wait, self._look)
+            wait = min(self._admission.next_expiry, _MAX_RECHECK_INTERVAL) + 0.01
+            wait = 0.0 if self._has_unchecked else wait
+            self._timer = asyncio.get_running_loop().call_later(wait, self._reconcile)
 
     def _refuse(self, bond: Bond) -> None:
         if bond.is_terminated:
@@ -209,12 +216,12 @@ class Mesh:
         """The entry of a peer that says that it is in the group, and has no bond."""
         return None if self.bonds.contains_peer(peer) else self._listed(peer)
 
-    def _strangers(self) -> list[SignedPeerEntry]:
+    def _search_candidates(self) -> list[SignedPeerEntry]:
         """Who may have a turn of the search: nobody who was refused, as long as that holds."""
         members = list(self._node.members(self._config.group_id))
         others = self.comparisons.pending()
         listed = {each.entry.peer for each in (*members, *others)}
-        self._admission.forget_all_but([*listed, *(bond.remote for bond in self.bonds)])
+        self._admission.retain([*listed, *(bond.remote for bond in self.bonds)])
         self._disproved = {peer: was for peer, was in self._disproved.items() if peer in listed}
         unknown = [entry for entry in members if entry.entry.peer not in self._known]
         return self._unverified([*unknown, *others])
@@ -225,7 +232,7 @@ class Mesh:
             entry
             for entry in entries
             if not self.bonds.contains_peer(entry.entry.peer)
-            and self._admission.found(entry) is not False
+            and self._admission.cached_verdict(entry) is not False
         ]
 
     def claimants(self) -> list[PeerId]:
@@ -237,60 +244,65 @@ class Mesh:
             if self._disproved.get(entry.entry.peer) != entry
         ]
 
-    def _judge_stranger(self, entry: SignedPeerEntry) -> bool:
+    def _admit_candidate(self, entry: SignedPeerEntry) -> bool:
         allowed = self._admission.allows(entry)
-        self._look_again()
+        self._schedule_reconcile()
         return allowed
 
-    def _pursue(self, peer: PeerId, wait: float, pause: float) -> None:
-        pursuit = self._pursuits.get(peer)
+    def _start_redial(self, peer: PeerId, wait: float, pause: float) -> None:
+        running = self._redials.get(peer)
         # One that has ended is forgotten in the loop's next turn, and a bond may have been lost in this one.
-        under_way = pursuit is not None and not pursuit.done()
-        if self._stopped or peer == self._node.peer or under_way:
+        is_running = running is not None and not running.done()
+        if self._stopped or peer == self._node.peer or is_running:
             return
         name = f"mosaik bond {self._config.group_id.short} {peer.short}"
-        task = asyncio.get_running_loop().create_task(self._chase(peer, wait, pause), name=name)
-        self._pursuits[peer] = task
-        task.add_done_callback(lambda done: self._pursuit_ended(peer, done))
+        task = asyncio.get_running_loop().create_task(self._redial(peer, wait, pause), name=name)
+        self._redials[peer] = task
+        task.add_done_callback(lambda done: self._on_redial_done(peer, done))
 
-    def _pursuit_ended(self, peer: PeerId, task: asyncio.Task[None]) -> None:
-        if self._pursuits.get(peer) is task:
-            del self._pursuits[peer]
+    def _on_redial_done(self, peer: PeerId, task: asyncio.Task[None]) -> None:
+        if self._redials.get(peer) is task:
+            del self._redials[peer]
         if not task.cancelled() and (error := task.exception()) is not None:
             context = {"message": f"bonding with {peer.short} failed", "exception": error}
             asyncio.get_running_loop().call_exception_handler(context)
 
-    async def _chase(self, peer: PeerId, wait: float, pause: float) -> None:
+    async def _redial(self, peer: PeerId, wait: float, pause: float) -> None:
         if wait and self._listed(peer) is not None:
             await asyncio.sleep(wait * random.uniform(0.5, 1.5))  # noqa: S311  # no secret; two that lost each other do not dial in step
         while not self.bonds.contains_peer(peer):
             entry = self._listed(peer)
             if entry is None or not self._admission.allows(entry):
-                self._pauses.pop(peer, None)
+                self._backoffs.pop(peer, None)
                 return  # the next change of its entry begins anew
             for address in entry.entry.addresses:
                 if await self._attempt(peer, address):
                     return
             # Chance keeps two peers that refuse each other's links from doing so for ever.
             await asyncio.sleep(pause * random.uniform(0.5, 1.5))  # noqa: S311
-            pause = min(2 * pause, _LONGEST_PAUSE)
+            pause = min(2 * pause, _MAX_BACKOFF)
 
     async def _attempt(self, peer: PeerId, address: str) -> bool:
         """One dial and handshake; True when there is a bond afterwards, whoever made it."""
         if peer in self._dialled:
             return False  # a stranger had his turn when he became known
         self._dialled.add(peer)
-        lane, asked = self._lanes.to(peer, address), asyncio.get_running_loop().time()
+        limit, queued_at = (
+            self._dial_limits.for_address(peer, address),
+            asyncio.get_running_loop().time(),
+        )
         try:
-            async with lane.turns:
-                if lane.in_vain > asked:
+            async with limit.slots:
+                if limit.failed_at > queued_at:
                     # Another group has just tried this address, and heard nothing.
                     return self.bonds.contains_peer(peer)
-                return self.bonds.contains_peer(peer) or await self._shake(peer, address, lane)
+                return self.bonds.contains_peer(peer) or await self._dial_and_handshake(
+                    peer, address, limit
+                )
         finally:
             self._dialled.discard(peer)
 
-    async def _shake(self, peer: PeerId, address: str, lane: Lane) -> bool:
+    async def _dial_and_handshake(self, peer: PeerId, address: str, limit: DialLimit) -> bool:
         link: Link | None = None
         listed = self._node.entry_of(peer)
         other = self.comparisons.other_group(listed) if listed is not None else None
@@ -302,7 +314,7 @@ class Mesh:
             if self.bonds.contains_peer(peer):
                 link.close(CloseReason.ALREADY_BONDED, "the other link stays")
                 return True
-            self._shaking.add(peer)
+            self._handshaking.add(peer)
             entry, others = await self._handshake.initiate(
                 link, self._node.entry(), HANDSHAKE_TIMEOUT
             )
@@ -319,7 +331,7 @@ class Mesh:
             if link is not None:
                 link.close(CloseReason.TIMEOUT, "the handshake took too long")
             else:
-                lane.in_vain = asyncio.get_running_loop().time()
+                limit.failed_at = asyncio.get_running_loop().time()
         except Exception as error:  # noqa: BLE001 - the next address may be good
             _quiet.warning(
                 "%s: dialling %s at %r raised %r", self._config, peer.short, address, error
@@ -338,10 +350,10 @@ class Mesh:
                 self.bonds.refused[CloseReason.NOT_ALLOWED.name] += 1
                 link.close(CloseReason.NOT_ALLOWED, NO_TICKET)
             else:
-                self._form(link, entry)
-                await self._learn_all(link, others)
+                self._form_bond(link, entry)
+                await self._learn_peers(link, others)
         finally:
-            self._shaking.discard(peer)
+            self._handshaking.discard(peer)
         return self.bonds.contains_peer(peer)
 
     async def _compare(self, link: Link, entry: SignedPeerEntry, other: Digest) -> None:
@@ -359,18 +371,18 @@ class Mesh:
         handshake = self._handshake if other is None else self.comparisons.handshake(other)
         try:
             entry = self._newest(handshake.verify(link, start))
-            if self._admission.found(entry) is None:
-                async with self._judging:
+            if self._admission.cached_verdict(entry) is None:
+                async with self._admission_lock:
                     # Others have had nine tenths of the time by then.
-                    await asyncio.sleep(self._judge_at - asyncio.get_running_loop().time())
-                    self._judge_who_dialled(self._newest(entry))
+                    await asyncio.sleep(self._next_admission_at - asyncio.get_running_loop().time())
+                    self._admit_initiator(self._newest(entry))
             if link.closed:
                 return
             entry = self._newest(entry)
             if other is not None:
                 await self.comparisons.answer(link, other, admitted=self._admission.allows(entry))
                 return
-            self._make_room(link)
+            self._resolve_duplicate(link)
             if not self._admission.allows(entry):
                 raise HandshakeFailed(CloseReason.NOT_ALLOWED, NO_TICKET)
         except HandshakeFailed as error:
@@ -380,18 +392,18 @@ class Mesh:
             return
         bonded = [bond.peer() for bond in self.bonds]
         self._handshake.answer(link, self._node.entry(), bonded)
-        self._form(link, entry)
+        self._form_bond(link, entry)
 
-    def _judge_who_dialled(self, entry: SignedPeerEntry) -> None:
+    def _admit_initiator(self, entry: SignedPeerEntry) -> None:
         """Whoever knows the key may come under many names with many tickets. So they are judged one after the
-        other, and for a tenth of the time, as those are that `Search` finds."""
+        other, and for a tenth of the time, as those are that `PeerSearch` finds."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         self._admission.allows(entry)
         ended = loop.time()
-        self._judge_at = ended + IDLE * (ended - began)
+        self._next_admission_at = ended + IDLE_FACTOR * (ended - began)
 
-    def _make_room(self, link: Link) -> None:
+    def _resolve_duplicate(self, link: Link) -> None:
         """Decides which link stays, see above.
 
         Raises:
@@ -402,22 +414,22 @@ class Mesh:
         if self._stopped or self._unwatch is None or peer == self._node.peer:
             raise HandshakeFailed(CloseReason.GROUP_NOT_FOUND, "this group is not running here")
         if bond is None:
-            if peer in self._shaking and self._node.peer < peer:
+            if peer in self._handshaking and self._node.peer < peer:
                 raise HandshakeFailed(CloseReason.ALREADY_BONDED, "our own link is on its way")
             return
         age = asyncio.get_running_loop().time() - bond.formed_at
         if age < HANDSHAKE_TIMEOUT and not bond.is_terminated:
             raise HandshakeFailed(CloseReason.ALREADY_BONDED, "we are bonded")
         bond.end(CloseReason.ALREADY_BONDED, "a newer link takes its place")
-        self._lost(bond, Ending(CloseReason.ALREADY_BONDED, "replaced", died=False))
+        self._remove_bond(bond, BondTermination(CloseReason.ALREADY_BONDED, "replaced", died=False))
 
     # -- the bonds ----------------------------------------------------------------------------------
 
-    def _form(self, link: Link, entry: SignedPeerEntry) -> None:
+    def _form_bond(self, link: Link, entry: SignedPeerEntry) -> None:
         if self._stopped:  # in the very turn in which the other side agreed
             link.close(CloseReason.CANCELLED, "the group was closed")
             return
-        bond = Bond(link, entry, self._config.consensus, self._received, self._ended)
+        bond = Bond(link, entry, self._config.consensus, self._on_message, self._on_bond_ended)
         formed = BondFormed(entry.raw)
         for other in self.bonds:
             other.send(formed)
@@ -425,38 +437,40 @@ class Mesh:
         self._known[bond.remote] = None
         log.info("%s: bonded with %s", self._config, bond.remote.short)
         self._node.feed(entry)
-        self._owner.bonded(bond)
-        self._look_again()
+        self._listener.on_bonded(bond)
+        self._schedule_reconcile()
 
-    def _ended(self, bond: Bond, ending: Ending) -> None:
-        if self._lost(bond, ending):
-            wait = self._pause_after(bond)
-            self._pursue(bond.remote, wait, _LONGEST_PAUSE if ending.goodbye else _FIRST_PAUSE)
+    def _on_bond_ended(self, bond: Bond, termination: BondTermination) -> None:
+        if self._remove_bond(bond, termination):
+            wait = self._next_backoff(bond)
+            self._start_redial(
+                bond.remote, wait, _MAX_BACKOFF if termination.is_graceful else _MIN_BACKOFF
+            )
 
-    def _pause_after(self, bond: Bond) -> float:
+    def _next_backoff(self, bond: Bond) -> float:
         age = asyncio.get_running_loop().time() - bond.formed_at
-        wait = self._pauses.get(bond.remote, _FIRST_PAUSE) if age < _LASTING else _FIRST_PAUSE
-        self._pauses[bond.remote] = min(2 * wait, _LONGEST_PAUSE)
+        wait = self._backoffs.get(bond.remote, _MIN_BACKOFF) if age < _STABLE_AGE else _MIN_BACKOFF
+        self._backoffs[bond.remote] = min(2 * wait, _MAX_BACKOFF)
         return wait
 
-    def _lost(self, bond: Bond, ending: Ending) -> bool:
+    def _remove_bond(self, bond: Bond, termination: BondTermination) -> bool:
         if not self.bonds.remove(bond):
             return False
-        log.info("%s: bond with %s ended: %s", self._config, bond.remote.short, ending.reason)
-        self._owner.unbonded(bond, ending)
+        log.info("%s: bond with %s ended: %s", self._config, bond.remote.short, termination.reason)
+        self._listener.on_unbonded(bond, termination)
         return True
 
-    def _received(self, bond: Bond, message: Heard) -> None:
+    def _on_message(self, bond: Bond, message: BondEvent) -> None:
         if self.bonds.get(bond.remote) is not bond:
             return  # it was read together with what took its place
         if isinstance(message, EntryUpdate):
-            self._learn_of(bond, message.entry)
+            self._on_entry_update(bond, message.entry)
         elif isinstance(message, BondFormed):
-            self._learn_raw(message.entry)
+            self._learn_peer(message.entry)
         else:
-            self._owner.received(bond, message)
+            self._listener.on_message(bond, message)
 
-    def _learn_of(self, bond: Bond, raw: bytes) -> None:
+    def _on_entry_update(self, bond: Bond, raw: bytes) -> None:
         """The bonded peer's own entry changed. Somebody else's entry is not a change of its own."""
         peeked = SignedPeerEntry.peek(raw)
         if peeked.peer != bond.remote or not peeked.is_newer_than(bond.peer().entry):
@@ -466,9 +480,9 @@ class Mesh:
             self._node.feed(entry)
             if not self._admission.allows(entry):
                 self._refuse(bond)
-            self._look_again()
+            self._schedule_reconcile()
 
-    def _learn_raw(self, raw: bytes) -> None:
+    def _learn_peer(self, raw: bytes) -> None:
         """Who has a bond with us says that somebody has one with him."""
         peeked = SignedPeerEntry.peek(raw)
         known = self._listed(peeked.peer)
@@ -478,13 +492,13 @@ class Mesh:
                 self._node.feed(entry)
         self._known[peeked.peer] = None
         if self._missing(peeked.peer) is not None:
-            self._pursue(peeked.peer, 0.0, _FIRST_PAUSE)
+            self._start_redial(peeked.peer, 0.0, _MIN_BACKOFF)
 
-    async def _learn_all(self, link: Link, raws: Iterable[bytes]) -> None:
+    async def _learn_peers(self, link: Link, raws: Iterable[bytes]) -> None:
         """One in each turn of the loop: checking a signature takes long, and heartbeats do not wait."""
         try:
             for raw in raws:
-                self._learn_raw(raw)
+                self._learn_peer(raw)
                 await asyncio.sleep(0)  # the turn
         except CodecError as error:
             link.close(CloseReason.PROTOCOL_VIOLATION, str(error)[:200])
@@ -497,13 +511,13 @@ class Mesh:
             self._timer.cancel()
         if self._unwatch is not None:
             self._unwatch()
-        pursuits = list(self._pursuits.values())
+        tasks = list(self._redials.values())
         if self._searching is not None:
-            pursuits.append(self._searching)
-        for task in pursuits:
+            tasks.append(self._searching)
+        for task in tasks:
             task.cancel()
         endings = [bond.terminated() for bond in self.bonds]
         for bond in self.bonds:
             bond.depart(reason)
-        await asyncio.gather(*pursuits, *endings, return_exceptions=True)
+        await asyncio.gather(*tasks, *endings, return_exceptions=True)
         self.bonds.end(error)

@@ -17,19 +17,19 @@ __all__ = [
     "BondFormed",
     "BondMessage",
     "Comparison",
-    "Departure",
     "EntryUpdate",
     "Forward",
     "ForwardAccepted",
     "ForwardRefused",
+    "Goodbye",
     "HandshakeEnd",
     "HandshakeStart",
-    "Lack",
-    "Lent",
-    "Listening",
     "Ping",
     "Pong",
     "Raft",
+    "Receiving",
+    "RepairRequest",
+    "RepairResponse",
     "bond_codec",
     "comparison_codec",
     "end_codec",
@@ -100,7 +100,7 @@ class Pong(_Message, frozen=True, tag=2):
     """Yes."""
 
 
-class Departure(_Message, frozen=True, tag=3):
+class Goodbye(_Message, frozen=True, tag=3):
     """The sender ends the bond on purpose and will not come back at once."""
 
     reason: str = ""
@@ -149,13 +149,13 @@ class ForwardRefused(_Message, frozen=True, tag=9):
     retry: bool = False
 
 
-class Lack(_Message, frozen=True, tag=10):
+class RepairRequest(_Message, frozen=True, tag=10):
     """The sender cannot read the entry ``first`` of its log any more, and perhaps some after it."""
 
     first: Annotated[int, Meta(ge=1, le=MAX_COUNT)]
 
 
-class Lent(_Message, frozen=True, tag=11):
+class RepairResponse(_Message, frozen=True, tag=11):
     """Sealed entries from ``first`` on, for one that lacks them; none from whoever only says that he takes
     part, with a log of his own."""
 
@@ -163,23 +163,23 @@ class Lent(_Message, frozen=True, tag=11):
     entries: bytes
 
 
-class Listening(_Message, frozen=True, tag=12):
+class Receiving(_Message, frozen=True, tag=12):
     """A part of a long message has arrived, and what waits behind it cannot be answered yet."""
 
 
 BondMessage = (
     Ping
     | Pong
-    | Departure
+    | Goodbye
     | EntryUpdate
     | BondFormed
     | Raft
     | Forward
     | ForwardAccepted
     | ForwardRefused
-    | Lack
-    | Lent
-    | Listening
+    | RepairRequest
+    | RepairResponse
+    | Receiving
 )
 
 bond_codec: Codec[BondMessage] = Codec(BondMessage, limit=_MAX_MESSAGE)

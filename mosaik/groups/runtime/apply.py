@@ -22,12 +22,12 @@ from typing import Any, Final, Protocol
 
 from mosaik.errors import ApplyError, CodecError
 from mosaik.groups.runtime.session_table import (
-    TAKEN,
-    Answer,
-    Expired,
-    Past,
-    Sessions,
-    Taken,
+    SEQUENCE_REUSED,
+    CachedResult,
+    ResultDiscarded,
+    SequenceReused,
+    SessionTable,
+    UnknownSession,
     fingerprint,
 )
 from mosaik.machines.machine import ApplyContext, StateMachine
@@ -36,28 +36,28 @@ from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SESSION_MARK, SessionOp, unwrap
 
-__all__ = ["Applier", "Source"]
+__all__ = ["Applier", "EntrySource"]
 
 AnyMachine = StateMachine[Any, Any, Any]
 
 #: Seconds of applying before the event loop gets a turn.
 SLICE: Final = 0.001
 #: A chunk should take about so many seconds.
-_CHUNK: Final = 0.0005
+_CHUNK_SECONDS: Final = 0.0005
 #: Few enough that what a chunk allocates does not set off a garbage collection (700 objects).
-_LARGEST_CHUNK: Final = 128
+_MAX_CHUNK: Final = 128
 #: Sealed bytes in one read from the store: a millisecond's work for the thread that verifies them.
 READ_BYTES: Final = 32 * 1024
 #: What a machine raises is its own, but for these: they are meant for the process.
 _INTERRUPTS: Final = (KeyboardInterrupt, SystemExit)
 
 
-def _of_session(entry: Entry[Any]) -> bool:
+def _is_session_entry(entry: Entry[Any]) -> bool:
     sealed = entry.sealed
     return len(sealed) > HEADER_SIZE and sealed[HEADER_SIZE] == SESSION_MARK
 
 
-class Source(Protocol):
+class EntrySource(Protocol):
     """Where entries come from."""
 
     def entries(self, first: int, last: int) -> list[Entry[Any]] | None:
@@ -85,19 +85,19 @@ class Applier:
         self,
         machine: AnyMachine,
         group: bytes,
-        landed: Callable[[Sequence[Entry[Any]], Sequence[Any]], None],
+        on_applied: Callable[[Sequence[Entry[Any]], Sequence[Any]], None],
         guard: Callable[[Callable[[], None]], None],
     ) -> None:
         self._machine = machine
-        self._sessions: Final = Sessions()
+        self._sessions: Final = SessionTable()
         self._group = group
-        self._landed = landed
+        self._on_applied = on_applied
         self._guard = guard
         self._decode = Codec[Any](machine.command_type).decode
         # The default loops over `apply`; doing it here names the very entry that raised.
         self._one_by_one = type(machine).apply_batch is AnyMachine.apply_batch
         self._loop = asyncio.get_running_loop()
-        self._source: Source | None = None
+        self._source: EntrySource | None = None
         self._target = 0
         self._buffer: list[Entry[Any]] = []
         self._reading = False
@@ -110,17 +110,17 @@ class Applier:
         self.checksum = 0
         """Its checksum, which vouches for all before it."""
 
-    def attach(self, source: Source) -> None:
+    def attach(self, source: EntrySource) -> None:
         """Entries come from here from now on."""
-        self._forget()
+        self._discard_reads()
         self._source = source
 
     def detach(self) -> None:
         """There is no source; what was applied stays."""
-        self._forget()
+        self._discard_reads()
         self._source = None
 
-    def _forget(self) -> None:
+    def _discard_reads(self) -> None:
         self._generation += 1
         self._buffer = []
         self._reading = False
@@ -132,7 +132,7 @@ class Applier:
         Raises:
             ApplyError: it could not be emptied.
         """
-        self._forget()
+        self._discard_reads()
         self.applied = self.checksum = 0
         self._sessions.clear()
         try:
@@ -178,11 +178,11 @@ class Applier:
             done = chunk[: len(results)]
             self._buffer = chunk[len(results) :] + self._buffer
             self.applied, self.checksum = done[-1].index, done[-1].checksum
-            self._landed(done, results)
+            self._on_applied(done, results)
             now = time.perf_counter()
-            if now - started < _CHUNK / 2:
-                self._chunk = min(2 * self._chunk, _LARGEST_CHUNK)
-            elif now - started > _CHUNK:
+            if now - started < _CHUNK_SECONDS / 2:
+                self._chunk = min(2 * self._chunk, _MAX_CHUNK)
+            elif now - started > _CHUNK_SECONDS:
                 self._chunk = max(1, self._chunk // 2)
             if now - began > SLICE and self.applied < self._target:
                 self._scheduled = True
@@ -230,19 +230,21 @@ class Applier:
         if not commands:
             return [None] * len(entries)
         results: list[Any] = []
-        for in_session, following in groupby(commands, _of_session):
+        for in_session, following in groupby(commands, _is_session_entry):
             run = list(following)
-            some = (
+            run_results = (
                 self._apply_in_sessions(run, until) if in_session else self._apply_run(run, until)
             )
-            results += some
-            if len(some) < len(run) or time.perf_counter() > until:
+            results += run_results
+            if len(run_results) < len(run) or time.perf_counter() > until:
                 break
         if len(commands) == len(entries):
             return results
         by_index = {entry.index: result for entry, result in zip(commands, results, strict=False)}
-        left = commands[len(results)].index if len(results) < len(commands) else self._target + 1
-        return [by_index.get(entry.index) for entry in entries if entry.index < left]
+        first_unapplied = (
+            commands[len(results)].index if len(results) < len(commands) else self._target + 1
+        )
+        return [by_index.get(entry.index) for entry in entries if entry.index < first_unapplied]
 
     def _apply_run(self, entries: Sequence[Entry[Any]], until: float) -> list[Any]:
         """The results of commands, or of the first of them."""
@@ -251,15 +253,17 @@ class Applier:
 
     def _apply_in_sessions(self, entries: Sequence[Entry[Any]], until: float) -> list[Any]:
         """The answers to commands of sessions, or to the first of them."""
-        answers: list[Any] = []
+        results: list[Any] = []
         for entry in entries:
-            answers.append(self._apply_once(entry))
+            results.append(self._apply_session_entry(entry))
             if time.perf_counter() > until:
                 break
-        return answers
+        return results
 
-    def _apply_once(self, entry: Entry[Any]) -> Answer | Past | Expired | Taken | None:
-        """The answer to a session's command, which may have been applied before; see `Sessions`."""
+    def _apply_session_entry(
+        self, entry: Entry[Any]
+    ) -> CachedResult | ResultDiscarded | UnknownSession | SequenceReused | None:
+        """The answer to a session's command, which may have been applied before; see `SessionTable`."""
         sessions, time_ms = self._sessions, entry.time_ms
         try:
             header, payload = unwrap(entry.payload)
@@ -272,27 +276,27 @@ class Applier:
         if header.op is SessionOp.CLOSE:
             sessions.close(header.session)
             return None
-        known = sessions.find(header, time_ms)
-        if known is None:
+        cached = sessions.find(header, time_ms)
+        if cached is None:
             (result,) = self._apply_payloads([entry], [payload], 0.0)
-            known = Answer(entry.index, result, fingerprint(payload))
-            sessions.keep(header, known)
-        elif isinstance(known, Answer) and known.command != fingerprint(payload):
-            return TAKEN
-        return known
+            cached = CachedResult(entry.index, result, fingerprint(payload))
+            sessions.store(header, cached)
+        elif isinstance(cached, CachedResult) and cached.command != fingerprint(payload):
+            return SEQUENCE_REUSED
+        return cached
 
     def _apply_payloads(
         self, entries: Sequence[Entry[Any]], payloads: Sequence[bytes], until: float
     ) -> list[Any]:
         group = self._group
-        decoded = self._decoded(entries, payloads)
+        decoded = self._decode_all(entries, payloads)
         work = [
             (command, ApplyContext(Cursor(entry.term, entry.index), entry.time_ms, group))
             for command, entry in zip(decoded, entries, strict=True)
         ]
         return self._apply_each(work, until) if self._one_by_one else self._apply_many(work)
 
-    def _decoded(self, entries: Sequence[Entry[Any]], payloads: Sequence[bytes]) -> list[Any]:
+    def _decode_all(self, entries: Sequence[Entry[Any]], payloads: Sequence[bytes]) -> list[Any]:
         commands: list[Any] = []
         try:
             # Extended one by one, so that its length says which one failed.
@@ -318,7 +322,7 @@ class Applier:
             raise
         except BaseException as error:  # the application's may be anything, `pytest.fail` even
             index = work[len(results)][1].cursor.index
-            raise self._broken(index, index, error) from error
+            raise self._apply_error(index, index, error) from error
         return results
 
     def _apply_many(self, work: list[tuple[Any, ApplyContext]]) -> list[Any]:
@@ -332,10 +336,10 @@ class Applier:
         except _INTERRUPTS:
             raise
         except BaseException as error:  # as above
-            raise self._broken(first, last, error) from error
+            raise self._apply_error(first, last, error) from error
         return results
 
-    def _broken(self, first: int, last: int, error: BaseException) -> ApplyError:
+    def _apply_error(self, first: int, last: int, error: BaseException) -> ApplyError:
         where = f"entry {first}" if first == last else f"one of the entries {first} to {last}"
         return ApplyError(
             f"{type(self._machine).__name__} raised {type(error).__name__} while it applied {where}: "

@@ -30,9 +30,9 @@ from typing import Final
 from mosaik.consensus import BootstrapGate, BootstrapProgress, View
 from mosaik.discovery import BootstrapStatus
 from mosaik.errors import GroupMismatch, InvalidTicket
+from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.config import GroupConfig, Observer
-from mosaik.groups.runtime.host import Node
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import GroupSettings
 
@@ -49,14 +49,14 @@ _DELAYS_BEFORE_WARNING: Final = 3.0
 class BootstrapGuard:
     """Decides whether one group may bootstrap on this node, and logs what it waits for."""
 
-    def __init__(self, node: Node, config: GroupConfig, mesh: Mesh) -> None:
+    def __init__(self, node: HostNode, config: GroupConfig, mesh: Mesh) -> None:
         self._node = node
         self._config = config
         self._mesh = mesh
         self._loop = asyncio.get_running_loop()
-        self._began = self._loop.time()
+        self._started_at = self._loop.time()
         #: When the node was first connected to its network; the catalog says nothing before that.
-        self._reached: float | None = None
+        self._connected_at: float | None = None
         self._mismatch: GroupMismatch | None = None
         self._gate = BootstrapGate()
         self._claimants: list[PeerId] = []
@@ -66,7 +66,7 @@ class BootstrapGuard:
 
     def begin(self, *, volatile: bool) -> None:
         """Notes that the store was opened and holds no log."""
-        self._began = self._loop.time()
+        self._started_at = self._loop.time()
         expect = self._config.consensus.bootstrap_expect
         if volatile or (expect or 1) > 1:
             return
@@ -82,11 +82,11 @@ class BootstrapGuard:
         """The gate for the next step of a replica without a log."""
         now, status = self._loop.time(), self._node.bootstrap_status()
         unreached = bool(status.addresses) and not status.is_reached
-        if self._reached is None and not unreached:
-            self._reached = now
-        early = now < max(self._began, self._reached or self._began) + CLAIM_TIMEOUT
+        if self._connected_at is None and not unreached:
+            self._connected_at = now
+        early = now < max(self._started_at, self._connected_at or self._started_at) + CLAIM_TIMEOUT
         self._mismatch = self._mismatch or self._mesh.comparisons.mismatch()
-        self._claimants = self._claims(status, early=early)
+        self._claimants = self._blocking_claimants(status, early=early)
         dialling = early and unreached and status.is_dialling
         self._gate = BootstrapGate(
             closed=dialling or bool(self._claimants) or self._mismatch is not None,
@@ -94,7 +94,7 @@ class BootstrapGuard:
         )
         return self._gate
 
-    def _claims(self, status: BootstrapStatus, *, early: bool) -> list[PeerId]:
+    def _blocking_claimants(self, status: BootstrapStatus, *, early: bool) -> list[PeerId]:
         claimants = self._mesh.claimants()
         if early or not claimants or not self._has_tickets():
             return claimants
@@ -107,32 +107,32 @@ class BootstrapGuard:
             return False
         return True
 
-    def stepped(self, view: View) -> None:
+    def after_step(self, view: View) -> None:
         """Looks at the replica after a step.
 
         Raises:
             GroupMismatch: the replica has no log and no group to join, and a peer's group differs.
         """
-        news = self._mesh.comparisons.take_news()
+        mismatches = self._mesh.comparisons.take_new_mismatches()
         if view.bootstrap_progress is not None:
-            self._mismatch = self._mismatch or next(iter(news), None)
+            self._mismatch = self._mismatch or next(iter(mismatches), None)
             self._had_no_log = True
-            self._without_log(view.bootstrap_progress)
+            self._check_waiting(view.bootstrap_progress)
             return
         self._mismatch = None
         if self._had_no_log:
             self._had_no_log = False
             self._report_ignored_claims(view)
-        for mismatch in news:
+        for mismatch in mismatches:
             log.warning("%s: %s. This node has a log and goes on", self._config, mismatch)
         settings = view.configuration.settings
         if settings is not None and settings != self._settings:
             self._settings = settings
             self._compare_settings(settings)
 
-    def _without_log(self, waiting: BootstrapProgress) -> None:
+    def _check_waiting(self, waiting: BootstrapProgress) -> None:
         consensus = self._config.consensus
-        waited = self._loop.time() - self._began
+        waited = self._loop.time() - self._started_at
         if waited < consensus.bootstrap_delay + consensus.heartbeat_interval:
             return
         if self._mismatch is not None and not waiting.may_join and not self._claimants:
@@ -147,14 +147,16 @@ class BootstrapGuard:
         if waited < _DELAYS_BEFORE_WARNING * consensus.bootstrap_delay + consensus.election_timeout:
             return
         if self._claimants:
-            peers = _listed(self._claimants)
+            peers = _format_peers(self._claimants)
             self._warn_once(
                 "claimed",
                 f"not bootstrapping yet: waiting for a handshake with {peers}, which may run this group. "
                 "Check that the announced addresses are reachable and that this node has a valid ticket",
             )
         elif waiting.expected > 1 and not isinstance(consensus.leadership, Observer):
-            self._warn_once("expected", _too_few(waiting, waited, consensus.bootstrap_expect or 1))
+            self._warn_once(
+                "expected", _too_few_nodes_message(waiting, waited, consensus.bootstrap_expect or 1)
+            )
 
     def _report_ignored_claims(self, view: View) -> None:
         """Warns if the replica has just become an initial voter although unverified peers list the group."""
@@ -162,7 +164,7 @@ class BootstrapGuard:
         if bootstraps and (claimants := self._mesh.claimants()):
             self._warn_once(
                 "ignored",
-                f"bootstrapping after no handshake with {_listed(claimants)}, which may run this group. If "
+                f"bootstrapping after no handshake with {_format_peers(claimants)}, which may run this group. If "
                 "so, there are two groups now; check that the announced addresses are reachable",
             )
 
@@ -183,12 +185,12 @@ class BootstrapGuard:
             log.warning("%s: %s", self._config, text)
 
 
-def _listed(peers: list[PeerId]) -> str:
+def _format_peers(peers: list[PeerId]) -> str:
     return ", ".join(peer.short for peer in peers[:5])
 
 
-def _too_few(waiting: BootstrapProgress, waited: float, own: int) -> str:
-    whose = "bootstrap_expect" if waiting.expected == own else "a peer's bootstrap_expect"
+def _too_few_nodes_message(waiting: BootstrapProgress, waited: float, own: int) -> str:
+    setting = "bootstrap_expect" if waiting.expected == own else "a peer's bootstrap_expect"
     hint = (
         "a peer may have a log whose other voters are down; see that peer's messages"
         if waiting.may_join
@@ -199,6 +201,6 @@ def _too_few(waiting: BootstrapProgress, waited: float, own: int) -> str:
             "in-memory nodes do not count while a durable one is present; start more durable nodes"
         )
     return (
-        f"not bootstrapped after {waited:.0f} s: {waiting.candidates} of the {waiting.expected} nodes that {whose} "
+        f"not bootstrapped after {waited:.0f} s: {waiting.candidates} of the {waiting.expected} nodes that {setting} "
         f"asks for have met; {hint}"
     )

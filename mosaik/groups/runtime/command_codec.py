@@ -14,11 +14,11 @@ from mosaik.primitives.encoding.type_info import has_bounded_depth
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
 from mosaik.primitives.session_header import SESSION_OVERHEAD, SessionOp, unwrap
 
-__all__ = ["Commands"]
+__all__ = ["CommandCodec"]
 
 _MAX_COMMAND: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD
 #: Bytes of a command from which on it is quicker to encode it again than to look at each of its values.
-_LONG: Final = 4096
+_REENCODE_THRESHOLD: Final = 4096
 _TOO_DEEP: Final = f"more than {MAX_NESTING} containers stand in one another"
 
 
@@ -29,7 +29,7 @@ def _brief() -> reprlib.Repr:
     return brief
 
 
-class Commands:
+class CommandCodec:
     """The commands of one machine as bytes.
 
     What no machine can read must not enter the log: every replica would end at it, at each start anew.
@@ -40,7 +40,7 @@ class Commands:
         codec: Codec[Any] = Codec(machine.command_type, limit=_MAX_COMMAND)
         self._codec = codec
         #: What the type limits need not be looked for, value by value.
-        self._has_an_end = has_bounded_depth(machine.command_type)
+        self._is_bounded = has_bounded_depth(machine.command_type)
 
     def encode(self, commands: Sequence[Any]) -> list[bytes]:
         """The commands' bytes, of which nobody knows yet whether they can be read.
@@ -51,13 +51,13 @@ class Commands:
         try:
             return self._codec.encode_all(commands)
         except CodecError:
-            return [self._encoded(command) for command in commands]  # one of which raises
+            return [self._encode_one(command) for command in commands]  # one of which raises
 
     def encode_canonical(self, command: Any) -> bytes:
         """A command's bytes as every process has them; see `Codec.encode_canonical`."""
         return self._codec.encode_canonical(command)
 
-    def _encoded(self, command: Any) -> bytes:
+    def _encode_one(self, command: Any) -> bytes:
         try:
             return self._codec.encode(command)
         except FrameTooLarge as error:
@@ -65,9 +65,9 @@ class Commands:
                 f"{error}. Store large values elsewhere and replicate a reference"
             ) from error
         except CodecError as error:
-            raise self._refused(command, str(error.__cause__)) from error
+            raise self._invalid_command(command, str(error.__cause__)) from error
 
-    def prove(self, commands: Sequence[Any], payloads: Sequence[bytes]) -> None:
+    def validate(self, commands: Sequence[Any], payloads: Sequence[bytes]) -> None:
         """Makes sure that every node can decode what `encode` made of these commands, as what they are.
 
         Raises:
@@ -77,31 +77,31 @@ class Commands:
             self._codec.validate(commands, payloads)
         except CodecError:
             for command, payload in zip(commands, payloads, strict=True):  # one of which raises
-                self._prove(command, payload)
+                self._validate_one(command, payload)
         if max(map(len, payloads)) > MAX_NESTING:
             for command, payload in zip(commands, payloads, strict=True):
-                if self._is_deep(payload):
-                    raise self._refused(command, _TOO_DEEP)
+                if self._is_too_deep(payload):
+                    raise self._invalid_command(command, _TOO_DEEP)
 
-    def _is_deep(self, payload: bytes) -> bool:
+    def _is_too_deep(self, payload: bytes) -> bool:
         """Whether a command that can be decoded here stands too deep in itself for others."""
         # Beyond what the type limits there can be only what it does not know, and passes over.
         all_known = (
-            self._has_an_end
-            and len(payload) > _LONG
+            self._is_bounded
+            and len(payload) > _REENCODE_THRESHOLD
             and self._codec.encode(self._codec.decode(payload)) == payload
         )
         return not all_known and is_too_deep(payload)
 
-    def _prove(self, command: Any, payload: bytes) -> None:
+    def _validate_one(self, command: Any, payload: bytes) -> None:
         try:
             self._codec.validate((command,), (payload,))
         except CodecError as error:
-            raise self._refused(command, str(error.__cause__)) from error
+            raise self._invalid_command(command, str(error.__cause__)) from error
 
-    def _refused(self, command: Any, why: str) -> CodecError:
+    def _invalid_command(self, command: Any, reason: str) -> CodecError:
         wrong = f"{_brief().repr(command):.200}"
-        return CodecError(f"{wrong} is not a command of {self._machine}: {why}")
+        return CodecError(f"{wrong} is not a command of {self._machine}: {reason}")
 
     def check(self, payload: bytes) -> None:
         """Makes sure of what another node encoded.
@@ -116,5 +116,5 @@ class Commands:
             self._codec.decode(command)
         except CodecError as error:
             raise CodecError(f"not a command of {self._machine}: {error}") from error
-        if self._is_deep(command):
+        if self._is_too_deep(command):
             raise CodecError(f"not a command of {self._machine}: {_TOO_DEEP}")

@@ -59,42 +59,42 @@ from mosaik.errors import (
     ProtocolViolation,
     StorageError,
 )
-from mosaik.groups.bonds.bond import Arriving, Bond, Bonds, Ending, Heard
+from mosaik.groups.bonds.bond import Bond, BondEvent, Bonds, BondTermination, PartialMessage
 from mosaik.groups.bonds.wire import (
     Forward,
     ForwardAccepted,
     ForwardRefused,
-    Lack,
-    Lent,
-    Listening,
     Raft,
+    Receiving,
+    RepairRequest,
+    RepairResponse,
 )
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.apply import Applier
 from mosaik.groups.runtime.bootstrap_guard import BootstrapGuard
-from mosaik.groups.runtime.command_codec import Commands
-from mosaik.groups.runtime.forwarding import Ingress
-from mosaik.groups.runtime.log.io import Attachment, Disk
-from mosaik.groups.runtime.log.repair_fetch import Loans
-from mosaik.groups.runtime.proposals import Leadership, Pipeline
-from mosaik.groups.runtime.reads import Reads
-from mosaik.groups.when import Publisher, State
+from mosaik.groups.runtime.command_codec import CommandCodec
+from mosaik.groups.runtime.forwarding import ForwardQueue
+from mosaik.groups.runtime.log.io import AsyncLog, LogIO
+from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
+from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
+from mosaik.groups.runtime.reads import ReadQueue
+from mosaik.groups.when import GroupState, StatePublisher
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import PeerId
 
-__all__ = ["Replica"]
+__all__ = ["Driver"]
 
 log = logging.getLogger("mosaik.groups")
 
-Answer = Accepted | Refused | ReadReady | Done
+_Reply = Accepted | Refused | ReadReady | Done
 
 #: Bytes of entries that are verified in one turn of the event loop: what the largest message carries.
 _STEP_BYTES: Final = 32 * 1024
 
 
-class Replica:
+class Driver:
     """One group's replica on this node, as the rest of `mosaik.groups` sees it.
 
     Args:
@@ -114,40 +114,42 @@ class Replica:
         config: GroupConfig,
         machine: StateMachine[Any, Any, Any],
         bonds: Bonds,
-        state: State,
+        state: GroupState,
         *,
-        broken: Callable[[StorageError], None],
-        fatal: Callable[[MosaikError], None],
-        left: Callable[[], None],
+        on_storage_error: Callable[[StorageError], None],
+        on_fatal: Callable[[MosaikError], None],
+        on_left: Callable[[], None],
     ) -> None:
         self.peer = peer
         self._name = str(config)
         self._bonds = bonds
-        self._publisher = Publisher(self._name, state)
-        self.loans: Final = Loans(bonds, lambda: self.view is not None and self.view.last_index > 0)
-        self._broken = broken
-        self._fatal = fatal
-        self._left = left
-        self.applier = Applier(machine, config.group_id, self.landed, self._guarded)
-        self.commands = Commands(machine)
-        self.pipeline = Pipeline(self, config.consensus.forward_timeout)
+        self._publisher = StatePublisher(self._name, state)
+        self.repair_fetcher: Final = RepairFetcher(
+            bonds, lambda: self.view is not None and self.view.last_index > 0
+        )
+        self._on_storage_error = on_storage_error
+        self._on_fatal = on_fatal
+        self._on_left = on_left
+        self.applier = Applier(machine, config.group_id, self.on_applied, self._run_guarded)
+        self.codec = CommandCodec(machine)
+        self.pipeline = ProposalPipeline(self, config.consensus.forward_timeout)
         self._loop = asyncio.get_running_loop()
-        self.reads = Reads(machine.query, config.consensus.query_timeout, self._loop.call_soon)
+        self.reads = ReadQueue(machine.query, config.consensus.query_timeout, self._loop.call_soon)
         self._core: Consensus | None = None
-        self._log: Attachment | None = None
+        self._log: LogIO | None = None
         self._inbox: list[Input] = []
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = float("inf")
         #: When the core has something to do, if nothing happens until then.
         self._core_due = float("inf")
-        self._answers: dict[int, Callable[[Answer], None]] = {}
+        self._reply_handlers: dict[int, Callable[[_Reply], None]] = {}
         self._next_token = 1
-        self._ingress = Ingress(self.commands.check)
+        self._forwarded = ForwardQueue(self.codec.check)
         #: Requests whose outcome nobody can tell once the core is gone.
-        self._asked: set[Pending[Done | Refused]] = set()
+        self._pending_changes: set[Pending[Done | Refused]] = set()
         #: The one that the core before this one belonged to.
-        self._history = b""
+        self._previous_cluster_id = b""
         self.guard: BootstrapGuard | None = None
         """Decides whether the replica may bootstrap while it has no log."""
         self._gate = BootstrapGate()
@@ -156,22 +158,26 @@ class Replica:
 
     # -- the core comes and goes --------------------------------------------------------------------
 
-    def attach(self, core: Consensus, disk: Disk) -> None:
+    def attach(self, core: Consensus, disk: AsyncLog) -> None:
         """Runs this core over this log from now on."""
-        if self._history and (self._history != core.view.cluster_id or not core.view.last_index):
+        if self._previous_cluster_id and (
+            self._previous_cluster_id != core.view.cluster_id or not core.view.last_index
+        ):
             # Entries of another history have the same indices, and may have the same terms: none is told from
             # another. And one without entries may be given up, whatever its leader has accepted of ours.
-            self.pipeline.lose_all("the store was opened again without the history it was given in")
-            self.reads.refuse_all("the store was opened again without its history")
+            self.pipeline.mark_all_unknown(
+                "the store was opened again without the history it was given in"
+            )
+            self.reads.reject_all("the store was opened again without its history")
         self._core = core
         self._gate = BootstrapGate()
-        self._log = Attachment(
+        self._log = LogIO(
             self._name,
             disk,
             self._loop,
-            persisted=lambda sequence: self._push(Persisted(sequence)),
-            stuck=self._stuck,
-            broken=self._broken,
+            on_persisted=lambda sequence: self._push(Persisted(sequence)),
+            on_blocked=self._on_write_blocked,
+            on_error=self._on_storage_error,
         )
         self._inbox = [Bonded(bond.remote) for bond in self._bonds]
         self.view = core.view
@@ -182,37 +188,37 @@ class Replica:
     def detach(self) -> None:
         """Stops leading, voting and acknowledging at once; nothing that is under way counts."""
         if self._log is not None:
-            self._log.end()
+            self._log.detach()
         if self.view is not None:
-            self._history = self.view.cluster_id
-        self._core = self._log = self.view = self.loans.read_for_repair = None
+            self._previous_cluster_id = self.view.cluster_id
+        self._core = self._log = self.view = self.repair_fetcher.reader = None
         self._core_due = float("inf")
         self._inbox = []
         self.applier.detach()
-        asked, self._asked = self._asked, set()
-        for pending in asked:
+        changes, self._pending_changes = self._pending_changes, set()
+        for pending in changes:
             if not pending.done():
                 pending.set_exception(
                     OutcomeUnknown("the store failed before the answer came; it may still happen")
                 )
-        answers, self._answers = self._answers, {}
-        for token, answer in answers.items():
-            answer(Refused(token, None, "the store failed and is being opened again"))
-        self._publisher.hide()
+        handlers, self._reply_handlers = self._reply_handlers, {}
+        for token, on_reply in handlers.items():
+            on_reply(Refused(token, None, "the store failed and is being opened again"))
+        self._publisher.on_detached()
         self.wake()
 
     def stop(self, error: Callable[[], GroupTerminated]) -> None:
         """Ends for good; everybody who waits gets the error."""
-        asked, self._asked = self._asked, set()
-        for pending in asked:
+        changes, self._pending_changes = self._pending_changes, set()
+        for pending in changes:
             if not pending.done():
                 pending.set_exception(error())
         self.detach()
         self.applier.stop()
         if self._timer is not None:
             self._timer.cancel()
-        self.pipeline.raise_all(error)
-        self.reads.raise_all(error)
+        self.pipeline.fail_all(error)
+        self.reads.fail_all(error)
 
     # -- what happens -------------------------------------------------------------------------------
 
@@ -226,23 +232,23 @@ class Replica:
             self._scheduled = True
             self._loop.call_soon(self._turn)
 
-    def named(self) -> Iterable[PeerId]:
+    def member_peers(self) -> Iterable[PeerId]:
         """The peers that the newest configuration names as members; none while the log is not open."""
         members = self.view.configuration.members if self.view is not None else ()
         return [PeerId.from_bytes(member.replica.peer) for member in members]
 
-    def bonded(self, bond: Bond) -> None:
+    def on_bonded(self, bond: Bond) -> None:
         """A member can be spoken to."""
         self._push(Bonded(bond.remote))
 
-    def unbonded(self, bond: Bond, ending: Ending) -> None:
+    def on_unbonded(self, bond: Bond, termination: BondTermination) -> None:
         """A member cannot be spoken to any more."""
-        if ending.departed:
-            self.pipeline.departed(bond.remote)
-        self.pipeline.unreachable(bond.remote)
-        self._push(Unbonded(bond.remote, ending.died, ending.goodbye))
+        if termination.departed:
+            self.pipeline.on_goodbye(bond.remote)
+        self.pipeline.on_disconnected(bond.remote)
+        self._push(Unbonded(bond.remote, termination.died, termination.is_graceful))
 
-    def received(self, bond: Bond, message: Heard) -> None:
+    def on_message(self, bond: Bond, message: BondEvent) -> None:
         """A member said something."""
         if isinstance(message, Raft):
             envelope = message.envelope
@@ -251,44 +257,51 @@ class Replica:
             if self._core is not None:
                 self._push(Received(envelope))
         elif isinstance(message, Forward):
-            self._ingress.arrived(bond, message)
+            self._forwarded.add(bond, message)
             self.wake()
         elif isinstance(message, ForwardAccepted):
-            self._accepted(bond.remote, message.token, message.first, message.term)
+            self._on_accepted(bond.remote, message.token, message.first, message.term)
         elif isinstance(message, ForwardRefused):
-            self.pipeline.refused(bond.remote, message.token, message.reason, retry=message.retry)
+            self.pipeline.on_refused(
+                bond.remote, message.token, message.reason, retry=message.retry
+            )
             self.wake()
-        elif isinstance(message, Listening | Arriving):
-            self.pipeline.busy(bond.remote)
-            self._push(InTransit(bond.remote, inbound=isinstance(message, Arriving)))
-        elif isinstance(message, Lack | Lent):
-            self.loans.received(bond, message)
+        elif isinstance(message, Receiving | PartialMessage):
+            self.pipeline.on_partial_message(bond.remote)
+            self._push(InTransit(bond.remote, inbound=isinstance(message, PartialMessage)))
+        elif isinstance(message, RepairRequest | RepairResponse):
+            self.repair_fetcher.on_message(bond, message)
 
-    def ask(self, request: Callable[[int], TransferLeadership | Leave]) -> Pending[Done | Refused]:
+    def request_change(
+        self, request: Callable[[int], TransferLeadership | Leave]
+    ) -> Pending[Done | Refused]:
         """Asks the core for something that takes its time."""
         pending: Pending[Done | Refused] = Pending(loop=self._loop)
 
-        def answered(answer: Answer) -> None:
+        def on_reply(answer: _Reply) -> None:
             if not pending.done() and isinstance(answer, Done | Refused):
                 pending.set_result(answer)
 
         if self._core is None:
             pending.set_result(Refused(0, None, "the store is being opened"))
         else:
-            self._asked.add(pending)
-            pending.add_done_callback(self._asked.discard)
-            self._push(request(self._token(answered)))
+            self._pending_changes.add(pending)
+            pending.add_done_callback(self._pending_changes.discard)
+            self._push(request(self._register(on_reply)))
         return pending
 
-    def unanswered(self) -> list[Pending[Any]]:
+    def pending_results(self) -> list[Pending[Any]]:
         """What the callers of this node's open commands and strong queries wait for."""
-        waiting = [*(call.pending for call in self.pipeline.calls()), *self.reads.unanswered()]
+        waiting = [
+            *(request.pending for request in self.pipeline.requests()),
+            *self.reads.pending_results(),
+        ]
         return [pending for pending in waiting if not pending.done()]
 
-    def _token(self, answered: Callable[[Answer], None]) -> int:
+    def _register(self, on_reply: Callable[[_Reply], None]) -> int:
         token = self._next_token
         self._next_token += 1
-        self._answers[token] = answered
+        self._reply_handlers[token] = on_reply
         return token
 
     # -- one turn -----------------------------------------------------------------------------------
@@ -297,20 +310,20 @@ class Replica:
         self._scheduled = False
         # If the loop was held up, it first has to read what arrived meanwhile; the timer comes after that.
         if self._loop.time() < self._timer_at:
-            self._guarded(self._step)
+            self._run_guarded(self._step)
 
-    def _guarded(self, work: Callable[[], None]) -> None:
+    def _run_guarded(self, work: Callable[[], None]) -> None:
         """Runs what belongs to this replica; an error of it ends the group, and not only this turn."""
         try:
             work()
         except MosaikError as error:
-            self._fatal(error)
+            self._on_fatal(error)
         except BaseException as error:  # Ctrl-C, too, may come at any place
             # A core, or a driver, that stopped halfway must not go on: nobody knows what it would do.
-            self._answers = {}  # some of it may have been sent: nothing is certainly not done
+            self._reply_handlers = {}  # some of it may have been sent: nothing is certainly not done
             end = InternalError(f"interrupted, or a bug in mosaik: {error!r}")
             end.__cause__ = error
-            self._fatal(end)
+            self._on_fatal(end)
             if not isinstance(error, Exception):  # Ctrl-C, which is for whoever runs the loop
                 raise
             log.exception("%s: ended by a bug in mosaik; please report it", self._name)
@@ -319,18 +332,18 @@ class Replica:
         began, now, wall_ms = time.perf_counter(), self._loop.time(), time.time_ns() // 1_000_000
         self.reads.expire(now)
         leadership = self._leadership()
-        self._gather(leadership, now)
-        core, opened = self._core, self._log
+        self._collect_inputs(leadership, now)
+        core, log_io = self._core, self._log
         # A turn that only hands commands to another node has nothing to ask consensus.
-        if core is not None and opened is not None and (self._inbox or now >= self._core_due):
+        if core is not None and log_io is not None and (self._inbox or now >= self._core_due):
             inputs = self._with_gate(self._take_inbox())
             effects = core.step(inputs, now, wall_ms)
             self._core_due = effects.deadline
-            self._carry_out(core, opened, effects)
+            self._perform_effects(core, log_io, effects)
             if self.guard is not None:
-                self.guard.stepped(core.view)
+                self.guard.after_step(core.view)
             before, leadership = leadership, self._leadership()
-            if leadership != before and self.pipeline.queued:
+            if leadership != before and self.pipeline.has_queued:
                 self.wake()
         apply_at = self.pipeline.apply_from(leadership, now)
         if apply_at > now:
@@ -344,11 +357,11 @@ class Replica:
             self._arm(read_at)
         self._arm(min(self._core_due, self.pipeline.deadline, self.reads.deadline))
 
-    def _leadership(self) -> Leadership | None:
+    def _leadership(self) -> LeaderTerm | None:
         view = self.view
         if view is None or view.leader is None:
             return None
-        return Leadership(view.leader.peer, view.term, view.cluster_id)
+        return LeaderTerm(view.leader.peer, view.term, view.cluster_id)
 
     def _with_gate(self, inputs: list[Input]) -> list[Input]:
         """Puts a changed gate first, so that a replica without a log never acts on an old one."""
@@ -370,33 +383,33 @@ class Replica:
         self._inbox = []
         return inbox
 
-    def _gather(self, leadership: Leadership | None, now: float) -> None:
+    def _collect_inputs(self, leadership: LeaderTerm | None, now: float) -> None:
         """Turns calls and forwarded commands into inputs."""
-        no_room = self._log.no_room if self._log is not None else ""
-        if self._ingress.waiting:
-            accepts = self.view is not None and self.view.is_leader and not no_room
-            for bond, forward in self._ingress.admit(leadership if accepts else None):
-                self._submit_for(bond, forward)
-            if self._ingress.waiting:
+        write_error = self._log.write_error if self._log is not None else ""
+        if self._forwarded.has_queued:
+            accepts = self.view is not None and self.view.is_leader and not write_error
+            for bond, forward in self._forwarded.admit(leadership if accepts else None):
+                self._submit_forwarded(bond, forward)
+            if self._forwarded.has_queued:
                 self.wake()
-        if self.pipeline.advance(leadership, now, no_room):
+        if self.pipeline.advance(leadership, now, write_error):
             self.wake()
         if self.reads.due(leadership) <= now:
             if self._core is None:
-                self.reads.refuse_asked("the store is being opened")
+                self.reads.reject_queued("the store is being opened")
             else:
-                token = self._token(self._read_answered)
-                self.reads.gather(token, now, leadership)
+                token = self._register(self._on_read_reply)
+                self.reads.start_round(token, now, leadership)
                 self._inbox.append(ReadRequest(token))
 
-    def _submit_for(self, bond: Bond, forward: Forward) -> None:
-        def answered(answer: Answer) -> None:
+    def _submit_forwarded(self, bond: Bond, forward: Forward) -> None:
+        def on_reply(answer: _Reply) -> None:
             if isinstance(answer, Accepted | Refused):
-                self._ingress.answer(bond, forward.token, answer)
+                self._forwarded.reply(bond, forward.token, answer)
 
-        self._inbox.append(Submit(self._token(answered), forward.payloads))
+        self._inbox.append(Submit(self._register(on_reply), forward.payloads))
 
-    def dispatch(self, leadership: Leadership, token: int, payloads: Sequence[bytes]) -> bool:
+    def dispatch(self, leadership: LeaderTerm, token: int, payloads: Sequence[bytes]) -> bool:
         """Hands a flight of this node's own commands to the leader: this node, or another."""
         if leadership.peer != self.peer:
             bond = self._bonds.get(leadership.peer)
@@ -405,25 +418,25 @@ class Replica:
             bond.send(Forward(token, leadership.cluster_id, leadership.term, tuple(payloads)))
             return True
 
-        def answered(answer: Answer) -> None:
+        def on_reply(answer: _Reply) -> None:
             if isinstance(answer, Accepted):
-                self._accepted(self.peer, token, answer.first, answer.term)
+                self._on_accepted(self.peer, token, answer.first, answer.term)
             elif isinstance(answer, Refused):
-                self.pipeline.refused(self.peer, token, answer.reason, retry=True)
+                self.pipeline.on_refused(self.peer, token, answer.reason, retry=True)
                 self.wake()
 
-        self._inbox.append(Submit(self._token(answered), payloads))
+        self._inbox.append(Submit(self._register(on_reply), payloads))
         return True
 
-    def _accepted(self, leader: PeerId, token: int, first: int, term: int) -> None:
-        self.pipeline.accepted(leader, token, first, term, self.applier.applied)
+    def _on_accepted(self, leader: PeerId, token: int, first: int, term: int) -> None:
+        self.pipeline.on_accepted(leader, token, first, term, self.applier.applied)
         self.wake()  # there may be room for the next flight
 
-    def _read_answered(self, answer: Answer) -> None:
+    def _on_read_reply(self, answer: _Reply) -> None:
         if isinstance(answer, ReadReady):
-            self.reads.ready(answer.token, answer.index, self.applier.applied)
+            self.reads.on_confirmed(answer.token, answer.index, self.applier.applied)
         elif isinstance(answer, Refused):
-            self.reads.refused(answer.token, answer.reason)
+            self.reads.on_refused(answer.token, answer.reason)
 
     def _arm(self, deadline: float) -> None:
         # A timer that fires early costs one idle step; one that is moved each turn costs every turn.
@@ -432,37 +445,37 @@ class Replica:
         if self._timer is not None:
             self._timer.cancel()
         self._timer_at = deadline
-        self._timer = self._loop.call_at(deadline, self._due)
+        self._timer = self._loop.call_at(deadline, self._on_timer)
 
-    def _due(self) -> None:
+    def _on_timer(self) -> None:
         self._timer, self._timer_at = None, float("inf")
         if not self._scheduled:
             self._turn()
 
     # -- carrying out -------------------------------------------------------------------------------
 
-    def _carry_out(self, core: Consensus, opened: Attachment, effects: Effects) -> None:
+    def _perform_effects(self, core: Consensus, log_io: LogIO, effects: Effects) -> None:
         if effects.reset_machine:
-            self._restarted(effects.events)
+            self._on_cluster_ended(effects.events)
         for event in effects.events:
-            self._publisher.heard(event)
+            self._publisher.on_event(event)
             if event.kind is EventKind.LEFT:
-                self._left()
-        # Before anything is sent or written: `Pipeline.departed` relies on that.
+                self._on_left()
+        # Before anything is sent or written: `ProposalPipeline.on_goodbye` relies on that.
         for answer in effects.results:
-            answered = self._answers.pop(answer.token, None)
-            if answered is not None:
-                answered(answer)
+            on_reply = self._reply_handlers.pop(answer.token, None)
+            if on_reply is not None:
+                on_reply(answer)
         if effects.send:
             self._send(effects)
         if effects.write is not None:
             # Links flush in the loop's next round. The thread would get the interpreter first, and the
             # others their entries a good deal later.
-            self._loop.call_soon(opened.write, effects.write)
+            self._loop.call_soon(log_io.write, effects.write)
         for fetch in effects.fetch:
-            self._fetch(opened, fetch)
+            self._fetch(log_io, fetch)
         view = self.view = core.view
-        self._publisher.show(view, writable=not opened.no_room)
+        self._publisher.publish(view, writable=not log_io.write_error)
 
     def _send(self, effects: Effects) -> None:
         get = self._bonds.get
@@ -471,53 +484,53 @@ class Replica:
             if bond is not None:
                 bond.send(Raft(outgoing.envelope))
 
-    def _restarted(self, events: Sequence[Event]) -> None:
+    def _on_cluster_ended(self, events: Sequence[Event]) -> None:
         """This replica's life in a history is over; it is empty again."""
-        self.reads.refuse_all("the history ended")  # the next one counts its entries anew
+        self.reads.reject_all("the history ended")  # the next one counts its entries anew
         if any(event.kind is EventKind.CLUSTER_LOST for event in events):
-            self.pipeline.raise_all(lambda: ClusterLost("this node's history ended in flight"))
+            self.pipeline.fail_all(lambda: ClusterLost("this node's history ended in flight"))
         else:
             # It was given up or dissolved, which happens only to one that never held a command
             # (docs/explanation/membership.md).
-            self.pipeline.discard(
+            self.pipeline.reject_all(
                 "this node found no leader to join, or its newly bootstrapped cluster was abandoned; "
                 "it keeps looking for the group"
             )
-        self.start_over()
+        self.reset_machine()
 
-    def start_over(self) -> None:
+    def reset_machine(self) -> None:
         """Empties the machine, to apply the log from its start."""
-        self.reads.emptied()
+        self.reads.on_machine_reset()
         self.applier.restart()
-        self._publisher.emptied()
+        self._publisher.on_machine_reset()
 
-    def landed(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
+    def on_applied(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
         """The state machine has applied these entries."""
-        self.pipeline.landed(entries, results)
+        self.pipeline.on_applied(entries, results)
         index = entries[-1].index
-        self.reads.applied(index)
-        self._publisher.applied(index)
-        if self.pipeline.queued:
+        self.reads.on_applied(index)
+        self._publisher.on_applied(index)
+        if self.pipeline.has_queued:
             self.wake()
 
     # -- the disk -----------------------------------------------------------------------------------
 
-    def _stuck(self) -> None:
+    def _on_write_blocked(self) -> None:
         """The store takes no writes: tells callers, and lets somebody lead who has room.
 
         Until there is room nothing is applied here either, so callers are told instead of kept waiting.
         """
         self.wake()
         if self.view is not None:
-            self._publisher.show(self.view, writable=False)
+            self._publisher.publish(self.view, writable=False)
             if self.view.is_leader:
-                self._push(TransferLeadership(self._token(lambda answer: None)))
+                self._push(TransferLeadership(self._register(lambda answer: None)))
 
-    def _fetch(self, opened: Attachment, fetch: Fetch) -> None:
-        def found(entries: list[Entry[Any]]) -> None:
+    def _fetch(self, log_io: LogIO, fetch: Fetch) -> None:
+        def on_entries(entries: list[Entry[Any]]) -> None:
             self._push(Fetched(fetch.first, entries))
 
-        opened.read(fetch.first, fetch.last, fetch.limit, found)
+        log_io.read(fetch.first, fetch.last, fetch.limit, on_entries)
 
     def entries(self, first: int, last: int) -> list[Entry[Any]] | None:
         """Entries from the core's memory, for the applier."""
@@ -528,11 +541,13 @@ class Replica:
     ) -> None:
         """Entries from the store, for the applier."""
 
-        def found(entries: list[Entry[Any]]) -> None:
+        def on_entries(entries: list[Entry[Any]]) -> None:
             if entries:
                 done(entries)
             else:
-                self._broken(CorruptEntry(first, "it was committed and is not in the store"))
+                self._on_storage_error(
+                    CorruptEntry(first, "it was committed and is not in the store")
+                )
 
         if self._log is not None:
-            self._log.read(first, last, limit, found)
+            self._log.read(first, last, limit, on_entries)

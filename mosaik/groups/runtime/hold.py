@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from mosaik.groups.runtime.request import Call
+from mosaik.groups.runtime.request import WriteRequest
 
 __all__ = ["MAX_HELD", "MAX_HELD_BYTES", "Backoff", "Hold"]
 
@@ -12,7 +12,7 @@ __all__ = ["MAX_HELD", "MAX_HELD_BYTES", "Backoff", "Hold"]
 MAX_HELD: Final = 128 * 1024
 MAX_HELD_BYTES: Final = 128 * 1024 * 1024
 #: Seconds between two attempts at the same leader, unless the timeout is very short.
-_PAUSE: Final = 0.05
+_RETRY_INTERVAL: Final = 0.05
 
 
 class Backoff:
@@ -24,22 +24,24 @@ class Backoff:
         timeout: seconds that the request may take in all.
     """
 
-    __slots__ = ("_attempted", "_leadership", "_pause")
+    __slots__ = ("_interval", "_last_attempt", "_leadership")
 
     def __init__(self, timeout: float) -> None:
-        self._pause = min(_PAUSE, timeout / 4)
+        self._interval = min(_RETRY_INTERVAL, timeout / 4)
         self._leadership: object = None
-        self._attempted = float("-inf")
+        self._last_attempt = float("-inf")
 
-    def attempt(self, leadership: object, now: float) -> None:
+    def record_attempt(self, leadership: object, now: float) -> None:
         """Records that a request is sent to this leader."""
-        self._leadership, self._attempted = leadership, now
+        self._leadership, self._last_attempt = leadership, now
 
     def due(self, leadership: object) -> float:
         """The earliest time of the next attempt; infinity while no leader is known."""
         if leadership is None:
             return float("inf")
-        return self._attempted + self._pause if leadership == self._leadership else float("-inf")
+        return (
+            self._last_attempt + self._interval if leadership == self._leadership else float("-inf")
+        )
 
 
 class Hold:
@@ -71,7 +73,7 @@ class Hold:
         self.deadline = float("inf")
         self._commands = self._bytes = 0
 
-    def admit(self, call: Call) -> bool:
+    def admit(self, request: WriteRequest) -> bool:
         """Counts a new call; False if the limit has been reached.
 
         The call's own size does not decide, or a small call could overtake a large one that was rejected.
@@ -80,6 +82,6 @@ class Hold:
             return True
         if self._commands >= MAX_HELD or self._bytes >= MAX_HELD_BYTES:
             return False
-        self._commands += len(call.payloads)
-        self._bytes += sum(map(len, call.payloads))
+        self._commands += len(request.payloads)
+        self._bytes += sum(map(len, request.payloads))
         return True

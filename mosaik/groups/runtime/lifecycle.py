@@ -50,17 +50,17 @@ from mosaik.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
+from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.bond import BondTable
-from mosaik.groups.bonds.dialer import Lanes
+from mosaik.groups.bonds.dialer import DialLimits
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.bootstrap_guard import BootstrapGuard
-from mosaik.groups.runtime.driver import Replica
-from mosaik.groups.runtime.host import Node
+from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.open import OpenedLog, StorageChoice, open_log
 from mosaik.groups.runtime.log.repair import repair
-from mosaik.groups.when import State
+from mosaik.groups.when import GroupState
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.membership import Role
 
@@ -74,20 +74,20 @@ ENDED: Final = "%s: ended: %s"
 #: A store that has failed so often in a row ends the group.
 MAX_FAILURES: Final = 3
 #: A store that has served for so many seconds has its earlier failures forgiven.
-_FORGIVEN_AFTER: Final = 60.0
+_FAILURE_RESET_AFTER: Final = 60.0
 #: Seconds before a failed store is opened again; doubles with each attempt, up to the longest.
-_FIRST_PAUSE: Final = 0.1
-_LONGEST_PAUSE: Final = 10.0
-_DOUBLINGS: Final = 8
+_MIN_BACKOFF: Final = 0.1
+_MAX_BACKOFF: Final = 10.0
+_MAX_DOUBLINGS: Final = 8
 #: Seconds between two looks at whether a store on a server is still this node's.
-_LOOK_EVERY: Final = 1.0
+_OWNERSHIP_CHECK_INTERVAL: Final = 1.0
 #: Heartbeats for which a closing voter waits for a promotion. A replacement takes about five.
 _PROMOTION_HEARTBEATS: Final = 12
 #: Opening again would find the same.
-_HOPELESS: Final = (StorageMismatch, StorageFormatTooNew, InvalidBatch)
+_PERMANENT_ERRORS: Final = (StorageMismatch, StorageFormatTooNew, InvalidBatch)
 #: Nothing is wrong with what the store holds: a server is away, or its connection was lost; another process
 #: still has the files; there is no room to open it.
-_OUT_OF_REACH: Final = (StorageUnavailable, StorageLost, StorageLocked, StorageFull)
+_TRANSIENT_ERRORS: Final = (StorageUnavailable, StorageLost, StorageLocked, StorageFull)
 
 
 class RunningGroup:
@@ -100,20 +100,20 @@ class RunningGroup:
         storage: where its log is kept.
         lanes: for the links that all groups of the node make.
         after: an earlier run of the same group that has to end before the store is opened.
-        ended: is called when this run is over.
+        on_ended: is called when this run is over.
         poisoned: is called when the store was poisoned, which concerns all groups in it.
     """
 
     def __init__(
         self,
-        node: Node,
+        node: HostNode,
         config: GroupConfig,
         machine: StateMachine[Any, Any, Any],
         storage: StorageChoice,
-        lanes: Lanes,
+        dial_limits: DialLimits,
         after: asyncio.Task[None] | None,
-        ended: Callable[[RunningGroup], None],
-        poisoned: Callable[[RunningGroup, StoragePoisoned], None],
+        on_ended: Callable[[RunningGroup], None],
+        on_poisoned: Callable[[RunningGroup, StoragePoisoned], None],
     ) -> None:
         self.node = node
         self.config = config
@@ -124,39 +124,39 @@ class RunningGroup:
         self._dropped: deque[None] = deque()
         #: Closes the group after its last handle was dropped. The event loop holds tasks only weakly.
         self._closer: asyncio.Task[None] | None = None
-        self.state = State()
+        self.state = GroupState()
         self._loop = asyncio.get_running_loop()
-        self._ended = ended
-        self._poisoned = poisoned
+        self._on_ended = on_ended
+        self._on_poisoned = on_poisoned
         self._cause: BaseException | None = None
-        self.over = False
+        self.has_ended = False
         """The group has ended, or is about to."""
         self.closing = False
         """Its last handle is being closed; whoever joins now starts the next run."""
-        self._retire = self._retired = False
+        self._delete_log = self._log_deleted = False
         self._volatile = True
-        self._served = self._met = False
+        self._served = self._announced = False
         #: What was found damaged, and nobody could give back; and the entries that somebody did.
-        self._damaged: CorruptEntry | None = None
-        self._mended: set[int] = set()
+        self._corruption: CorruptEntry | None = None
+        self._repaired: set[int] = set()
         self.opened: OpenedLog | None = None
         """The log, while it is open."""
         self._stop = asyncio.Event()
         #: Ends a serving: with the store's error, with None to stop, or raising what ends the group.
-        self._broken: asyncio.Future[StorageError | None] = self._loop.create_future()
+        self._interrupt: asyncio.Future[StorageError | None] = self._loop.create_future()
         self.bonds = BondTable()
-        self.replica = Replica(
+        self.driver = Driver(
             node.peer,
             config,
             machine,
             self.bonds,
             self.state,
-            broken=self._break,
-            fatal=self._fatal,
-            left=self._departed,
+            on_storage_error=self._on_storage_error,
+            on_fatal=self._on_fatal,
+            on_left=self._on_left,
         )
-        self.mesh = Mesh(node, config, self.bonds, self.replica, lanes)
-        self._guard = self.replica.guard = BootstrapGuard(node, config, self.mesh)
+        self.mesh = Mesh(node, config, self.bonds, self.driver, dial_limits)
+        self._guard = self.driver.guard = BootstrapGuard(node, config, self.mesh)
         name = f"mosaik group {config.group_id.short}"
         self.task = self._loop.create_task(self._run(after), name=name)
 
@@ -167,9 +167,9 @@ class RunningGroup:
             await asyncio.wait([after])
         try:
             # Nobody knows what the machine holds: the same one may have run before, or was filled by hand.
-            self.replica.start_over()
-            self._meet()
-            await self._live()
+            self.driver.reset_machine()
+            self._announce()
+            await self._serve()
         except MosaikError as error:
             # Where in the application's own code it began is for who reads the log.
             began = error.__cause__ if isinstance(error, ApplyError) else None
@@ -181,49 +181,49 @@ class RunningGroup:
         finally:
             await self._shut_down()
 
-    async def _live(self) -> None:
+    async def _serve(self) -> None:
         failures = attempts = 0
         while not self._stop.is_set():
             began = self._loop.time()
             try:
                 await self._serve_once()
             except StorageError as error:
-                if self.over and self._cause is not None:
+                if self.has_ended and self._cause is not None:
                     # The group ended before its store failed, too; its cause has one of its own.
                     raise self._cause from self._cause.__cause__
-                damaged = error if isinstance(error, CorruptEntry) else None
-                hopeless = isinstance(error, _HOPELESS) or error is self._damaged
-                if self._retire or hopeless or not (self._served or damaged):
+                corruption = error if isinstance(error, CorruptEntry) else None
+                permanent = isinstance(error, _PERMANENT_ERRORS) or error is self._corruption
+                if self._delete_log or permanent or not (self._served or corruption):
                     raise
-                if damaged is not None and await self._mend(damaged.index):
-                    self._damaged = None
+                if corruption is not None and await self._try_repair(corruption.index):
+                    self._corruption = None
                     continue
-                self._damaged = damaged
-                if self._loop.time() - began > _FORGIVEN_AFTER:
+                self._corruption = corruption
+                if self._loop.time() - began > _FAILURE_RESET_AFTER:
                     failures = attempts = 0
                 attempts += 1
                 count = "out of reach"
-                if not isinstance(error, _OUT_OF_REACH):
+                if not isinstance(error, _TRANSIENT_ERRORS):
                     failures += 1
                     count = f"{failures} of {MAX_FAILURES}"
                 if failures >= MAX_FAILURES:
                     raise
-                pause = min(_FIRST_PAUSE * 2 ** min(attempts, _DOUBLINGS), _LONGEST_PAUSE)
-                await self._pause(pause, error, count)
+                pause = min(_MIN_BACKOFF * 2 ** min(attempts, _MAX_DOUBLINGS), _MAX_BACKOFF)
+                await self._back_off(pause, error, count)
 
-    async def _pause(self, seconds: float, error: StorageError, count: str) -> None:
+    async def _back_off(self, seconds: float, error: StorageError, count: str) -> None:
         what = "%s: the store failed (%s): %s; opening it again in %.1f s"
         log.error(what, self.config, count, error, seconds)
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._stop.wait(), seconds)
 
-    async def _mend(self, index: int) -> bool:
+    async def _try_repair(self, index: int) -> bool:
         """Whether somebody gave a damaged entry back; that of one index is asked for once."""
-        if not index or index in self._mended:
+        if not index or index in self._repaired:
             return False  # it is no entry; or the disk does not keep what is written to it
         if not await repair(self, index):
             return False
-        self._mended.add(index)
+        self._repaired.add(index)
         return True
 
     @property
@@ -231,10 +231,10 @@ class RunningGroup:
         """Set once somebody wants this run to end."""
         return self._stop
 
-    def _meet(self) -> None:
+    def _announce(self) -> None:
         """Announces the group and begins to bond. This comes before the store is opened, which can take
         long: a new peer must not conclude meanwhile that the group does not exist."""
-        self._met = True
+        self._announced = True
         self.node.add_group(self.config.group_id)
         self.mesh.start()
 
@@ -250,42 +250,42 @@ class RunningGroup:
             config,
             self.node,
             self.machine,
-            self.replica.applier.applied,
-            self._damaged,
+            self.driver.applier.applied,
+            self._corruption,
         )
         try:
-            if opened.checksum_at_applied != self.replica.applier.checksum:
-                self.replica.start_over()
+            if opened.checksum_at_applied != self.driver.applier.checksum:
+                self.driver.reset_machine()
             self._volatile = opened.volatile
             parameters = config.consensus.parameters(config.group_id, volatile=opened.volatile)
             rng = random.Random(os.urandom(32))  # noqa: S311 - spreads timers, protects nothing
             core = Consensus(parameters, opened.recovered, rng, self._loop.time())
             if opened.volatile:
-                _refuse_lost_durability(core)
+                _require_not_durable_member(core)
             if self._stop.is_set():
                 return
-            self._broken = self._loop.create_future()
+            self._interrupt = self._loop.create_future()
             self.opened = opened
-            self.replica.attach(core, opened)
-            self.replica.loans.read_for_repair = opened.read_for_repair
+            self.driver.attach(core, opened)
+            self.driver.repair_fetcher.reader = opened.read_for_repair
             if not self._served:
                 self._served = True
                 if not core.view.cluster_id:
                     self._guard.begin(volatile=opened.volatile)
-            error = await self._until_broken(opened)
+            error = await self._wait_for_interrupt(opened)
             if error is not None:
                 raise error
-            if self._retire:
+            if self._delete_log:
                 # Or it would go on writing to a log that is gone.
-                self.replica.stop(self.terminated)
+                self.driver.stop(self.terminated)
                 await opened.retire()
-                self._retired = True
+                self._log_deleted = True
         finally:
             self.opened = None
-            if self.over:
-                self.replica.stop(self.terminated)
+            if self.has_ended:
+                self.driver.stop(self.terminated)
             else:
-                self.replica.detach()
+                self.driver.detach()
             await opened.close()
 
     @property
@@ -293,83 +293,85 @@ class RunningGroup:
         """The opened store, which other groups may share; None while it is not open."""
         return self.opened.store if self.opened is not None else None
 
-    async def _until_broken(self, opened: OpenedLog) -> StorageError | None:
+    async def _wait_for_interrupt(self, opened: OpenedLog) -> StorageError | None:
         if not opened.is_remote:
-            return await self._broken
-        looking = self._loop.create_task(self._look_after(opened))
+            return await self._interrupt
+        watcher = self._loop.create_task(self._watch_ownership(opened))
         try:
-            return await self._broken
+            return await self._interrupt
         finally:
-            looking.cancel()
-            await asyncio.gather(looking, return_exceptions=True)
+            watcher.cancel()
+            await asyncio.gather(watcher, return_exceptions=True)
 
-    async def _look_after(self, opened: OpenedLog) -> None:
+    async def _watch_ownership(self, opened: OpenedLog) -> None:
         """Asks a server now and then whether it still keeps the store for this node: an idle one, which
         writes nothing, would go on answering strong queries beside another process that has it."""
         try:
             while True:
-                await asyncio.sleep(_LOOK_EVERY)  # a server tells nobody that a session ended
+                await asyncio.sleep(
+                    _OWNERSHIP_CHECK_INTERVAL
+                )  # a server tells nobody that a session ended
                 await opened.check()
         except StorageError as error:
-            self._break(error)
+            self._on_storage_error(error)
 
-    def _break(self, error: StorageError) -> None:
-        if self.let_go(error) and isinstance(error, StoragePoisoned):
-            self._poisoned(self, error)
+    def _on_storage_error(self, error: StorageError) -> None:
+        if self.release_store(error) and isinstance(error, StoragePoisoned):
+            self._on_poisoned(self, error)
 
-    def let_go(self, error: StorageError) -> bool:
+    def release_store(self, error: StorageError) -> bool:
         """The store failed, for this group or another one in it; whether that is news."""
-        self.replica.detach()
-        if self._broken.done():
+        self.driver.detach()
+        if self._interrupt.done():
             return False
-        self._broken.set_result(error)
+        self._interrupt.set_result(error)
         return True
 
-    def _fatal(self, error: MosaikError) -> None:
+    def _on_fatal(self, error: MosaikError) -> None:
         # At once, and not when the store has closed: callers would be told meanwhile to try again.
         self._cause = error
-        self.over = True
+        self.has_ended = True
         self._stop.set()
-        self.replica.stop(self.terminated)
-        if not self._broken.done():
-            self._broken.set_exception(error)
+        self.driver.stop(self.terminated)
+        if not self._interrupt.done():
+            self._interrupt.set_exception(error)
 
-    def _departed(self) -> None:
+    def _on_left(self) -> None:
         """This replica belongs to the group no more, as it asked; whoever asked may have given up since."""
         if not self.closing:  # a store in memory is left whenever it closes
-            self._retire = True
+            self._delete_log = True
             self._request_stop()
 
     def _request_stop(self) -> None:
-        self.over = True
+        self.has_ended = True
         self._stop.set()
-        if not self._broken.done():
-            self._broken.set_result(None)
+        if not self._interrupt.done():
+            self._interrupt.set_result(None)
 
     async def _shut_down(self) -> None:
-        self.over = True
-        self.replica.stop(self.terminated)
-        if self._met:
+        self.has_ended = True
+        self.driver.stop(self.terminated)
+        if self._announced:
             self.node.remove_group(self.config.group_id)
         await self.mesh.stop("the group was closed", self.terminated)
         self.state.end(self.terminated)
-        self._ended(self)
+        self._on_ended(self)
 
     # -- what handles ask for -----------------------------------------------------------------------
 
     def terminated(self) -> GroupTerminated:
         """The error that tells of the end, with its cause."""
-        why = ": it was left, as leave() asked" if self._retire else ""
+        detail = ": it was left, as leave() asked" if self._delete_log else ""
         if self._cause is not None:
-            why = f": {self._cause}"
+            detail = f": {self._cause}"
         error = GroupTerminated(
-            f"the group {self.config.group_id.short} has ended on this node{why}"
+            f"the group {self.config.group_id.short} has ended on this node{detail}"
         )
         error.__cause__ = self._cause
         return error
 
     @property
-    def patience(self) -> float:
+    def leader_timeout(self) -> float:
         """Seconds in which a group that lives has elected a leader and heard from him."""
         consensus = self.config.consensus
         return consensus.forward_timeout + 4 * consensus.election_timeout
@@ -378,16 +380,16 @@ class RunningGroup:
         """Pauses this replica: finishes open calls, hands leadership over, says goodbye, closes the store."""
         if not self.closing:  # a second transfer would cut the first one short
             self.closing = True
-            await self._wind_down()
-        await self.ended()
+            await self._close_gracefully()
+        await self.wait_ended()
 
-    async def _wind_down(self) -> None:
-        if self.over:
+    async def _close_gracefully(self) -> None:
+        if self.has_ended:
             return
         try:
             await self._await_promotion()
-            await self._finish_calls()
-            await self._hand_over()
+            await self._drain_requests()
+            await self._release_role()
         finally:
             self._request_stop()
 
@@ -399,14 +401,14 @@ class RunningGroup:
         """
         interval = self.config.consensus.heartbeat_interval
         deadline = self._loop.time() + _PROMOTION_HEARTBEATS * interval
-        while not self.over and self._promotion_needs_this_voter():
+        while not self.has_ended and self._promotion_needs_this_voter():
             if self._loop.time() >= deadline:
                 log.warning("%s: closes although the other voters have no quorum", self.config)
                 return
             await asyncio.sleep(interval / 4)  # no one event covers both the log and the bonds
 
     def _promotion_needs_this_voter(self) -> bool:
-        view = self.replica.view
+        view = self.driver.view
         if view is None:
             return False
         configuration = view.configuration
@@ -424,9 +426,9 @@ class RunningGroup:
             for member in configuration.members
         )
 
-    async def _finish_calls(self) -> None:
+    async def _drain_requests(self) -> None:
         """Gives the commands and queries that are open now up to ``forward_timeout`` to finish."""
-        view, waiting = self.replica.view, self.replica.unanswered()
+        view, waiting = self.driver.view, self.driver.pending_results()
         if view is None or (self.bonds.is_empty and len(view.configuration.voters) != 1):
             return  # they cannot finish
         finished = asyncio.Event()
@@ -439,24 +441,24 @@ class RunningGroup:
                         pending.add_done_callback(lambda _: finished.set())
                         await finished.wait()
 
-    async def ended(self) -> None:
+    async def wait_ended(self) -> None:
         """Waits until it has let go of everything."""
         if not self.task.done():
             await asyncio.wait([self.task])
 
-    async def _hand_over(self) -> None:
-        view = self.replica.view
+    async def _release_role(self) -> None:
+        view = self.driver.view
         if view is None or not view.bootstrapped:
             return
         others = len(view.configuration.voters) > 1
         if self._volatile:
             # What a store in memory knew is gone with it, so its vote is given back.
             # An only voter decides alone, at once or when the disk that is to take over has started again.
-            await self._try(Leave, alone=view.is_leader and not others)
+            await self._try_change(Leave, alone=view.is_leader and not others)
         elif view.is_leader and others:
-            await self._try(TransferLeadership, alone=False)
+            await self._try_change(TransferLeadership, alone=False)
 
-    async def _try(
+    async def _try_change(
         self, request: Callable[[int], Leave | TransferLeadership], *, alone: bool
     ) -> None:
         """Asks for something that closing goes on without: in time, or when nobody is left to grant it.
@@ -464,8 +466,8 @@ class RunningGroup:
         Args:
             alone: nobody else has to.
         """
-        asked = self._loop.create_task(self.replica.ask(request))
-        waiting: list[asyncio.Task[Any]] = [asked]
+        change = self._loop.create_task(self.driver.request_change(request))
+        waiting: list[asyncio.Task[Any]] = [change]
         if not alone:
             waiting.append(self._loop.create_task(self._until_alone()))
         try:
@@ -474,13 +476,13 @@ class RunningGroup:
                 timeout=2 * self.config.consensus.election_timeout,
                 return_when=asyncio.FIRST_COMPLETED,
             )
-            if not asked.done():
+            if not change.done():
                 log.info("%s: closes without an answer from the others", self.config)
         finally:
             for task in waiting:
                 task.cancel()
             await asyncio.wait(waiting)
-            _unheard(asked)
+            _discard_result(change)
 
     async def _until_alone(self) -> None:
         while not self.bonds.is_empty:
@@ -499,18 +501,20 @@ class RunningGroup:
         while self._dropped:
             self._dropped.pop()
             self.handles -= 1
-        if self.handles == 0 and not (self.over or self.closing):
+        if self.handles == 0 and not (self.has_ended or self.closing):
             self.closing = True
-            self._closer = self._loop.create_task(self._wind_down(), name="mosaik dropped group")
+            self._closer = self._loop.create_task(
+                self._close_gracefully(), name="mosaik dropped group"
+            )
 
     async def leave(self, *, end_cluster: bool) -> None:
         """Removes this replica from the group for good and forgets its log."""
-        await self._finish_calls()
-        await self._ask(lambda token: Leave(token, None, end_cluster), "leave")
-        self._retire = True
+        await self._drain_requests()
+        await self._request_change(lambda token: Leave(token, None, end_cluster), "leave")
+        self._delete_log = True
         self._request_stop()
-        await self.ended()
-        if not self._retired:
+        await self.wait_ended()
+        if not self._log_deleted:
             raise StorageUnavailable(
                 f"this replica was removed from the group, but its log could not be forgotten; do so with "
                 f"`mosaik log reset {self.storage}`"
@@ -521,46 +525,48 @@ class RunningGroup:
         if peer == self.node.peer:
             raise GroupError("remove() takes another peer; this node leaves the group by leave()")
         # By an old configuration it would ask for a replica that the peer has not had for long.
-        await self._ask(lambda token: Leave(token, peer), "remove", after=self.caught_up)
+        await self._request_change(lambda token: Leave(token, peer), "remove", after=self.caught_up)
 
     async def transfer(self, peer: bytes | None) -> None:
         """Hands leadership over."""
-        await self._ask(lambda token: TransferLeadership(token, peer), "transfer_leadership")
+        await self._request_change(
+            lambda token: TransferLeadership(token, peer), "transfer_leadership"
+        )
 
     async def caught_up(self) -> None:
         """Waits until this replica has applied all that was committed before this was called."""
-        while not self.over:
-            known: Pending[None] = Pending(loop=self._loop)
-            self.replica.reads.catch_up(known)
-            self.replica.wake()
+        while not self.has_ended:
+            barrier: Pending[None] = Pending(loop=self._loop)
+            self.driver.reads.catch_up(barrier)
+            self.driver.wake()
             try:
-                return await known
+                return await barrier
             except QueryOffline:
                 # Nobody says when a leader would answer: the one that this node believes in may be dead.
                 await asyncio.sleep(self.config.consensus.heartbeat_interval)
         raise self.terminated()
 
-    async def _ask(
+    async def _request_change(
         self,
         request: Callable[[int], Leave | TransferLeadership],
         what: str,
         *,
         after: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        if self.over:
+        if self.has_ended:
             raise self.terminated()
 
-        async def asked_after(other: Callable[[], Awaitable[None]]) -> Done | Refused:
+        async def request_after(other: Callable[[], Awaitable[None]]) -> Done | Refused:
             await other()
-            return await self.replica.ask(request)
+            return await self.driver.request_change(request)
 
         # What need not wait is asked in this very turn: what comes after it finds it asked.
-        answered = self.replica.ask(request) if after is None else asked_after(after)
+        reply = self.driver.request_change(request) if after is None else request_after(after)
         try:
-            answer = await asyncio.wait_for(answered, self.patience)
+            answer = await asyncio.wait_for(reply, self.leader_timeout)
         except TimeoutError:
             raise OutcomeUnknown(
-                f"{what}: no answer within {self.patience:g} s; it may still happen"
+                f"{what}: no answer within {self.leader_timeout:g} s; it may still happen"
             ) from None
         if isinstance(answer, Refused):
             if answer.reason == LAST_VOTER:
@@ -571,7 +577,7 @@ class RunningGroup:
             raise GroupError(f"{what}: {answer.reason}")
 
 
-def _refuse_lost_durability(core: Consensus) -> None:
+def _require_not_durable_member(core: Consensus) -> None:
     """Raise `ConfigError` if the group counts on this replica as durable; its store is volatile now."""
     member = core.view.configuration.find(core.replica)
     if member is not None and not member.volatile:
@@ -581,7 +587,7 @@ def _refuse_lost_durability(core: Consensus) -> None:
         )
 
 
-def _unheard(answer: asyncio.Future[Any]) -> None:
+def _discard_result(answer: asyncio.Future[Any]) -> None:
     """Whoever asked has given up waiting."""
     if not answer.cancelled():
         answer.exception()

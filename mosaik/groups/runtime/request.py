@@ -9,10 +9,10 @@ from mosaik.errors import CodecError, MosaikError, Offline, OutcomeUnknown
 from mosaik.groups.results import Pending
 from mosaik.primitives.position import Applied, Index, IndexRange
 
-__all__ = ["PROVEN_AT_ONCE", "AppliedRange", "Call"]
+__all__ = ["VALIDATED_PER_TURN", "AppliedRange", "WriteRequest"]
 
 #: Commands that are proven in one turn of the event loop: less than half a millisecond's work.
-PROVEN_AT_ONCE: Final = 1024
+VALIDATED_PER_TURN: Final = 1024
 
 R = TypeVar("R")
 
@@ -38,15 +38,15 @@ class AppliedRange(IndexRange, Generic[R]):
         return type(self), (self.start, self.end, self.results)
 
 
-class Call:
+class WriteRequest:
     """One call of ``execute``, ``execute_many``, ``feed`` or ``feed_many``, and who waits for it.
 
     Its commands are decided one by one, in order; the call ends with the last of them, or with the
     first that fails.
 
     What is sent has to be proven: that every node can decode it. To prove ten thousand commands takes as long
-    as an event loop may stand still, so only the first `PROVEN_AT_ONCE` are when the call is made, and the
-    rest in turns of their own (`prove_more`). None is sent before all are, since one bad command must leave
+    as an event loop may stand still, so only the first `VALIDATED_PER_TURN` are when the call is made, and the
+    rest in turns of their own (`validate_more`). None is sent before all are, since one bad command must leave
     none of them done.
 
     Args:
@@ -59,18 +59,18 @@ class Call:
     """
 
     __slots__ = (
-        "_prove",
+        "_validate",
+        "appended",
         "commands",
-        "excluded",
         "feed",
         "first",
         "many",
         "payloads",
         "pending",
-        "proven",
-        "reached",
+        "rejected",
         "results",
         "sent",
+        "validated",
     )
 
     def __init__(
@@ -81,56 +81,56 @@ class Call:
         *,
         many: bool,
         feed: bool,
-        prove: Callable[[Sequence[Any], Sequence[bytes]], None] | None = None,
+        validate: Callable[[Sequence[Any], Sequence[bytes]], None] | None = None,
     ) -> None:
         self.commands = commands
         self.payloads = payloads
-        self._prove = prove
+        self._validate = validate
         #: How many may be sent.
-        self.proven = len(commands) if prove is None else PROVEN_AT_ONCE
+        self.validated = len(commands) if validate is None else VALIDATED_PER_TURN
         #: How many of them went to a leader, and how many of those are certainly not done.
         self.sent = 0
-        self.excluded = 0
+        self.rejected = 0
         self.pending = pending
         self.many = many
         self.feed = feed
         self.first = 0
         #: How many of its commands were appended by a leader.
-        self.reached = 0
+        self.appended = 0
         self.results: list[Any] = []
 
     @property
-    def ready(self) -> bool:
+    def is_validated(self) -> bool:
         """All its commands may be sent."""
-        return self.proven >= len(self.commands)
+        return self.validated >= len(self.commands)
 
-    def prove_more(self) -> bool:
+    def validate_more(self) -> bool:
         """Proves as many of the rest as one turn of the event loop has time for.
 
         Returns:
             False when one of them is no command of the machine, which ends the call with none of it sent.
         """
-        assert self._prove is not None
-        begin, end = self.proven, self.proven + PROVEN_AT_ONCE
+        assert self._validate is not None
+        begin, end = self.validated, self.validated + VALIDATED_PER_TURN
         try:
-            self._prove(self.commands[begin:end], self.payloads[begin:end])
+            self._validate(self.commands[begin:end], self.payloads[begin:end])
         except CodecError as error:
             if not self.pending.done():
                 self.pending.set_exception(error)
             return False
-        self.proven = end
+        self.validated = end
         return True
 
-    def accepted(self, index: int) -> None:
+    def on_accepted(self, index: int) -> None:
         """The leader appended the next command at ``index``."""
-        self.reached += 1
+        self.appended += 1
         if not self.feed or self.pending.done():
             return
         self.first = self.first or index
-        if self.reached == len(self.commands):
+        if self.appended == len(self.commands):
             self.pending.set_result(IndexRange(self.first, index) if self.many else Index(index))
 
-    def applied(self, index: int, result: Any) -> None:
+    def on_applied(self, index: int, result: Any) -> None:
         """This node's machine applied the next command."""
         if self.feed or self.pending.done():
             return
@@ -142,27 +142,25 @@ class Call:
         if len(self.results) == len(self.commands):
             self.pending.set_result(AppliedRange(self.first, index, self.results))
 
-    def not_done(self, why: str) -> None:
+    def reject(self, reason: str) -> None:
         """The next command is certainly not done, nor is any after it."""
         if self.pending.done():
             return
-        if self.sent != self.excluded:
+        if self.sent != self.rejected:
             # Of a batch in slices, some may be in the log: neither "done" nor "not done" is true of it.
-            self.unknown(f"a part of the batch may have been done, the rest was not: {why}")
+            self.mark_unknown(f"a part of the batch may have been done, the rest was not: {reason}")
             return
         self.pending.set_exception(
-            Offline(f"not done: {why}; the commands may be sent again", self.commands)
+            Offline(f"not done: {reason}; the commands may be sent again", self.commands)
         )
 
-    def unknown(self, why: str) -> None:
+    def mark_unknown(self, reason: str) -> None:
         """Nobody here can tell whether the next command is done."""
         if not self.pending.done():
-            message = (
-                f"outcome unknown: {why}. The command may have been applied; check before retrying"
-            )
+            message = f"outcome unknown: {reason}. The command may have been applied; check before retrying"
             self.pending.set_exception(OutcomeUnknown(message, self.commands))
 
-    def ends(self, error: Callable[[], MosaikError]) -> None:
+    def fail(self, error: Callable[[], MosaikError]) -> None:
         """The group ended before the next command was decided."""
         if not self.pending.done():
             self.pending.set_exception(error())

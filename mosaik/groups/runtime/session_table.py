@@ -10,7 +10,7 @@ is not applied, as nobody can tell any more whether it was; any other is applied
 
 All of it is a function of the log alone. A session that was not used for `SESSION_MS` of the *log's* time
 (the entries' own, which never goes back) is forgotten, and so is the one that was not used for longest when
-there are more than `MAX_SESSIONS`. Where one has more than `MAX_ANSWERS` to keep, those under the lowest
+there are more than `MAX_SESSIONS`. Where one has more than `MAX_RESULTS` to keep, those under the lowest
 numbers go, and all numbers below count as had. These limits are constants of the format: replicas that
 differed in them would part.
 
@@ -27,16 +27,16 @@ from mosaik.primitives.ids import Digest
 from mosaik.primitives.session_header import SessionHeader
 
 __all__ = [
-    "EXPIRED",
-    "MAX_ANSWERS",
+    "MAX_RESULTS",
     "MAX_SESSIONS",
+    "SEQUENCE_REUSED",
     "SESSION_MS",
-    "TAKEN",
-    "Answer",
-    "Expired",
-    "Past",
-    "Sessions",
-    "Taken",
+    "UNKNOWN_SESSION",
+    "CachedResult",
+    "ResultDiscarded",
+    "SequenceReused",
+    "SessionTable",
+    "UnknownSession",
     "fingerprint",
 ]
 
@@ -45,10 +45,10 @@ SESSION_MS: Final = 24 * 60 * 60 * 1000
 #: So many are kept.
 MAX_SESSIONS: Final = 10_000
 #: And so many answers for each.
-MAX_ANSWERS: Final = 1024
+MAX_RESULTS: Final = 1024
 
 
-class Answer(NamedTuple):
+class CachedResult(NamedTuple):
     """What a command was answered when it was applied.
 
     Attributes:
@@ -56,19 +56,19 @@ class Answer(NamedTuple):
         command: the `fingerprint` of the command, by which another one under the same number is told.
     """
 
-    at: int
+    applied_at: int
     result: Any
     command: bytes = b""
 
 
-class Past(NamedTuple):
+class ResultDiscarded(NamedTuple):
     """The answer to a command whose number is below the session's floor: it was not applied now.
 
     Attributes:
         floor: the lowest number that is not.
     """
 
-    floor: int
+    first_unanswered: int
 
 
 def fingerprint(payload: bytes) -> bytes:
@@ -76,43 +76,43 @@ def fingerprint(payload: bytes) -> bytes:
     return Digest.hash(payload)[:8]
 
 
-class Taken:
+class SequenceReused:
     """The answer to a command whose number another command had: it was not applied."""
 
     def __repr__(self) -> str:
         return "taken"
 
 
-TAKEN: Final = Taken()
+SEQUENCE_REUSED: Final = SequenceReused()
 
 
-class Expired:
+class UnknownSession:
     """The answer to a command of a session that is not there (any more): it was not applied."""
 
     def __repr__(self) -> str:
         return "expired"
 
 
-EXPIRED: Final = Expired()
+UNKNOWN_SESSION: Final = UnknownSession()
 
 
-def _copied(answer: Answer) -> Answer:
+def _copy(cached: CachedResult) -> CachedResult:
     try:
-        return answer._replace(result=deepcopy(answer.result))
+        return cached._replace(result=deepcopy(cached.result))
     except Exception:  # noqa: BLE001 - a class may refuse in any way, and its answer is good nevertheless
-        return answer
+        return cached
 
 
 class _Session:
-    __slots__ = ("answers", "floor", "used")
+    __slots__ = ("first_unanswered", "last_used", "results")
 
-    def __init__(self, used: int) -> None:
-        self.used = used
-        self.floor = 0
-        self.answers: dict[int, Answer] = {}
+    def __init__(self, last_used: int) -> None:
+        self.last_used = last_used
+        self.first_unanswered = 0
+        self.results: dict[int, CachedResult] = {}
 
 
-class Sessions:
+class SessionTable:
     """The sessions that one log has open, at the entry that was applied last."""
 
     def __init__(self) -> None:
@@ -130,7 +130,7 @@ class Sessions:
         """A client opens a session; opened once more, it goes on."""
         self._expire(time_ms)
         known = self._sessions.pop(session, None) or _Session(time_ms)
-        known.used = time_ms
+        known.last_used = time_ms
         self._sessions[session] = known
         while len(self._sessions) > MAX_SESSIONS:
             del self._sessions[next(iter(self._sessions))]
@@ -139,34 +139,42 @@ class Sessions:
         """A client needs its session no more."""
         self._sessions.pop(session, None)
 
-    def find(self, header: SessionHeader, time_ms: int) -> Answer | Past | Expired | None:
+    def find(
+        self, header: SessionHeader, time_ms: int
+    ) -> CachedResult | ResultDiscarded | UnknownSession | None:
         """What is known of a command; None when it has to be applied."""
         self._expire(time_ms)
         session = self._sessions.pop(header.session, None)
         if session is None:
-            return EXPIRED
-        session.used = time_ms
-        if header.floor > session.floor:
-            session.floor = header.floor
-            session.answers = {n: a for n, a in session.answers.items() if n >= header.floor}
+            return UNKNOWN_SESSION
+        session.last_used = time_ms
+        if header.first_unanswered > session.first_unanswered:
+            session.first_unanswered = header.first_unanswered
+            session.results = {
+                n: a for n, a in session.results.items() if n >= header.first_unanswered
+            }
         self._sessions[header.session] = session
-        known = session.answers.get(header.number)
+        known = session.results.get(header.sequence)
         if known is not None:
-            return _copied(known)
-        return Past(session.floor) if header.number < session.floor else None
+            return _copy(known)
+        return (
+            ResultDiscarded(session.first_unanswered)
+            if header.sequence < session.first_unanswered
+            else None
+        )
 
-    def keep(self, header: SessionHeader, answer: Answer) -> None:
+    def store(self, header: SessionHeader, cached: CachedResult) -> None:
         """A command that had to be applied was answered."""
         session = self._sessions[header.session]
-        session.answers[header.number] = _copied(answer)
-        if len(session.answers) > MAX_ANSWERS:  # the client does not say what it has got
-            lowest = min(session.answers)
-            del session.answers[lowest]
-            session.floor = lowest + 1
+        session.results[header.sequence] = _copy(cached)
+        if len(session.results) > MAX_RESULTS:  # the client does not say what it has got
+            lowest = min(session.results)
+            del session.results[lowest]
+            session.first_unanswered = lowest + 1
 
     def _expire(self, time_ms: int) -> None:
         while self._sessions:
             session, state = next(iter(self._sessions.items()))
-            if time_ms - state.used <= SESSION_MS:
+            if time_ms - state.last_used <= SESSION_MS:
                 return
             del self._sessions[session]

@@ -44,7 +44,7 @@ from mosaik.testing.faults import (
 from mosaik.testing.storage import Outcome, Rule, Subject, hard_state, rules, try_rule
 from mosaik.testing.storage.rule import Mark
 from tests.groups.fakes import KEY, World, fast
-from tests.groups.test_durable import join
+from tests.groups.runtime.log.test_durable import join
 from tests.groups.test_group import close_all, settle
 from tests.storage.support import PEER, entries, identity
 

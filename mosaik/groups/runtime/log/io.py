@@ -15,24 +15,24 @@ from mosaik.errors import StorageError, StorageFull
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
 
-__all__ = ["PATIENCE", "Attachment", "Disk", "Outcome"]
+__all__ = ["WRITE_STALL_TIMEOUT", "AsyncLog", "LogIO", "WriteOutcome"]
 
 log = logging.getLogger("mosaik.groups")
 
-Outcome = StorageError | None
+WriteOutcome = StorageError | None
 
 #: A write that found the disk full is tried again after these seconds, doubling up to the last.
-_FULL_PAUSE: Final = 0.1
-_LONGEST_FULL_PAUSE: Final = 5.0
+_MIN_BACKOFF: Final = 0.1
+_MAX_BACKOFF: Final = 5.0
 #: A write that takes so many seconds hangs, as on a network's disk that is gone. The kernel calls that no
 #: error: the others would go on with a leader whose log grows in memory, and whose own callers hear nothing.
-PATIENCE: Final = 10.0
+WRITE_STALL_TIMEOUT: Final = 10.0
 
 
-class Disk(Protocol):
+class AsyncLog(Protocol):
     """The opened log, worked by its own thread; answers come on the event loop."""
 
-    def write(self, batch: WriteBatch[Any], done: Callable[[Outcome], None]) -> None: ...
+    def write(self, batch: WriteBatch[Any], done: Callable[[WriteOutcome], None]) -> None: ...
 
     def read(
         self,
@@ -43,7 +43,7 @@ class Disk(Protocol):
     ) -> None: ...
 
 
-class Attachment:
+class LogIO:
     """What one replica does with one opened log.
 
     Args:
@@ -51,86 +51,86 @@ class Attachment:
         disk: the log.
         loop: where everything happens.
         persisted: is called with a write's number when it is durable.
-        stuck: is called each time a write found no room, and while one hangs; see `no_room`.
+        stuck: is called each time a write found no room, and while one hangs; see `write_error`.
         broken: is called when the log fails, with the error.
     """
 
     def __init__(
         self,
         name: str,
-        disk: Disk,
+        async_log: AsyncLog,
         loop: asyncio.AbstractEventLoop,
         *,
-        persisted: Callable[[int], None],
-        stuck: Callable[[], None],
-        broken: Callable[[StorageError], None],
+        on_persisted: Callable[[int], None],
+        on_blocked: Callable[[], None],
+        on_error: Callable[[StorageError], None],
     ) -> None:
         self._name = name
-        self._disk = disk
+        self._log = async_log
         self._loop = loop
-        self._persisted = persisted
-        self._stuck = stuck
-        self._broken = broken
-        self._over = False
-        self._overdue: asyncio.TimerHandle
+        self._on_persisted = on_persisted
+        self._on_blocked = on_blocked
+        self._on_error = on_error
+        self._detached = False
+        self._stall_timer: asyncio.TimerHandle
         #: Why the store takes no writes at the moment; empty while it does.
-        self.no_room = ""
+        self.write_error = ""
 
-    def end(self) -> None:
+    def detach(self) -> None:
         """Hears no answer from now on."""
-        self._over = True
+        self._detached = True
 
-    def write(self, write: Persist, pause: float = _FULL_PAUSE) -> None:
+    def write(self, write: Persist, pause: float = _MIN_BACKOFF) -> None:
         """Makes a step's batch durable; one that finds no room is tried again until there is some."""
-        if self._over:
+        if self._detached:
             return
 
         # One for all: consensus has one write under way at a time.
-        self._overdue = self._loop.call_later(PATIENCE, self._hangs)
+        self._stall_timer = self._loop.call_later(WRITE_STALL_TIMEOUT, self._on_stall)
 
-        def done(error: Outcome) -> None:
-            self._overdue.cancel()
-            if self._over:
+        def done(error: WriteOutcome) -> None:
+            self._stall_timer.cancel()
+            if self._detached:
                 return
             if error is None:
-                self._has_room()
-                self._persisted(write.sequence)
+                self._clear_blocked()
+                self._on_persisted(write.sequence)
             elif isinstance(error, StorageFull):
-                self._takes_nothing(str(error))
-                longer = min(2 * pause, _LONGEST_FULL_PAUSE)
+                self._set_blocked(str(error))
+                longer = min(2 * pause, _MAX_BACKOFF)
                 self._loop.call_later(pause, self.write, write, longer)
             else:
-                self._broken(error)
+                self._on_error(error)
 
-        self._disk.write(write.batch, done)
+        self._log.write(write.batch, done)
 
-    def _hangs(self) -> None:
-        if not self._over:
-            self._takes_nothing(f"a write has not returned for {PATIENCE:g} s")
-            self._overdue = self._loop.call_later(PATIENCE, self._hangs)
+    def _on_stall(self) -> None:
+        if not self._detached:
+            self._set_blocked(f"a write has not returned for {WRITE_STALL_TIMEOUT:g} s")
+            self._stall_timer = self._loop.call_later(WRITE_STALL_TIMEOUT, self._on_stall)
 
-    def _takes_nothing(self, why: str) -> None:
-        if not self.no_room:
-            log.error("%s: %s; waiting until the store takes writes again", self._name, why)
-        self.no_room = f"this node's store cannot be written: {why}"
-        self._stuck()
+    def _set_blocked(self, reason: str) -> None:
+        if not self.write_error:
+            log.error("%s: %s; waiting until the store takes writes again", self._name, reason)
+        self.write_error = f"this node's store cannot be written: {reason}"
+        self._on_blocked()
 
-    def _has_room(self) -> None:
-        if self.no_room:
-            self.no_room = ""
+    def _clear_blocked(self) -> None:
+        if self.write_error:
+            self.write_error = ""
             log.warning("%s: the store takes writes again", self._name)
 
     def read(
-        self, first: int, last: int, limit: int, found: Callable[[list[Entry[Any]]], None]
+        self, first: int, last: int, limit: int, on_entries: Callable[[list[Entry[Any]]], None]
     ) -> None:
         """Reads a part of the log."""
 
-        def done(answer: list[Entry[Any]] | StorageError) -> None:
-            if self._over:
+        def done(result: list[Entry[Any]] | StorageError) -> None:
+            if self._detached:
                 return
-            if isinstance(answer, StorageError):
-                self._broken(answer)
+            if isinstance(result, StorageError):
+                self._on_error(result)
             else:
-                found(answer)
+                on_entries(result)
 
-        self._disk.read(first, last, limit, done)
+        self._log.read(first, last, limit, done)

@@ -17,9 +17,9 @@ from mosaik.errors import (
     StorageError,
     StoragePoisoned,
 )
+from mosaik.groups._host import HostNode
 from mosaik.groups.config import GroupConfig
-from mosaik.groups.runtime.host import Node
-from mosaik.groups.runtime.log.repair_fetch import Found
+from mosaik.groups.runtime.log.repair_fetch import EntriesCallback
 from mosaik.machines import Map, StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry
@@ -45,10 +45,10 @@ from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL, is_memory_url
 
 __all__ = [
-    "DamagedLog",
+    "CorruptLog",
     "OpenedLog",
     "StorageChoice",
-    "open_damaged",
+    "open_corrupt_log",
     "open_log",
     "recover",
 ]
@@ -106,7 +106,7 @@ class StorageChoice:
             storage = url.text() if storage.durable else MEMORY
         return cls(storage, allow_volatile=allow_volatile)
 
-    def resolve(self, node: Node) -> StorageChoice:
+    def resolve(self, node: HostNode) -> StorageChoice:
         """This choice, with what the node's configuration says in the place of nothing.
 
         Raises:
@@ -152,7 +152,7 @@ def _require_instance(storage: object) -> None:
         )
 
 
-def _require_identity(node: Node, storage: str) -> None:
+def _require_identity(node: HostNode, storage: str) -> None:
     if not node.durable:
         raise ConfigError(
             f"the store {StorageURL.redact(storage)} is durable, but this node's identity ends with its "
@@ -266,14 +266,14 @@ class OpenedLog:
     ) -> None:
         """Reads entries, after what was submitted before."""
 
-        def answered(outcome: list[Entry[Any]] | Exception) -> None:
+        def on_result(outcome: list[Entry[Any]] | Exception) -> None:
             done(_as_storage_error(outcome) if isinstance(outcome, Exception) else outcome)
 
-        self._writer.run(lambda: self._log.get_range(first, last, limit=limit), answered)
+        self._writer.run(lambda: self._log.get_range(first, last, limit=limit), on_result)
 
-    def read_for_repair(self, first: int, limit: int, found: Found) -> None:
+    def read_for_repair(self, first: int, limit: int, on_entries: EntriesCallback) -> None:
         """Reads for others what can be read, be it part of this log at the moment or not."""
-        _lend(self._writer, self.identity, first, limit, found)
+        _read_for_repair(self._writer, self.identity, first, limit, on_entries)
 
     @property
     def storage(self) -> GroupLog[Any]:
@@ -315,7 +315,7 @@ def _as_storage_error(error: Exception) -> StorageError:
     return poisoned
 
 
-class DamagedLog:
+class CorruptLog:
     """The log of a group while an entry of it is missed: nobody has started on it."""
 
     def __init__(self, writer: Writer, identity: LogIdentity) -> None:
@@ -336,36 +336,41 @@ class DamagedLog:
             lambda: isinstance(store, Repairable) and store.repair(identity, entries)
         )
 
-    def read_for_repair(self, first: int, limit: int, found: Found) -> None:
+    def read_for_repair(self, first: int, limit: int, on_entries: EntriesCallback) -> None:
         """Reads for others what can be read; of what cannot nothing is heard."""
-        _lend(self._writer, self._identity, first, limit, found)
+        _read_for_repair(self._writer, self._identity, first, limit, on_entries)
 
     async def close(self) -> None:
         """Releases the store."""
         await self._writer.close()
 
 
-def _lend(writer: Writer, identity: LogIdentity, first: int, limit: int, found: Found) -> None:
-    def answered(outcome: list[Entry[Any]] | Exception) -> None:
+def _read_for_repair(
+    writer: Writer, identity: LogIdentity, first: int, limit: int, on_entries: EntriesCallback
+) -> None:
+    def on_result(outcome: list[Entry[Any]] | Exception) -> None:
         if not isinstance(outcome, Exception):
-            found(outcome)
+            on_entries(outcome)
 
     store = writer.store
     if isinstance(store, Repairable):
-        writer.run(partial(store.read_for_repair, identity, first, limit), answered)
+        writer.run(partial(store.read_for_repair, identity, first, limit), on_result)
 
 
-def _identity_of(config: GroupConfig, node: Node) -> LogIdentity:
+def _identity_of(config: GroupConfig, node: HostNode) -> LogIdentity:
     return LogIdentity(
-        group=config.group_id, peer=node.peer, key=config.key.fingerprint, components=config.parts
+        group=config.group_id,
+        peer=node.peer,
+        key=config.key.fingerprint,
+        components=config.components,
     )
 
 
-def _store_check(node: Node, identity: LogIdentity) -> StoreCheck | None:
+def _store_check(node: HostNode, identity: LogIdentity) -> StoreCheck | None:
     return StoreCheck(node.data_dir, identity) if node.data_dir is not None else None
 
 
-async def _open_writer(choice: StorageChoice, node: Node, check: StoreCheck | None) -> Writer:
+async def _open_writer(choice: StorageChoice, node: HostNode, check: StoreCheck | None) -> Writer:
     chosen = choice.storage
     if chosen is None:
         raise ConfigError("no storage was chosen; resolve() the choice first")
@@ -378,23 +383,25 @@ async def _open_writer(choice: StorageChoice, node: Node, check: StoreCheck | No
     return Writer(chosen.store if isinstance(chosen, GroupLog) else chosen)
 
 
-async def open_damaged(choice: StorageChoice, config: GroupConfig, node: Node) -> DamagedLog:
+async def open_corrupt_log(
+    choice: StorageChoice, config: GroupConfig, node: HostNode
+) -> CorruptLog:
     """Opens the store of a log that is damaged, and not the log.
 
     Raises:
         StorageError: it cannot be opened.
     """
     identity = _identity_of(config, node)
-    return DamagedLog(await _open_writer(choice, node, _store_check(node, identity)), identity)
+    return CorruptLog(await _open_writer(choice, node, _store_check(node, identity)), identity)
 
 
 async def open_log(
     choice: StorageChoice,
     config: GroupConfig,
-    node: Node,
+    node: HostNode,
     machine: StateMachine[Any, Any, Any],
     applied: int,
-    damaged: CorruptEntry | None = None,
+    corruption: CorruptEntry | None = None,
 ) -> OpenedLog:
     """Opens the log of a group, off the event loop.
 
@@ -412,17 +419,17 @@ async def open_log(
     identity = _identity_of(config, node)
     decode = Codec[Any](machine.command_type).decode
     former = machine.former_signature() if isinstance(machine, Map) else None
-    given = choice.storage if isinstance(choice.storage, GroupLog) else None
+    supplied_log = choice.storage if isinstance(choice.storage, GroupLog) else None
     check = _store_check(node, identity)
     writer = await _open_writer(choice, node, check)
 
-    def opened(faulty_index: bool) -> OpenedLog:
+    def opened(marked_faulty: bool) -> OpenedLog:
         store = writer.store
-        if given is None or faulty_index:
+        if supplied_log is None or marked_faulty:
             log: GroupLog[Any] = store.log(identity, decode)
         else:
-            check_supplied_log(identity, given.identity, store.describe().url)
-            log = given
+            check_supplied_log(identity, supplied_log.identity, store.describe().url)
+            log = supplied_log
         if check is not None:
             check.accept(log)
         entry = log.get(applied) if applied else None
@@ -430,24 +437,24 @@ async def open_log(
         return OpenedLog(writer, log, identity, recovered, entry.checksum if entry else 0, check)
 
     def work() -> OpenedLog:
-        _require_fitness(choice, node, writer.store)
+        _require_durability(choice, node, writer.store)
         if former is not None and isinstance(writer.shared_store, EngineStore):
             writer.shared_store.upgrade_machine(identity, former)
         if check is not None:
             check.require_log(writer.store)
-        if given is None and isinstance(writer.shared_store, EngineStore):
+        if supplied_log is None and isinstance(writer.shared_store, EngineStore):
             writer.shared_store.rebind_unused(identity, check.require_expected if check else None)
-        if damaged is None or _is_there(writer.store, identity, damaged.index):
-            return opened(faulty_index=False)
-        found = damaged
-        while _distrust(writer.store, identity, found):
+        if corruption is None or _is_readable(writer.store, identity, corruption.index):
+            return opened(marked_faulty=False)
+        earliest = corruption
+        while _mark_faulty(writer.store, identity, earliest):
             try:
-                return opened(faulty_index=True)
+                return opened(marked_faulty=True)
             except CorruptEntry as error:
-                if error.index >= found.index:
+                if error.index >= earliest.index:
                     raise  # nothing was gained
-                found = error
-        raise found
+                earliest = error
+        raise earliest
 
     try:
         return await writer.call(work)
@@ -456,7 +463,7 @@ async def open_log(
         raise
 
 
-def _is_there(store: Store, identity: LogIdentity, index: int) -> bool:
+def _is_readable(store: Store, identity: LogIdentity, index: int) -> bool:
     """Whether an entry that was damaged can be read again: it may be given back after all."""
     if not index or not isinstance(store, Repairable):
         return False
@@ -466,14 +473,14 @@ def _is_there(store: Store, identity: LogIdentity, index: int) -> bool:
         return False
 
 
-def _distrust(store: Store, identity: LogIdentity, damaged: CorruptEntry) -> bool:
+def _mark_faulty(store: Store, identity: LogIdentity, corruption: CorruptEntry) -> bool:
     """Whether the log can be opened without a damaged entry and what follows: peers supply these."""
-    if not damaged.index or not isinstance(store, Repairable):
+    if not corruption.index or not isinstance(store, Repairable):
         return False  # entry 0 is none: what is damaged is the log's record, and a vote may be lost
-    return store.mark_faulty(identity, damaged.index)
+    return store.mark_faulty(identity, corruption.index)
 
 
-def _require_fitness(choice: StorageChoice, node: Node, store: Store) -> None:
+def _require_durability(choice: StorageChoice, node: HostNode, store: Store) -> None:
     described = store.describe()
     if Capability.KILL_SAFE in described.capabilities:
         _require_identity(node, described.url)

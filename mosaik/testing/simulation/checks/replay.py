@@ -81,6 +81,6 @@ class _Given:
             if not known:
                 self._numbers[session] = set()
             return False
-        first = header.number not in self._numbers[session]
-        self._numbers[session].add(header.number)
+        first = header.sequence not in self._numbers[session]
+        self._numbers[session].add(header.sequence)
         return first

@@ -232,5 +232,5 @@ class Answers:
 
 def applied_by(group: Any) -> int:
     """Up to where a node's machine has got."""
-    applied: int = group._replica.applier.applied
+    applied: int = group._driver.applier.applied
     return applied

@@ -88,8 +88,8 @@ def _divide(simulation: Simulation, leader: SimNode) -> tuple[list[SimNode], Sim
 
 async def _remove(group: Group[Any, Any, Any], peer: PeerId) -> None:
     """Removes a peer by a leader that has just made sure that it knows all changes, and was cut off then."""
-    replica = group._replica  # pyright: ignore[reportPrivateUsage]  # `remove()` would make sure once more
-    answer = await replica.ask(lambda token: Leave(token, bytes(peer)))
+    replica = group._driver  # pyright: ignore[reportPrivateUsage]  # `remove()` would make sure once more
+    answer = await replica.request_change(lambda token: Leave(token, bytes(peer)))
     if isinstance(answer, Refused):
         raise GroupError(answer.reason)
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from mosaik.groups.runtime.log.io import PATIENCE
+from mosaik.groups.runtime.log.io import WRITE_STALL_TIMEOUT
 from mosaik.testing.simulation.checks import Property
 from mosaik.testing.simulation.world.node import SimNode
 
@@ -24,7 +24,7 @@ __all__ = ["do_without_some"]
 _AT_ONCE: Final = 4.0
 _LOOK_EVERY: Final = 0.25
 #: Virtual seconds for which a write hangs.
-_HANGS: Final = 2 * PATIENCE
+_HANGS: Final = 2 * WRITE_STALL_TIMEOUT
 
 Mend = Callable[[], object]
 Probe = Callable[[SimNode, dict[SimNode, int]], None]
@@ -113,4 +113,4 @@ def _hanging(_: Simulation, nodes: Sequence[SimNode]) -> Mend:
 
 
 #: Where a leader's process lives on: virtual seconds that it may lead after the others serve again.
-_STEPS_DOWN: Final = {_cut_off: 0.75, _hanging: 1.5 * PATIENCE}
+_STEPS_DOWN: Final = {_cut_off: 0.75, _hanging: 1.5 * WRITE_STALL_TIMEOUT}

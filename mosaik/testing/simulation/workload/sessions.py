@@ -73,9 +73,9 @@ class Applications:
                 if notes is None:
                     with self._simulation.waiting.asking(node, "a session"):
                         session = await group.session()
-                    notes = self._notes[node.name] = _Notes(session.id, session.next)
+                    notes = self._notes[node.name] = _Notes(session.id, session.next_sequence)
                 else:
-                    session = await group.session(notes.session, next=notes.next)
+                    session = await group.session(notes.session, next_sequence=notes.next)
                 await _Process(self._simulation, node, session, notes).run()
                 if notes.expired:
                     del self._notes[node.name]
@@ -131,7 +131,7 @@ class _Process:
             with self._simulation.waiting.asking(self._node, f"the answer to {command}"):
                 applied = await self._session.execute(
                     command.input,
-                    number=None if new else number,
+                    sequence=None if new else number,
                     timeout=_PATIENCE if new else None,
                 )
         except OutcomeUnknown as error:
@@ -162,7 +162,7 @@ class _Process:
 
     def _note(self) -> int:
         """Notes a new command, before it is given."""
-        notes, number = self._notes, self._session.next
+        notes, number = self._notes, self._session.next_sequence
         notes.next = number + 1
         notes.unanswered[number] = self._simulation.clients.errand()
         return number

@@ -56,7 +56,7 @@ class NotingMap(Map[str, int]):
 
 
 class _Here:
-    """The node, as its groups see it (`mosaik.groups.runtime.host.Node`)."""
+    """The node, as its groups see it (`mosaik.groups._host.HostNode`)."""
 
     def __init__(self, node: SimNode, transport: SimTransport, discovery: Discovery) -> None:
         self.peer: Final = node.peer_id

@@ -17,13 +17,18 @@ from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.group import Group
 from mosaik.groups.results import Consistency, Pending
 from mosaik.groups.runtime import apply as applier
-from mosaik.groups.runtime.apply import Applier, Source
-from mosaik.groups.runtime.log.io import Attachment, Outcome
-from mosaik.groups.runtime.log.repair_fetch import Loans
-from mosaik.groups.runtime.proposals import Pipeline
-from mosaik.groups.runtime.reads import Reads, answer
-from mosaik.groups.runtime.request import AppliedRange, Call
-from mosaik.groups.runtime.session_table import Answer, Expired, Past, Sessions
+from mosaik.groups.runtime.apply import Applier, EntrySource
+from mosaik.groups.runtime.log.io import LogIO, WriteOutcome
+from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
+from mosaik.groups.runtime.proposals import ProposalPipeline
+from mosaik.groups.runtime.reads import ReadQueue, run_query
+from mosaik.groups.runtime.request import AppliedRange, WriteRequest
+from mosaik.groups.runtime.session_table import (
+    CachedResult,
+    ResultDiscarded,
+    SessionTable,
+    UnknownSession,
+)
 from mosaik.groups.session import Session
 from mosaik.machines import ApplyContext, Map
 from mosaik.primitives.entry import Entry
@@ -34,43 +39,45 @@ from tests.testing.simulation.bugs.registry import bug
 
 __all__: list[str] = []
 
-Found = Answer | Past | Expired | None
+EntriesCallback = CachedResult | ResultDiscarded | UnknownSession | None
 
 
 @bug(Property.DURABLE_ACK, Property.DURABLE_VOTE, Property.DURABLE_TERM, seeds=10)
 def a_failed_write_is_taken_for_done(patch: pytest.MonkeyPatch) -> None:
     """The index is used again: what should be there is not."""
 
-    def write(opened: Attachment, write: Persist) -> None:
-        def done(error: Outcome) -> None:
+    def write(opened: LogIO, write: Persist) -> None:
+        def done(error: WriteOutcome) -> None:
             del error
-            if not opened._over:
-                opened._persisted(write.sequence)
+            if not opened._detached:
+                opened._on_persisted(write.sequence)
 
-        if not opened._over:
-            opened._disk.write(write.batch, done)
+        if not opened._detached:
+            opened._log.write(write.batch, done)
 
-    patch.setattr(Attachment, "write", write)
+    patch.setattr(LogIO, "write", write)
 
 
 @bug(Property.ACKNOWLEDGED, seeds=20, faults={"isolate leader": 4.0})
 def an_applied_index_is_taken_for_the_command(patch: pytest.MonkeyPatch) -> None:
     """Another leader's entry at the index counts as success."""
 
-    def landed(pipeline: Pipeline, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
-        pipeline._land(entries[0].index, results, 0, len(entries))
+    def landed(
+        pipeline: ProposalPipeline, entries: Sequence[Entry[Any]], results: Sequence[Any]
+    ) -> None:
+        pipeline._resolve_batches(entries[0].index, results, 0, len(entries))
 
-    patch.setattr(Pipeline, "landed", landed)
+    patch.setattr(ProposalPipeline, "on_applied", landed)
 
 
 @bug(Property.LINEARIZABLE, seeds=10)
 def an_unknown_outcome_is_called_not_done(patch: pytest.MonkeyPatch) -> None:
     """A caller who believes that may do it again, or something else instead."""
 
-    def unknown(call: Call, why: str) -> None:
-        call.ends(lambda: Offline(f"not done: {why}", call.commands))
+    def unknown(call: WriteRequest, why: str) -> None:
+        call.fail(lambda: Offline(f"not done: {why}", call.commands))
 
-    patch.setattr(Call, "unknown", unknown)
+    patch.setattr(WriteRequest, "mark_unknown", unknown)
 
 
 @bug(Property.LIVENESS, seeds=3)
@@ -94,54 +101,54 @@ def every_second_command_is_refused(patch: pytest.MonkeyPatch) -> None:
 def an_unknown_outcome_is_never_told(patch: pytest.MonkeyPatch) -> None:
     """Whoever asked waits for ever, and everybody else is served."""
 
-    def unknown(call: Call, why: str) -> None:
+    def unknown(call: WriteRequest, why: str) -> None:
         """Tells nobody."""
 
-    patch.setattr(Call, "unknown", unknown)
+    patch.setattr(WriteRequest, "mark_unknown", unknown)
 
 
 @bug(Property.LINEARIZABLE, seeds=10, ignoring={Property.READ_LINEARIZABLE})
 def a_strong_read_is_answered_at_once(patch: pytest.MonkeyPatch) -> None:
     """Nobody is asked whether there is a newer leader."""
 
-    def ask(reads: Reads, query: Any, pending: Pending[Any]) -> None:
-        answer(reads._answer, query, pending)
+    def ask(reads: ReadQueue, query: Any, pending: Pending[Any]) -> None:
+        run_query(reads._evaluate, query, pending)
 
-    patch.setattr(Reads, "ask", ask)
+    patch.setattr(ReadQueue, "submit", ask)
 
 
 @bug(Property.READ_LINEARIZABLE, seeds=5)
 def a_strong_read_does_not_wait(patch: pytest.MonkeyPatch) -> None:
     """A node answers when it hears how far the log was committed, and not when it has got there."""
 
-    def ready(reads: Reads, token: int, index: int, applied: int) -> None:
+    def ready(reads: ReadQueue, token: int, index: int, applied: int) -> None:
         before(reads, token, min(index, applied), applied)
 
-    before = Reads.ready
-    patch.setattr(Reads, "ready", ready)
+    before = ReadQueue.on_confirmed
+    patch.setattr(ReadQueue, "on_confirmed", ready)
 
 
 @bug(Property.ACKNOWLEDGED, seeds=20)
 def later_commands_go_on(patch: pytest.MonkeyPatch) -> None:
     """One command failed, and what was given after it is done all the same."""
 
-    def drop_queue(pipeline: Pipeline, why: str) -> None:
+    def drop_queue(pipeline: ProposalPipeline, why: str) -> None:
         if "given before it" not in why:
             before(pipeline, why)
 
-    def doom(pipeline: Pipeline, failed: object, why: str) -> None:
+    def doom(pipeline: ProposalPipeline, failed: object, why: str) -> None:
         """Nothing else fails."""
 
-    shipped: Any = Pipeline
-    before: Callable[..., None] = shipped._drop_queue
-    patch.setattr(shipped, "_drop_queue", drop_queue)
-    patch.setattr(shipped, "_doom", doom)
+    shipped: Any = ProposalPipeline
+    before: Callable[..., None] = shipped._reject_queued
+    patch.setattr(shipped, "_reject_queued", drop_queue)
+    patch.setattr(shipped, "_fail_later", doom)
 
 
 @bug(Property.ACKNOWLEDGED, seeds=20, faults={"connection reset": 0.3})
 def an_unanswered_command_is_sent_again(patch: pytest.MonkeyPatch) -> None:
     """A broken link is taken for an orderly shutdown, so a command is applied twice."""
-    patch.setattr(Pipeline, "unreachable", Pipeline.departed)
+    patch.setattr(ProposalPipeline, "on_disconnected", ProposalPipeline.on_goodbye)
 
 
 @bug(Property.WEAK_READ, seeds=10)
@@ -183,7 +190,7 @@ def what_is_not_committed_is_applied(patch: pytest.MonkeyPatch) -> None:
 def a_machine_goes_on_where_its_log_ends(patch: pytest.MonkeyPatch) -> None:
     """When a store is opened again, what was committed meanwhile is passed over."""
 
-    def attach(applier: Applier, source: Source) -> None:
+    def attach(applier: Applier, source: EntrySource) -> None:
         view = getattr(source, "view", None)
         if applier.applied and view is not None:
             applier.applied = max(applier.applied, view.last)
@@ -242,15 +249,15 @@ def a_command_is_applied_twice(patch: pytest.MonkeyPatch) -> None:
 def a_store_that_failed_is_not_opened_again(patch: pytest.MonkeyPatch) -> None:
     """Nothing false is said, and nothing is done any more."""
 
-    def write(opened: Attachment, write: Persist) -> None:
-        def done(error: Outcome) -> None:
-            if error is None and not opened._over:
-                opened._persisted(write.sequence)
+    def write(opened: LogIO, write: Persist) -> None:
+        def done(error: WriteOutcome) -> None:
+            if error is None and not opened._detached:
+                opened._on_persisted(write.sequence)
 
-        if not opened._over:
-            opened._disk.write(write.batch, done)
+        if not opened._detached:
+            opened._log.write(write.batch, done)
 
-    patch.setattr(Attachment, "write", write)
+    patch.setattr(LogIO, "write", write)
 
 
 @bug(
@@ -264,12 +271,12 @@ def a_store_that_failed_is_not_opened_again(patch: pytest.MonkeyPatch) -> None:
 def a_command_that_is_given_again_is_applied_again(patch: pytest.MonkeyPatch) -> None:
     """A replica remembers what it answered in a session, and does not look."""
 
-    def find(table: Sessions, header: SessionHeader, time_ms: int) -> Found:
+    def find(table: SessionTable, header: SessionHeader, time_ms: int) -> EntriesCallback:
         known = before(table, header, time_ms)
-        return known if isinstance(known, Expired) else None
+        return known if isinstance(known, UnknownSession) else None
 
-    before = Sessions.find
-    patch.setattr(Sessions, "find", find)
+    before = SessionTable.find
+    patch.setattr(SessionTable, "find", find)
 
 
 @bug(
@@ -283,41 +290,41 @@ def a_command_that_is_given_again_is_applied_again(patch: pytest.MonkeyPatch) ->
 def an_answer_is_forgotten_too_early(patch: pytest.MonkeyPatch) -> None:
     """A replica lets go of the first answer that the client lacks, with those that it has."""
 
-    def find(table: Sessions, header: SessionHeader, time_ms: int) -> Found:
+    def find(table: SessionTable, header: SessionHeader, time_ms: int) -> EntriesCallback:
         session = table._sessions.get(header.session)
-        if session is not None and header.floor > session.floor:
-            session.answers.pop(header.floor, None)
+        if session is not None and header.first_unanswered > session.first_unanswered:
+            session.results.pop(header.first_unanswered, None)
         return before(table, header, time_ms)
 
-    before = Sessions.find
-    patch.setattr(Sessions, "find", find)
+    before = SessionTable.find
+    patch.setattr(SessionTable, "find", find)
 
 
 @bug(Property.SESSION_RESULT_KEPT, seeds=20, faults={"isolate leader": 4.0})
 def what_was_given_up_is_let_go(patch: pytest.MonkeyPatch) -> None:
     """A session keeps only the answers to what somebody waits for at the moment."""
 
-    def floor(session: Session[Any, Any, Any], number: int) -> int:
+    def first_unanswered(session: Session[Any, Any, Any], number: int) -> int:
         before(session, number)
-        return min(session._under_way)
+        return min(session._awaited)
 
     shipped: Any = Session
-    before: Callable[..., int] = shipped._floor
-    patch.setattr(shipped, "_floor", floor)
+    before: Callable[..., int] = shipped._first_unanswered
+    patch.setattr(shipped, "_first_unanswered", first_unanswered)
 
 
 @bug(Property.ACKNOWLEDGED, seeds=3)
 def a_batch_is_done_when_its_first_command_is(patch: pytest.MonkeyPatch) -> None:
     """Whoever gave several commands is told so before the others are committed."""
 
-    def applied(call: Call, index: int, result: Any) -> None:
+    def applied(call: WriteRequest, index: int, result: Any) -> None:
         if call.many and not call.pending.done():
             count = len(call.commands)
             call.pending.set_result(AppliedRange(index, index + count - 1, [result] * count))
         before(call, index, result)
 
-    before = Call.applied
-    patch.setattr(Call, "applied", applied)
+    before = WriteRequest.on_applied
+    patch.setattr(WriteRequest, "on_applied", applied)
 
 
 @bug(Property.ACKNOWLEDGED, Property.NO_BUG_REPORTED, seeds=10, faults={"crash": 2.0})
@@ -327,17 +334,17 @@ def a_session_that_goes_on_uses_numbers_again(patch: pytest.MonkeyPatch) -> None
     def beyond(number: int) -> int:
         return number
 
-    patch.setattr(group, "beyond", beyond)
+    patch.setattr(group, "skip_ahead", beyond)
 
 
 @bug(Property.LIVENESS, seeds=20)
 def nobody_gives_damaged_entries_back(patch: pytest.MonkeyPatch) -> None:
     """Each replica waits for a leader to supply what its disk has lost, and none can lead."""
 
-    def read_for_repair(loans: Loans, bond: Bond, first: int) -> None:
+    def read_for_repair(loans: RepairFetcher, bond: Bond, first: int) -> None:
         """Says nothing, like somebody who has not got it."""
 
-    patch.setattr(Loans, "_lend", read_for_repair)
+    patch.setattr(RepairFetcher, "_serve", read_for_repair)
 
 
 @bug(Property.ANSWERED, seeds=3)
@@ -345,11 +352,11 @@ def a_command_that_is_given_again_is_not_answered(patch: pytest.MonkeyPatch) -> 
     """Whoever goes on with a session waits for ever."""
 
     async def execute(
-        session: Session[Any, Any, Any], command: Any, *, number: int | None = None, **more: Any
+        session: Session[Any, Any, Any], command: Any, *, sequence: int | None = None, **more: Any
     ) -> Any:
-        if number is not None:
+        if sequence is not None:
             await asyncio.Event().wait()
-        return await before(session, command, number=number, **more)
+        return await before(session, command, sequence=sequence, **more)
 
     shipped: Any = Session
     before: Callable[..., Any] = shipped.execute
@@ -360,7 +367,7 @@ def a_command_that_is_given_again_is_not_answered(patch: pytest.MonkeyPatch) -> 
 def a_leader_whose_disk_hangs_goes_on(patch: pytest.MonkeyPatch) -> None:
     """The others commit without it, and it keeps in memory what it cannot write."""
 
-    def hangs(opened: Attachment) -> None:
+    def hangs(opened: LogIO) -> None:
         """Waits."""
 
-    patch.setattr(Attachment, "_hangs", hangs)
+    patch.setattr(LogIO, "_on_stall", hangs)

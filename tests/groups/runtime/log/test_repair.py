@@ -14,10 +14,10 @@ from msgspec.structs import replace
 
 from mosaik.errors import CorruptEntry, GroupTerminated
 from mosaik.groups.bonds.bond import Bond, Bonds
-from mosaik.groups.bonds.wire import Lack, Lent
+from mosaik.groups.bonds.wire import RepairRequest, RepairResponse
 from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.log import open, repair, repair_fetch
-from mosaik.groups.runtime.log.repair_fetch import Loans
+from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.machines import Counter
 from mosaik.primitives.entry import join_sealed
 from mosaik.storage import Capability, Description
@@ -118,7 +118,7 @@ async def test_it_waits_for_others_who_lack_something_too(
 ) -> None:
     """Machines start one after the other. To go on without the entry would help nobody before there is one
     that is whole; afterwards these two could never elect anybody."""
-    monkeypatch.setattr(repair_fetch, "PATIENCE", 1.0)
+    monkeypatch.setattr(repair_fetch, "PEER_WAIT", 1.0)
     sites = (await counted(world, tmp_path, 3))[:2]
     sites[0].flip(5)
     sites[1].flip(9)
@@ -136,7 +136,7 @@ async def test_who_goes_on_without_an_entry_still_lends_what_lies_behind_it(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The third one is whole, and was away when these were committed: it lacks nothing that it knows of."""
-    monkeypatch.setattr(repair_fetch, "PATIENCE", 0.5)
+    monkeypatch.setattr(repair_fetch, "PEER_WAIT", 0.5)
     sites = [Site(await world.node(), tmp_path / str(n), 3) for n in range(3)]
     groups = [site.join() for site in sites]
     await settle(groups)
@@ -150,7 +150,7 @@ async def test_who_goes_on_without_an_entry_still_lends_what_lies_behind_it(
     sites[0].flip(last - 5)
     sites[1].flip(last - 1)
     first, third = sites[0].join(), sites[2].join()
-    await until(lambda: first._replica.view is not None)  # it has given up, and goes on without
+    await until(lambda: first._driver.view is not None)  # it has given up, and goes on without
     second = sites[1].join()
     for group in (first, second, third):
         await group.when().online()
@@ -164,8 +164,8 @@ async def test_what_nobody_gives_back_a_leader_supplies(
     def keep(*_: object) -> None:
         """Gives nothing."""
 
-    monkeypatch.setattr(repair_fetch, "PATIENCE", 0.1)
-    monkeypatch.setattr(Loans, "_lend", keep)
+    monkeypatch.setattr(repair_fetch, "PEER_WAIT", 0.1)
+    monkeypatch.setattr(RepairFetcher, "_serve", keep)
     sites = await counted(world, tmp_path, 3)
     sites[0].flip(5)
     await count_on(sites)
@@ -175,12 +175,12 @@ async def test_what_is_damaged_before_it_comes_back_with_an_entry(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Whoever reads the newest configuration first meets the later one of two first."""
-    before = lifecycle.RunningGroup._mend
+    before = lifecycle.RunningGroup._try_repair
 
     async def from_behind(group: lifecycle.RunningGroup, index: int) -> bool:
         return await before(group, index + 1)
 
-    monkeypatch.setattr(lifecycle.RunningGroup, "_mend", from_behind)
+    monkeypatch.setattr(lifecycle.RunningGroup, "_try_repair", from_behind)
     sites = await counted(world, tmp_path, 3)
     sites[0].flip(5)
     sites[0].flip(6)
@@ -192,13 +192,13 @@ async def test_what_came_back_a_moment_too_late_is_there(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The entry was written when its group had just given up waiting for it."""
-    before = lifecycle.RunningGroup._mend
+    before = lifecycle.RunningGroup._try_repair
 
     async def late(group: lifecycle.RunningGroup, index: int) -> bool:
         assert await before(group, index)
         return False
 
-    monkeypatch.setattr(lifecycle.RunningGroup, "_mend", late)
+    monkeypatch.setattr(lifecycle.RunningGroup, "_try_repair", late)
     sites = await counted(world, tmp_path, 3)
     sites[0].flip(5)
     await count_on(sites)
@@ -210,7 +210,7 @@ async def test_one_that_is_alone_ends_and_keeps_its_log(
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    monkeypatch.setattr(repair_fetch, "LONGEST", 0.1)
+    monkeypatch.setattr(repair_fetch, "MAX_WAIT", 0.1)
     [site] = await counted(world, tmp_path, 1)
     site.flip(5)
     group = site.join()
@@ -225,7 +225,7 @@ async def test_an_only_voter_cuts_nothing_that_was_acknowledged(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The configuration before the newest had another voter, who would have supplied it."""
-    monkeypatch.setattr(repair_fetch, "LONGEST", 0.1)
+    monkeypatch.setattr(repair_fetch, "MAX_WAIT", 0.1)
     sites = [Site(await world.node(), tmp_path / str(n), 2) for n in range(2)]
     first, second = [site.join() for site in sites]
     await settle([first, second])
@@ -255,10 +255,10 @@ async def test_a_disk_that_keeps_nothing_ends_the_group(
     async def borrow(*_: object) -> None:
         """Somebody gives it, and it is written."""
 
-    monkeypatch.setattr(repair_fetch, "LONGEST", 0.01)
+    monkeypatch.setattr(repair_fetch, "MAX_WAIT", 0.01)
     monkeypatch.setattr(lifecycle, "open_log", open_log)
     if given_back:
-        monkeypatch.setattr(repair, "_borrow", borrow)
+        monkeypatch.setattr(repair, "_fetch_and_repair", borrow)
     group = join(await world.node())
     with pytest.raises(GroupTerminated):
         await group.when().online()
@@ -277,16 +277,16 @@ async def test_who_gives_what_does_not_fit_is_not_asked_at_once_again() -> None:
 
         def send(self, message: object) -> None:
             asked.append(message)
-            kept.received(cast("Bond", self), Lent(3, join_sealed(entries(4)[2:])))
+            kept.on_message(cast("Bond", self), RepairResponse(3, join_sealed(entries(4)[2:])))
 
     member = Member()
-    kept = Loans(cast("Bonds", [member]), lambda: False)
-    async with contextlib.aclosing(kept.borrow(3)) as lent:
+    kept = RepairFetcher(cast("Bonds", [member]), lambda: False)
+    async with contextlib.aclosing(kept.fetch(3)) as lent:
         assert [entry.index for entry in await anext(lent)] == [3, 4]
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.05):
                 await anext(lent)
-    assert asked == [Lack(3)]
+    assert asked == [RepairRequest(3)]
 
 
 @pytest.mark.parametrize("takes_part", [True, False])
@@ -294,25 +294,25 @@ async def test_who_has_no_log_yet_cannot_be_what_one_goes_on_with(
     monkeypatch: pytest.MonkeyPatch, takes_part: bool
 ) -> None:
     """Nobody gives the entry back. A newcomer could not lead in the place of those who are still to come."""
-    monkeypatch.setattr(repair_fetch, "PATIENCE", 0.05)
-    monkeypatch.setattr(repair_fetch, "_AGAIN", 0.02)
+    monkeypatch.setattr(repair_fetch, "PEER_WAIT", 0.05)
+    monkeypatch.setattr(repair_fetch, "_RESEND_INTERVAL", 0.02)
 
     class Member:
         """Says what it is told to another one's loans."""
 
         is_terminated = False
-        hears: Loans
+        hears: RepairFetcher
         speaks: Member
 
-        def send(self, message: Lack | Lent) -> None:
-            self.hears.received(cast("Bond", self.speaks), message)
+        def send(self, message: RepairRequest | RepairResponse) -> None:
+            self.hears.on_message(cast("Bond", self.speaks), message)
 
     here, there = Member(), Member()
     here.speaks, there.speaks = there, here
-    lacks = there.hears = Loans(cast("Bonds", [here]), lambda: False)
-    here.hears = Loans(cast("Bonds", [there]), lambda: takes_part)
-    asking = asyncio.ensure_future(anext(lacks.borrow(3)))
-    given_up = asyncio.ensure_future(lacks.in_vain())
+    lacks = there.hears = RepairFetcher(cast("Bonds", [here]), lambda: False)
+    here.hears = RepairFetcher(cast("Bonds", [there]), lambda: takes_part)
+    asking = asyncio.ensure_future(anext(lacks.fetch(3)))
+    given_up = asyncio.ensure_future(lacks.wait_until_timeout())
     await asyncio.wait([given_up], timeout=5.0 if takes_part else 0.3)
     assert given_up.done() == takes_part
     for task in (asking, given_up):
@@ -323,5 +323,5 @@ async def test_who_has_no_log_yet_cannot_be_what_one_goes_on_with(
 def test_a_lost_vote_is_nothing_that_peers_could_supply(tmp_path: Path) -> None:
     """It is no entry, and has the index 0."""
     store = open_disk(Disk(), tmp_path)
-    assert not open._distrust(store, identity(), CorruptEntry(0, "a vote is lost"))
+    assert not open._mark_faulty(store, identity(), CorruptEntry(0, "a vote is lost"))
     store.close()

@@ -11,10 +11,10 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import Link
 
-__all__ = ["Node"]
+__all__ = ["HostNode"]
 
 
-class Node(Protocol):
+class HostNode(Protocol):
     """One node, as its groups see it."""
 
     @property

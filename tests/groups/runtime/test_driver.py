@@ -21,19 +21,18 @@ from mosaik.consensus import (
 from mosaik.errors import ClusterLost, MosaikError, Offline, QueryOffline
 from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.config import GroupConfig
-from mosaik.groups.runtime.driver import Replica
-from mosaik.groups.runtime.request import Call
-from mosaik.groups.when import State
+from mosaik.groups.runtime.driver import Driver
+from mosaik.groups.runtime.request import WriteRequest
+from mosaik.groups.when import GroupState
 from mosaik.machines import Counter
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.ids import PeerId
-from mosaik.primitives.membership import Configuration
-from mosaik.primitives.membership import Replica as Who
+from mosaik.primitives.membership import Configuration, Replica
 from tests.groups.fakes import FAST, KEY
 from tests.waiting import until
 
-ME = Who(b"p" * 32, b"s" * 16, 0)
+ME = Replica(b"p" * 32, b"s" * 16, 0)
 
 
 class Script:
@@ -78,30 +77,30 @@ class Stage:
         machine = Counter()
         config = GroupConfig(KEY, FAST, machine.signature())
         self.failed: list[MosaikError] = []
-        self.replica = Replica(
+        self.driver = Driver(
             PeerId.from_bytes(ME.peer),
             config,
             machine,
             BondTable(),
-            State(),
-            broken=self.failed.append,
-            fatal=self.failed.append,
-            left=lambda: None,
+            GroupState(),
+            on_storage_error=self.failed.append,
+            on_fatal=self.failed.append,
+            on_left=lambda: None,
         )
         self.core = Script()
-        self.replica.attach(cast("Consensus", self.core), cast("Any", None))
+        self.driver.attach(cast("Consensus", self.core), cast("Any", None))
 
     async def plays(self, then: Callable[[Effects, Sequence[Input]], None]) -> None:
         """Has the next step come to this."""
         self.core.then = then
-        self.replica._core_due = 0.0
-        self.replica.wake()
+        self.driver._core_due = 0.0
+        self.driver.wake()
         await until(lambda: self.core.then is None)
 
     def asks(self) -> asyncio.Future[int]:
         answer: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self.replica.reads.ask(Counter.Value(), cast("Any", answer))
-        self.replica.wake()
+        self.driver.reads.submit(Counter.Value(), cast("Any", answer))
+        self.driver.wake()
         return answer
 
 
@@ -135,7 +134,7 @@ async def test_a_read_of_a_history_that_ended_is_not_answered_from_the_next() ->
         await answer
     stage.core.log, stage.core.applicable = increments(9), 5
     await stage.plays(lambda effects, inputs: None)
-    assert stage.replica.applier.applied == 5
+    assert stage.driver.applier.applied == 5
 
 
 @pytest.mark.parametrize(
@@ -152,8 +151,8 @@ async def test_only_a_lost_history_leaves_commands_in_doubt(
     """An attempt that failed, and a history that was dissolved, never held one."""
     stage = Stage()
     pending: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    call = Call([1], [b"x"], cast("Any", pending), many=False, feed=False)
-    stage.replica.pipeline.put(call)
+    call = WriteRequest([1], [b"x"], cast("Any", pending), many=False, feed=False)
+    stage.driver.pipeline.submit(call)
 
     def end(effects: Effects, _: Sequence[Input]) -> None:
         effects.reset_machine = True

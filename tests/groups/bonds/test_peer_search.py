@@ -9,13 +9,13 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from mosaik.groups.bonds.dialer import AT_ONCE, REST
+from mosaik.groups.bonds.dialer import FAILURE_DELAY, MAX_ATTEMPTS
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.primitives.ticket import Ticket
 from mosaik.transport import Link
+from tests.groups.bonds.test_bond import GROUP, AnyGroup, bonded, join
 from tests.groups.fakes import FakeNode, World
-from tests.groups.test_bonds import GROUP, AnyGroup, bonded, join
 from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("short_claim_timeout")
@@ -78,7 +78,7 @@ def crowd(
 
 
 async def until_busy(dials: Patient) -> None:
-    await until(lambda: dials.now >= AT_ONCE, 5)
+    await until(lambda: dials.now >= MAX_ATTEMPTS, 5)
 
 
 async def close(*groups: AnyGroup) -> None:
@@ -93,7 +93,7 @@ async def test_strangers_are_dialled_a_few_at_a_time(world: World) -> None:
     await until_busy(dials)
     crowd(world, 50, SILENCE)
     await group.when().online()
-    assert dials.most == AT_ONCE
+    assert dials.most == MAX_ATTEMPTS
     await close(group)
     assert dials.now == 0
 
@@ -139,6 +139,6 @@ async def test_quick_refusals_are_not_dialled_as_fast_as_the_machine_can(world: 
         await group.when().online()
         dials.dialled.clear()
         began = time.monotonic()
-        await until(lambda: len(dials.dialled) > 2 * AT_ONCE)
+        await until(lambda: len(dials.dialled) > 2 * MAX_ATTEMPTS)
         # Somebody had the third turn of a row then, so that two rests have passed.
-        assert time.monotonic() - began >= 2 * REST
+        assert time.monotonic() - began >= 2 * FAILURE_DELAY

@@ -23,7 +23,7 @@ async def world() -> AsyncIterator[World]:
 
 def members(group: CounterGroup) -> list[bytes]:
     """Who belongs to the group, as this node knows."""
-    view = group._replica.view
+    view = group._driver.view
     assert view is not None
     return [member.replica.peer for member in view.configuration.members]
 

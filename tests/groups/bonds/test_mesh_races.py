@@ -9,13 +9,13 @@ import pytest
 import pytest_asyncio
 
 from mosaik.groups import Bond
-from mosaik.groups.bonds.bond import Heard
-from mosaik.groups.bonds.wire import PROTOCOL, Lack, bond_codec
-from mosaik.groups.runtime.driver import Replica
+from mosaik.groups.bonds.bond import BondEvent
+from mosaik.groups.bonds.wire import PROTOCOL, RepairRequest, bond_codec
+from mosaik.groups.runtime.driver import Driver
 from mosaik.transport import CloseReason, Link
+from tests.groups.bonds.test_bond import GROUP, join, start
+from tests.groups.bonds.test_handshake import said
 from tests.groups.fakes import KEY, FakeNode, World
-from tests.groups.test_bonds import GROUP, join, start
-from tests.groups.test_false_acceptor import said
 from tests.waiting import until
 
 
@@ -72,25 +72,25 @@ async def test_what_was_said_on_a_bond_is_not_heard_after_the_next_one_began(
 ) -> None:
     """Both dial. The answer, a message, the end of that link and the other handshake come together."""
     other, node = sorted([await world.node(), await world.node()], key=lambda each: each.peer)
-    formed, heard = list[Bond](), list[Heard]()
-    bonded, received = Replica.bonded, Replica.received
+    formed, heard = list[Bond](), list[BondEvent]()
+    bonded, received = Driver.on_bonded, Driver.on_message
 
-    def note_bond(replica: Replica, bond: Bond) -> None:
+    def note_bond(replica: Driver, bond: Bond) -> None:
         formed.append(bond)
         bonded(replica, bond)
 
-    def note_message(replica: Replica, bond: Bond, message: Heard) -> None:
+    def note_message(replica: Driver, bond: Bond, message: BondEvent) -> None:
         heard.append(message)
         received(replica, bond, message)
 
-    monkeypatch.setattr(Replica, "bonded", note_bond)
-    monkeypatch.setattr(Replica, "received", note_message)
+    monkeypatch.setattr(Driver, "on_bonded", note_bond)
+    monkeypatch.setattr(Driver, "on_message", note_message)
     links = list[Link]()
 
     def cross(link: Link) -> None:
         if links:
             agree(other, link)
-            link.send(bond_codec.encode(Lack(77)))
+            link.send(bond_codec.encode(RepairRequest(77)))
             link.close(CloseReason.TIMEOUT, "planted by the test")
             links[0].send(start(other, links.pop()))
 
@@ -100,7 +100,7 @@ async def test_what_was_said_on_a_bond_is_not_heard_after_the_next_one_began(
         answers(other, cross)
         await until(lambda: len(formed) > 1)
         await asyncio.sleep(0)  # lets the loop hand on what was read with it
-        assert Lack(77) not in heard
+        assert RepairRequest(77) not in heard
 
 
 async def test_a_group_that_ended_forms_no_bond_any_more(world: World) -> None:
@@ -112,6 +112,6 @@ async def test_a_group_that_ended_forms_no_bond_any_more(world: World) -> None:
     mesh = group._running.mesh
     await group.close()
     link = await node.dial(other.transport.address, other.peer, 1.0)
-    mesh._form(link, other.entry())
+    mesh._form_bond(link, other.entry())
     assert link.closed
     assert not list(mesh.bonds)

@@ -9,14 +9,14 @@ from typing import Any
 
 from mosaik.errors import GroupTerminated, QueryOffline
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.reads import Reads
+from mosaik.groups.runtime.reads import ReadQueue
 
 
 class Scene:
-    def __init__(self, kind: type[Reads] = Reads) -> None:
+    def __init__(self, kind: type[ReadQueue] = ReadQueue) -> None:
         self.state = 0
         self.later: list[Callable[[], None]] = []
-        self.reads = kind(self.answer, timeout=2.0, later=self.later.append)
+        self.reads = kind(self.answer, timeout=2.0, call_soon=self.later.append)
 
     def answer(self, query: Any) -> Any:
         if query == "bad":
@@ -31,43 +31,43 @@ class Scene:
 
     def ask(self, query: str = "?") -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
-        self.reads.ask(query, pending)
+        self.reads.submit(query, pending)
         return pending
 
 
 async def test_an_answer_waits_for_the_confirmed_index() -> None:
     scene = Scene()
     one = scene.ask()
-    scene.reads.gather(1, now=0.0, leadership="a")
-    scene.reads.applied(100)
+    scene.reads.start_round(1, now=0.0, leadership="a")
+    scene.reads.on_applied(100)
     assert not one.done()  # not confirmed yet
-    scene.reads.ready(1, index=5, applied=4)
+    scene.reads.on_confirmed(1, index=5, applied=4)
     assert not one.done()  # confirmed, and not applied yet
     scene.state = 42
-    scene.reads.applied(5)
+    scene.reads.on_applied(5)
     assert one.result() == 42
 
 
 async def test_the_planted_bug_that_answers_before_it_applied_is_stale() -> None:
-    class Hasty(Reads):
-        def ready(self, token: int, index: int, applied: int) -> None:
-            super().ready(token, 0, applied)
+    class Hasty(ReadQueue):
+        def on_confirmed(self, token: int, index: int, applied: int) -> None:
+            super().on_confirmed(token, 0, applied)
 
     scene = Scene(Hasty)
     one = scene.ask()
-    scene.reads.gather(1, now=0.0, leadership="a")
-    scene.reads.ready(1, index=5, applied=4)
+    scene.reads.start_round(1, now=0.0, leadership="a")
+    scene.reads.on_confirmed(1, index=5, applied=4)
     assert one.result() == 0  # what was acknowledged at 5 is missing
 
 
 async def test_batches_are_confirmed_each_for_itself() -> None:
     scene = Scene()
     one, two = scene.ask(), scene.ask()
-    scene.reads.gather(1, now=0.0, leadership="a")
+    scene.reads.start_round(1, now=0.0, leadership="a")
     three = scene.ask()
-    scene.reads.gather(2, now=1.0, leadership="a")
-    scene.reads.refused(1, "no leader")
-    scene.reads.ready(2, index=0, applied=0)
+    scene.reads.start_round(2, now=1.0, leadership="a")
+    scene.reads.on_refused(1, "no leader")
+    scene.reads.on_confirmed(2, index=0, applied=0)
     assert three.result() == 0
     assert not one.done()
     scene.reads.expire(2.0)
@@ -79,23 +79,23 @@ async def test_batches_are_confirmed_each_for_itself() -> None:
 async def test_refused_query_is_asked_again_and_waits_for_the_new_index() -> None:
     scene = Scene()
     one = scene.ask()
-    scene.reads.gather(1, now=10.0, leadership="a")
+    scene.reads.start_round(1, now=10.0, leadership="a")
     assert scene.reads.due("a") == float("inf")
-    scene.reads.refused(1, "does not lead")
+    scene.reads.on_refused(1, "does not lead")
     assert scene.reads.due(None) == float("inf")
     assert scene.reads.due("b") < 10.0 < scene.reads.due("a") < 10.1
-    scene.reads.gather(2, now=10.0, leadership="b")
-    scene.reads.ready(2, index=7, applied=6)
+    scene.reads.start_round(2, now=10.0, leadership="b")
+    scene.reads.on_confirmed(2, index=7, applied=6)
     assert not one.done()
     scene.state = 42
-    scene.reads.applied(7)
+    scene.reads.on_applied(7)
     assert one.result() == 42
 
 
 async def test_patience_ends() -> None:
     scene = Scene()
     one = scene.ask("what")
-    scene.reads.gather(1, now=10.0, leadership="a")
+    scene.reads.start_round(1, now=10.0, leadership="a")
     assert scene.reads.deadline == 12.0
     scene.reads.expire(11.9)
     assert not one.done()
@@ -103,14 +103,14 @@ async def test_patience_ends() -> None:
     error = one.exception()
     assert isinstance(error, QueryOffline)
     assert error.query == "what"
-    scene.reads.ready(1, index=0, applied=0)  # too late, and harmless
+    scene.reads.on_confirmed(1, index=0, applied=0)  # too late, and harmless
 
 
 async def test_a_query_that_raises_fails_its_caller_only() -> None:
     scene = Scene()
     bad, good = scene.ask("bad"), scene.ask()
-    scene.reads.gather(1, now=0.0, leadership="a")
-    scene.reads.ready(1, index=0, applied=0)
+    scene.reads.start_round(1, now=0.0, leadership="a")
+    scene.reads.on_confirmed(1, index=0, applied=0)
     assert isinstance(bad.exception(), KeyError)
     assert good.result() == 0
 
@@ -119,8 +119,8 @@ async def test_a_query_for_which_nothing_is_left_fails_its_caller_only() -> None
     """No future takes a StopIteration; raised out of the replica's own turn it would end the group."""
     scene = Scene()
     empty, good = scene.ask("nothing left"), scene.ask()
-    scene.reads.gather(1, now=0.0, leadership="a")
-    scene.reads.ready(1, index=0, applied=0)
+    scene.reads.start_round(1, now=0.0, leadership="a")
+    scene.reads.on_confirmed(1, index=0, applied=0)
     error = empty.exception()
     assert isinstance(error, RuntimeError)
     assert isinstance(error.__cause__, StopIteration)
@@ -130,9 +130,9 @@ async def test_a_query_for_which_nothing_is_left_fails_its_caller_only() -> None
 async def test_the_end_answers_everybody() -> None:
     scene = Scene()
     one = scene.ask()
-    scene.reads.gather(1, now=0.0, leadership="a")
+    scene.reads.start_round(1, now=0.0, leadership="a")
     two = scene.ask()
-    scene.reads.raise_all(lambda: GroupTerminated("over"))
+    scene.reads.fail_all(lambda: GroupTerminated("over"))
     assert isinstance(one.exception(), GroupTerminated)
     assert isinstance(two.exception(), GroupTerminated)
 
@@ -141,16 +141,16 @@ async def test_slow_answers_do_not_hold_up_the_loop_together() -> None:
     """And what waits is not answered by a machine that has begun anew meanwhile."""
     scene = Scene()
     asked = [scene.ask("slow") for _ in range(3)]
-    scene.reads.gather(1, now=0.0, leadership="a")
-    scene.reads.ready(1, 5, 5)
+    scene.reads.start_round(1, now=0.0, leadership="a")
+    scene.reads.on_confirmed(1, 5, 5)
     assert [each.done() for each in asked] == [True, False, False]
-    scene.reads.applied(6)
+    scene.reads.on_applied(6)
     assert [each.done() for each in asked] == [True, False, False], "this turn has had its slow one"
     assert len(scene.later) == 1, "it is asked for once"
     scene.later.pop()()
     assert [each.done() for each in asked] == [True, True, False]
-    scene.reads.emptied()
+    scene.reads.on_machine_reset()
     scene.later.pop()()
     assert not asked[2].done()
-    scene.reads.applied(5)
+    scene.reads.on_applied(5)
     assert asked[2].done()

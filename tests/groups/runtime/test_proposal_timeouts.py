@@ -9,10 +9,10 @@ from typing import Any
 
 from mosaik.errors import Offline, OutcomeUnknown
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.proposals import MAX_FLIGHT_BYTES
+from mosaik.groups.runtime.proposals import MAX_BATCH_BYTES
 from mosaik.primitives.position import IndexRange
 from tests.groups.fakes import World
-from tests.groups.scene import A1, B2, Scene, outcome
+from tests.groups.runtime.pipeline_harness import A1, B2, Scene, outcome
 from tests.groups.test_group import join
 from tests.waiting import until
 
@@ -64,16 +64,16 @@ async def test_who_refuses_what_came_later_still_owes_an_answer() -> None:
 async def test_it_is_no_silence_while_a_long_message_arrives() -> None:
     scene = Scene()
     for _ in range(1000):
-        scene.pipeline.busy(A1.peer)  # while nobody waits, which uses nothing up
+        scene.pipeline.on_partial_message(A1.peer)  # while nobody waits, which uses nothing up
     accepted = scene.give("accepted")
     scene.accepted(scene.send(now=0.0), first=5, term=1, applied=4)
     sent = scene.give("sent")
     for now in range(20):
         scene.send(now=now)
         assert (outcome(accepted), outcome(sent)) == (None, None)
-        scene.pipeline.busy(A1.peer)
+        scene.pipeline.on_partial_message(A1.peer)
         scene.send(now=now)
-    scene.pipeline.busy(b"somebody else")  # and not the one who has to answer
+    scene.pipeline.on_partial_message(b"somebody else")  # and not the one who has to answer
     scene.send(now=21.0)
     assert (outcome(accepted), outcome(sent)) == (OutcomeUnknown, OutcomeUnknown)
 
@@ -84,7 +84,7 @@ async def test_nobody_waits_for_ever_for_messages_that_never_end() -> None:
     while outcome(one) is None:
         assert now < 1000
         scene.send(now=now)
-        scene.pipeline.busy(A1.peer)
+        scene.pipeline.on_partial_message(A1.peer)
         now += 0.5
     assert outcome(one) is OutcomeUnknown
 
@@ -98,7 +98,7 @@ async def test_large_commands_wait_here_and_not_on_the_link() -> None:
         while scene.pipeline.advance(A1, 0.0):
             pass
         under_way = scene.leader.flights[answered:]
-        assert sum(len(b"".join(payloads)) for _, _, payloads in under_way) <= 2 * MAX_FLIGHT_BYTES
+        assert sum(len(b"".join(payloads)) for _, _, payloads in under_way) <= 2 * MAX_BATCH_BYTES
         scene.accepted(under_way[0][1], first=5 + 8 * answered, term=1, applied=4)
     scene.land(5, *[1] * 40)
     assert len(scene.pipeline) == 0
@@ -145,7 +145,7 @@ async def test_what_arrived_while_the_loop_was_held_up_is_read_before_anybody_is
     world, loop, happened = World(), asyncio.get_running_loop(), list[str]()
     group = join(await world.node())
     await group.when().online()
-    replica, (ours, theirs) = group._replica, socket.socketpair()
+    replica, (ours, theirs) = group._driver, socket.socketpair()
     carry_out = replica._step
 
     def step() -> None:

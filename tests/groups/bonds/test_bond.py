@@ -312,7 +312,7 @@ async def test_forwarded_commands_are_taken_in_the_named_term_and_history_only(
         stranger, link = await dial(world, node)
         link.send(start(stranger, link))
         await link.receive(1.0)
-        term, view = group.log_position.term, group._running.replica.view
+        term, view = group.log_position.term, group._running.driver.view
         assert view is not None
 
         async def answer() -> Any:
@@ -413,7 +413,7 @@ def has_another(bonds: Bonds, old: Bond) -> bool:
 async def test_a_bond_that_lasted_comes_back_at_once(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mosaik.groups.bonds.mesh._LASTING", 0.0)
+    monkeypatch.setattr("mosaik.groups.bonds.mesh._STABLE_AGE", 0.0)
     nodes = [await world.node(), await world.node()]
     groups = [join(node) for node in nodes]
     await bonded(*groups)

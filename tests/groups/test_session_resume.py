@@ -17,12 +17,12 @@ from mosaik.errors import (
     OutcomeUnknown,
     SessionFull,
 )
-from mosaik.groups.runtime.session_table import MAX_ANSWERS
+from mosaik.groups.runtime.session_table import MAX_RESULTS
 from mosaik.machines import Counter
 from mosaik.primitives.encoding.codec import Codec
 from tests.groups.fakes import FakeStore, World, fast
 from tests.groups.test_group import close_all, formed, join, settle
-from tests.groups.test_sessions import Deaf
+from tests.groups.test_session import Deaf
 from tests.waiting import until
 
 ADD = Counter.Increment
@@ -48,16 +48,16 @@ async def test_what_was_reserved_is_answered_in_any_order(
         Deaf(monkeypatch, times=10**9)
         gone = await asyncio.gather(
             *(
-                session.execute(command, number=number, timeout=0.2)
+                session.execute(command, sequence=number, timeout=0.2)
                 for command, number in zip(commands, numbers, strict=True)
             ),
             return_exceptions=True,
         )
         assert [type(each) for each in gone] == [OutcomeUnknown, OutcomeUnknown]
         monkeypatch.undo()
-        again = await group.session(session.id, next=max(numbers) + 1)
+        again = await group.session(session.id, next_sequence=max(numbers) + 1)
         for each in order:
-            answer = await again.execute(commands[each], number=numbers[each])
+            answer = await again.execute(commands[each], sequence=numbers[each])
             assert answer.result == (1, 101)[each]
         assert await group.query(Counter.Value()) == 101
 
@@ -68,7 +68,7 @@ async def test_a_number_that_no_session_has_is_refused_and_spoils_nothing(world:
         session = await group.session()
         for number in (-1, 0, 1 << 64):
             with pytest.raises(ConfigError, match="a command's number is from 1"):
-                await session.execute(ADD(1), number=number)
+                await session.execute(ADD(1), sequence=number)
         assert (await session.execute(ADD(1))).result == 1
 
 
@@ -112,7 +112,7 @@ async def test_who_waits_in_a_session_is_told_that_the_store_was_rolled_back(wor
     await groups[old].close()
     log.rows, log.hard_state = rows, hard_state  # as from a backup
     groups[old] = again = join(nodes[old], stores[old], config)
-    resumed = await again.session(session.id, next=session.next)
+    resumed = await again.session(session.id, next_sequence=session.next_sequence)
     for told in (resumed.execute(ADD(1)), again.session()):
         with pytest.raises(ClusterLost, match="rolled back"):
             async with asyncio.timeout(10):
@@ -125,11 +125,11 @@ async def test_a_backlog_longer_than_what_replicas_keep_is_worked_off(world: Wor
     async with join(await world.node(), config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
-        numbers = [session.reserve() for _ in range(MAX_ANSWERS + 100)]
-        again = await group.session(session.id, next=numbers[-1] + 1)
-        answers = await asyncio.gather(*(again.execute(ADD(1), number=n) for n in numbers))
+        numbers = [session.reserve() for _ in range(MAX_RESULTS + 100)]
+        again = await group.session(session.id, next_sequence=numbers[-1] + 1)
+        answers = await asyncio.gather(*(again.execute(ADD(1), sequence=n) for n in numbers))
         assert [answer.result for answer in answers] == [*range(1, len(numbers) + 1)]
-        assert (await again.execute(ADD(1), number=numbers[-1])).result == len(numbers)
+        assert (await again.execute(ADD(1), sequence=numbers[-1])).result == len(numbers)
         assert (await again.execute(ADD(1))).result == len(numbers) + 1
 
 
@@ -137,13 +137,13 @@ async def test_a_reserved_number_is_never_let_go(world: World) -> None:
     async with join(await world.node(), config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
-        numbers = [session.reserve() for _ in range(MAX_ANSWERS + 1)]
-        assert (await session.execute(ADD(1), number=numbers[-2])).result == 1
+        numbers = [session.reserve() for _ in range(MAX_RESULTS + 1)]
+        assert (await session.execute(ADD(1), sequence=numbers[-2])).result == 1
         for number in (numbers[-1], None):
             with pytest.raises(SessionFull, match=f"number {numbers[0]} was reserved before"):
-                await session.execute(ADD(1), number=number)
-        assert (await session.execute(ADD(1), number=numbers[0])).result == 2
-        assert (await session.execute(ADD(1), number=numbers[-1])).result == 3
+                await session.execute(ADD(1), sequence=number)
+        assert (await session.execute(ADD(1), sequence=numbers[0])).result == 2
+        assert (await session.execute(ADD(1), sequence=numbers[-1])).result == 3
         assert await group.query(Counter.Value()) == 3
 
 
@@ -152,20 +152,20 @@ async def test_a_new_number_may_be_noted_before_the_old_ones_are_asked_for(world
         await group.when().online()
         session = await group.session()
         old = [session.reserve() for _ in range(2)]
-        again = await group.session(session.id, next=old[-1] + 1)
+        again = await group.session(session.id, next_sequence=old[-1] + 1)
         new = again.reserve()
         for expected, number in enumerate([*reversed(old), new], 1):
-            assert (await again.execute(ADD(1), number=number)).result == expected
+            assert (await again.execute(ADD(1), sequence=number)).result == expected
 
 
 async def test_who_asks_for_a_removal_is_told_when_the_group_closes(world: World) -> None:
     nodes, groups = await formed(world)
     world.hub.isolate(nodes[0].peer)
-    replica = groups[0]._replica
+    replica = groups[0]._driver
     removal = asyncio.ensure_future(groups[0].remove(nodes[1].peer))
     await until(lambda: bool(replica.reads._batches))
     leaving = asyncio.ensure_future(groups[0].leave())
-    await until(lambda: bool(replica._asked))
+    await until(lambda: bool(replica._pending_changes))
     await groups[0].close()
     for asked in (removal, leaving):
         with pytest.raises(GroupTerminated):

@@ -9,9 +9,9 @@ import pytest
 from mosaik.errors import GroupTerminated, Offline, OutcomeUnknown
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime import hold
-from mosaik.groups.runtime.proposals import MAX_FLIGHT
+from mosaik.groups.runtime.proposals import MAX_BATCH_COMMANDS
 from mosaik.primitives.position import Index, IndexRange
-from tests.groups.scene import A1, B2, Scene, outcome
+from tests.groups.runtime.pipeline_harness import A1, B2, Scene, outcome
 
 TRANSFER = "leadership is being handed over"
 
@@ -40,24 +40,24 @@ async def test_refused_flights_go_to_the_new_leader_in_order(reverse: bool) -> N
 
 async def test_only_the_refused_slice_of_a_long_batch_is_sent_again() -> None:
     scene = Scene()
-    batch = scene.give(*[f"c{n}" for n in range(MAX_FLIGHT + 2)])
+    batch = scene.give(*[f"c{n}" for n in range(MAX_BATCH_COMMANDS + 2)])
     first, second = scene.send(), scene.send()
     scene.accepted(first, first=5, term=1, applied=4)
     scene.refused(second, TRANSFER, retry=True)
-    scene.land(5, *[1] * MAX_FLIGHT, 2)
+    scene.land(5, *[1] * MAX_BATCH_COMMANDS, 2)
     scene.accepted(scene.send(B2), first=600, term=2, applied=599)
     assert last_sent(scene) == [b"c512", b"c513"]
     scene.land(600, 2, 2)
-    assert len(batch.result().results) == MAX_FLIGHT + 2
+    assert len(batch.result().results) == MAX_BATCH_COMMANDS + 2
 
 
 async def test_partly_accepted_batch_is_outcome_unknown_when_its_rest_times_out() -> None:
     scene = Scene()
-    batch = scene.give(*[f"c{n}" for n in range(MAX_FLIGHT + 2)])
+    batch = scene.give(*[f"c{n}" for n in range(MAX_BATCH_COMMANDS + 2)])
     first, second = scene.send(), scene.send()
     scene.accepted(first, first=5, term=1, applied=4)
     scene.refused(second, TRANSFER, retry=True)
-    scene.land(5, *[1] * MAX_FLIGHT)
+    scene.land(5, *[1] * MAX_BATCH_COMMANDS)
     scene.send(None, now=0.0)
     scene.send(None, now=2.0)
     assert outcome(batch) is OutcomeUnknown
@@ -122,11 +122,11 @@ async def test_unanswered_flight_is_sent_again_after_the_leader_s_goodbye() -> N
     scene = Scene()
     one = scene.give("one")
     scene.send()
-    scene.pipeline.departed(B2.peer)
+    scene.pipeline.on_goodbye(B2.peer)
     scene.send(B2)
     assert len(scene.leader.flights) == 1, "another peer's goodbye proves nothing"
-    scene.pipeline.departed(A1.peer)
-    scene.pipeline.unreachable(A1.peer)
+    scene.pipeline.on_goodbye(A1.peer)
+    scene.pipeline.on_disconnected(A1.peer)
     scene.accepted(scene.send(B2), first=5, term=2, applied=4)
     scene.land(5, 2)
     assert outcome(one) == 5
@@ -164,7 +164,7 @@ async def test_held_commands_fail_at_once_when_the_disk_is_full_or_the_group_end
     scene.pipeline.advance(B2, 0.0, "disk full")
     two = scene.give("two")
     scene.refused(scene.send(), TRANSFER, retry=True)
-    scene.pipeline.raise_all(lambda: GroupTerminated("over"))
+    scene.pipeline.fail_all(lambda: GroupTerminated("over"))
     assert (outcome(one), outcome(two), len(scene.pipeline)) == (Offline, GroupTerminated, 0)
 
 

@@ -15,8 +15,8 @@ from mosaik.groups.bonds.handshake import Handshake
 from mosaik.groups.bonds.wire import MAX_HANDSHAKE, PROTOCOL, HandshakeEnd, end_codec, start_codec
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
+from tests.groups.bonds.test_bond import GROUP, AnyGroup, closed, dial, join
 from tests.groups.fakes import KEY, FakeNode, World
-from tests.groups.test_bonds import GROUP, AnyGroup, closed, dial, join
 from tests.waiting import until
 
 

@@ -7,24 +7,24 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.proposals import Leadership, Pipeline
-from mosaik.groups.runtime.request import Call
+from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
+from mosaik.groups.runtime.request import WriteRequest
 from mosaik.primitives.entry import Entry, EntryKind, seal
 
 __all__ = ["A1", "B2", "Leader", "Scene", "outcome"]
 
-A1: Final = Leadership(b"a", 1, b"h")
-B2: Final = Leadership(b"b", 2, b"h")
+A1: Final = LeaderTerm(b"a", 1, b"h")
+B2: Final = LeaderTerm(b"b", 2, b"h")
 
 
 class Leader:
     """Takes flights; the test says what becomes of them."""
 
     def __init__(self) -> None:
-        self.flights: list[tuple[Leadership, int, list[bytes]]] = []
+        self.flights: list[tuple[LeaderTerm, int, list[bytes]]] = []
         self.reachable = True
 
-    def dispatch(self, leadership: Leadership, token: int, payloads: Sequence[bytes]) -> bool:
+    def dispatch(self, leadership: LeaderTerm, token: int, payloads: Sequence[bytes]) -> bool:
         if self.reachable:
             self.flights.append((leadership, token, list(payloads)))
         return self.reachable
@@ -37,18 +37,18 @@ class Leader:
 class Scene:
     """A pipeline and what the caller sees of it."""
 
-    def __init__(self, kind: type[Pipeline] = Pipeline) -> None:
+    def __init__(self, kind: type[ProposalPipeline] = ProposalPipeline) -> None:
         self.leader = Leader()
         self.pipeline = kind(self.leader, timeout=2.0)
 
     def give(self, *names: str, many: bool = False, feed: bool = False) -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
         payloads = [name.encode() for name in names]
-        call = Call(list(names), payloads, pending, many=many or len(names) > 1, feed=feed)
-        self.pipeline.put(call)
+        call = WriteRequest(list(names), payloads, pending, many=many or len(names) > 1, feed=feed)
+        self.pipeline.submit(call)
         return pending
 
-    def send(self, leadership: Leadership | None = A1, now: float = 0.0) -> int:
+    def send(self, leadership: LeaderTerm | None = A1, now: float = 0.0) -> int:
         self.pipeline.advance(leadership, now)
         return self.leader.token if self.leader.flights else 0
 
@@ -57,17 +57,17 @@ class Scene:
         return next(leadership.peer for leadership, of, _ in self.leader.flights if of == token)
 
     def accepted(self, token: int, *, first: int, term: int, applied: int) -> None:
-        self.pipeline.accepted(self._handed_to(token), token, first, term, applied)
+        self.pipeline.on_accepted(self._handed_to(token), token, first, term, applied)
 
     def refused(self, token: int, reason: str, *, retry: bool = False) -> None:
-        self.pipeline.refused(self._handed_to(token), token, reason, retry=retry)
+        self.pipeline.on_refused(self._handed_to(token), token, reason, retry=retry)
 
     def land(self, first: int, *terms: int) -> None:
         entries: list[Entry[Any]] = [
             seal(EntryKind.COMMAND, first + offset, term, 0, b"", 0)
             for offset, term in enumerate(terms)
         ]
-        self.pipeline.landed(entries, [f"r{entry.index}" for entry in entries])
+        self.pipeline.on_applied(entries, [f"r{entry.index}" for entry in entries])
 
 
 def outcome(pending: Pending[Any]) -> Any:

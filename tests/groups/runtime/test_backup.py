@@ -16,8 +16,8 @@ from mosaik.groups import status
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.machines import Counter
 from tests.groups.fakes import FakeStore, World
+from tests.groups.runtime.log.test_storage_faults import Fault, formed
 from tests.groups.test_group import close_all, join
-from tests.groups.test_storage_faults import Fault, formed
 from tests.waiting import until
 
 
@@ -53,14 +53,14 @@ async def test_what_was_applied_is_in_it_though_the_store_was_opened_again(
     """The machine was kept, and its new core is told the commits one after the other."""
     _, _, groups = await formed(world)
     last = await groups[0].execute(Counter.Increment(1))
-    learn = status._learn_what_is_committed
+    learn = status._wait_for_catch_up
 
     async def told_one(running: RunningGroup) -> None:
         await learn(running)
-        assert running.replica.view is not None
-        running.replica.view = msgspec.structs.replace(running.replica.view, applicable_index=1)
+        assert running.driver.view is not None
+        running.driver.view = msgspec.structs.replace(running.driver.view, applicable_index=1)
 
-    monkeypatch.setattr(status, "_learn_what_is_committed", told_one)
+    monkeypatch.setattr(status, "_wait_for_catch_up", told_one)
     await groups[0].backup(tmp_path / "backup")
     assert last_of(tmp_path / "backup") >= last
     await close_all(groups)
@@ -76,9 +76,9 @@ async def test_who_hears_no_leader_makes_none(
     await groups[0].execute(Counter.Increment(1))
     world.hub.isolate(nodes[0].peer)
     if restarted:
-        groups[0]._running._break(StoragePoisoned("planted by the test"))
-        await until(lambda: groups[0]._replica.view is None)
-        await until(lambda: groups[0]._replica.view is not None)
+        groups[0]._running._on_storage_error(StoragePoisoned("planted by the test"))
+        await until(lambda: groups[0]._driver.view is None)
+        await until(lambda: groups[0]._driver.view is not None)
     with pytest.raises(StorageUnavailable, match="could not learn"):
         await groups[0].backup(tmp_path / "backup")
     assert not (tmp_path / "backup").exists()
@@ -94,7 +94,7 @@ async def test_a_leader_who_has_committed_nothing_makes_none(world: World, tmp_p
     await group.when().online()
     await group.execute(Counter.Increment(1))
     full = Fault(store, StorageFull, times=10_000)
-    group._running._break(StoragePoisoned("planted by the test"))
+    group._running._on_storage_error(StoragePoisoned("planted by the test"))
     await full.hit.wait()
     with pytest.raises(StorageUnavailable, match="could not learn"):
         await group.backup(tmp_path / "backup")

@@ -11,8 +11,8 @@ import pytest_asyncio
 from mosaik.errors import DialError
 from mosaik.primitives.ids import PeerId
 from mosaik.transport import CloseReason, Link
+from tests.groups.bonds.test_bond import GROUP, bonded, closed, dial, join, start
 from tests.groups.fakes import World
-from tests.groups.test_bonds import GROUP, bonded, closed, dial, join, start
 from tests.waiting import leave_time, turns, until
 
 

@@ -30,7 +30,7 @@ from mosaik.groups import ConsensusConfig, Consistency, GroupKey, Observer
 from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log import io, repair_fetch
-from mosaik.groups.runtime.log.io import Attachment
+from mosaik.groups.runtime.log.io import LogIO
 from mosaik.machines import Counter
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import LogIdentity
@@ -125,10 +125,10 @@ async def test_the_planted_bug_that_goes_on_in_memory_acknowledges_what_no_disk_
     group = join(node, store)
     await group.when().online()
 
-    def swallowing(opened: Attachment, write: Persist) -> None:
-        opened._disk.write(write.batch, lambda error: opened._persisted(write.sequence))
+    def swallowing(opened: LogIO, write: Persist) -> None:
+        opened._log.write(write.batch, lambda error: opened._on_persisted(write.sequence))
 
-    monkeypatch.setattr(Attachment, "write", swallowing)
+    monkeypatch.setattr(LogIO, "write", swallowing)
     Fault(store, StoragePoisoned)
     applied = await group.execute(Counter.Increment(100))
     assert applied.result == 100  # acknowledged
@@ -160,7 +160,9 @@ def damaged(reason: str) -> CorruptEntry:
 async def test_what_another_opening_would_only_find_again_ends_the_group_at_once(
     world: World, monkeypatch: pytest.MonkeyPatch, error: Callable[[str], StorageError]
 ) -> None:
-    monkeypatch.setattr(repair_fetch, "LONGEST", 0.1)  # nobody else could give back what is damaged
+    monkeypatch.setattr(
+        repair_fetch, "MAX_WAIT", 0.1
+    )  # nobody else could give back what is damaged
     node = await world.node()
     store = FakeStore()
     group = join(node, store)
@@ -179,7 +181,7 @@ async def test_what_another_opening_would_only_find_again_ends_the_group_at_once
 async def test_the_planted_bug_that_hopes_serves_on_a_strangers_store(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lifecycle, "_HOPELESS", ())
+    monkeypatch.setattr(lifecycle, "_PERMANENT_ERRORS", ())
     node = await world.node()
     store = FakeStore()
     group = join(node, store)
@@ -235,9 +237,9 @@ async def test_a_store_that_is_away_is_tried_for_as_long_as_it_takes(
             store.refuse_open = None
         await asyncio.sleep(0)  # the turn
 
-    monkeypatch.setattr(RunningGroup, "_pause", pause)
+    monkeypatch.setattr(RunningGroup, "_back_off", pause)
     store.refuse_open = StorageFull("planted by the test")
-    group._running._break(StoragePoisoned("planted by the test"))
+    group._running._on_storage_error(StoragePoisoned("planted by the test"))
     await until(lambda: len(pauses) >= 1500)
     await group.when().online()
     assert max(pauses) == 10
@@ -264,14 +266,14 @@ async def test_a_poisoned_store_is_let_go_by_any_number_of_groups(world: World) 
     await asyncio.gather(*(group.when().online() for group in groups))
     depths: list[int] = []
     for group in groups:
-        detach = group._replica.detach
+        detach = group._driver.detach
 
         def noting(detach: Callable[[], None] = detach) -> None:
             depths.append(len(inspect.stack(0)))
             detach()
 
-        group._replica.detach = noting  # type: ignore[method-assign]  # of this one alone
-    groups[0]._running._break(StoragePoisoned("planted by the test"))
+        group._driver.detach = noting  # type: ignore[method-assign]  # of this one alone
+    groups[0]._running._on_storage_error(StoragePoisoned("planted by the test"))
     assert len(depths) == len(groups)
     assert max(depths) <= min(depths) + 2
     await asyncio.gather(*(group.when().online() for group in groups))
@@ -282,7 +284,7 @@ async def test_a_leader_whose_disk_hangs_lets_another_lead(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No error comes of it, and the others would go on with him."""
-    monkeypatch.setattr(io, "PATIENCE", 0.3)
+    monkeypatch.setattr(io, "WRITE_STALL_TIMEOUT", 0.3)
     _, stores, groups = await formed(world)
     leader = next(i for i, group in enumerate(groups) if group.is_leader)
     await groups[leader].execute(Counter.Increment(1))
@@ -382,7 +384,7 @@ async def test_a_store_that_is_out_of_reach_is_tried_until_it_is_back(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A database server restarts: that takes longer than a few failures."""
-    monkeypatch.setattr(lifecycle, "_LONGEST_PAUSE", 0.0)
+    monkeypatch.setattr(lifecycle, "_MAX_BACKOFF", 0.0)
     node, store, back = await world.node(), FakeStore(), asyncio.Event()
     loop, log = asyncio.get_running_loop(), store.log
 
@@ -413,7 +415,7 @@ async def test_what_a_shorter_store_lacks_is_not_called_applied(world: World) ->
     (log,) = stores[other].opened.values()
     del log.rows[-2:]
     shorter = groups[other].when().committed().reverted()
-    groups[other]._running._break(StoragePoisoned("planted by the test"))
+    groups[other]._running._on_storage_error(StoragePoisoned("planted by the test"))
     assert await asyncio.wait_for(shorter, 5) < last
     assert await groups[other].query(Counter.Value(), Consistency.WEAK) < 5
     await close_all(groups)

@@ -20,7 +20,7 @@ from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.tickets import Ticket
 from tests.groups.fakes import fast
-from tests.groups.test_bootstrap import AnyGroup, Nodes, nodes
+from tests.groups.runtime.test_bootstrap_guard import AnyGroup, Nodes, nodes
 from tests.groups.test_config import KIND
 from tests.storage.backends.user.stores import DictStore
 from tests.storage.stores import require
@@ -84,7 +84,7 @@ async def test_unused_log_is_not_taken_from_a_running_group_or_another_machine(
 ) -> None:
     network = await nodes.start(identity=None, data_dir=tmp_path)
     async with nodes.join(network, fast(bootstrap_expect=3), store="sqlite") as waiting:
-        await until(lambda: waiting._replica.view is not None)
+        await until(lambda: waiting._driver.view is not None)
         second = nodes.join(network, WRONG, store="sqlite")
         assert isinstance(await failure(second), StorageMismatch)
     other = nodes.join(network, store="sqlite", machine=NoOp())

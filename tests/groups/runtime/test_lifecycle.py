@@ -21,15 +21,15 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.groups.runtime import apply as applier
-from mosaik.groups.runtime.driver import Replica
+from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.open import OpenedLog
-from mosaik.groups.runtime.proposals import Pipeline
+from mosaik.groups.runtime.proposals import ProposalPipeline
 from mosaik.machines import ApplyContext, Counter
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.position import Cursor
 from tests.groups.fakes import KEY, FakeStore, World, fast
+from tests.groups.runtime.log.test_storage_faults import Fault, formed
 from tests.groups.test_group import CounterGroup, close_all, join
-from tests.groups.test_storage_faults import Fault, formed
 from tests.waiting import turns, until
 
 
@@ -56,8 +56,8 @@ async def test_a_bug_ends_the_replica_at_once(
     if where == "in the core":
         monkeypatch.setattr(step, "_run_timers", broken)
     else:
-        monkeypatch.setattr(Replica, "_send", broken)
-        monkeypatch.setattr(Replica, "_carry_out", broken)
+        monkeypatch.setattr(Driver, "_send", broken)
+        monkeypatch.setattr(Driver, "_perform_effects", broken)
     with pytest.raises(GroupTerminated) as error:  # and not: "certainly not done"
         await group.execute(Counter.Increment(1))
     assert isinstance(error.value.__cause__, InternalError)
@@ -73,9 +73,9 @@ async def test_a_group_that_ends_while_its_store_is_away_does_not_open_it_again(
     group = join(await world.node())
     await group.when().online()
     running = group._running
-    running._break(StoragePoisoned("planted by the test"))
+    running._on_storage_error(StoragePoisoned("planted by the test"))
     await until(lambda: running.opened is None)
-    running._fatal(InternalError("planted by the test"))
+    running._on_fatal(InternalError("planted by the test"))
     await asyncio.wait([running.task], timeout=5)
     assert running.task.done()
 
@@ -98,7 +98,7 @@ def test_an_interrupted_replica_does_not_go_on(monkeypatch: pytest.MonkeyPatch) 
         await group.execute(Counter.Increment(1))
 
     group = loop.run_until_complete(begin())
-    monkeypatch.setattr(Replica, "_carry_out", interrupted)
+    monkeypatch.setattr(Driver, "_perform_effects", interrupted)
     with pytest.raises(KeyboardInterrupt):
         loop.run_until_complete(give(group))
     with pytest.raises(GroupTerminated) as error:
@@ -123,9 +123,11 @@ async def test_an_error_in_a_later_turn_of_applying_ends_the_group(
         await group.execute_many([Counter.Increment(1)] * 900)
         await group.close()
     once: list[int] = []
-    landed, apply = Pipeline.landed, Counter.apply
+    landed, apply = ProposalPipeline.on_applied, Counter.apply
 
-    def our_bug(pipeline: Pipeline, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
+    def our_bug(
+        pipeline: ProposalPipeline, entries: Sequence[Entry[Any]], results: Sequence[Any]
+    ) -> None:
         if entries[-1].index > 500 and not once:
             once.append(entries[-1].index)
             raise IndexError("planted by the test")
@@ -137,7 +139,7 @@ async def test_an_error_in_a_later_turn_of_applying_ends_the_group(
         return apply(machine, command, context)
 
     if whose == "ours":
-        monkeypatch.setattr(Pipeline, "landed", our_bug)
+        monkeypatch.setattr(ProposalPipeline, "on_applied", our_bug)
     else:
         monkeypatch.setattr(Counter, "apply", its_bug)
     if replayed:
@@ -218,7 +220,7 @@ async def test_a_removal_that_the_store_interrupted_may_have_happened(world: Wor
     await turns()
     Fault(stores[other], StoragePoisoned)
     stores[other].fail = lambda batch: StoragePoisoned("planted by the test")
-    groups[other]._running.let_go(StoragePoisoned("planted"))
+    groups[other]._running.release_store(StoragePoisoned("planted"))
     stores[other].gate.set()
     with pytest.raises(OutcomeUnknown, match="it may still happen"):
         await asked
@@ -282,7 +284,7 @@ async def test_a_quorum_that_was_lost_before_the_store_failed_is_reported_back(
         if i != cut:
             world.hub.separate(nodes[cut].peer, node.peer)
     await groups[cut].when().quorum_lost()
-    groups[cut]._running._break(StoragePoisoned("planted by the test"))
+    groups[cut]._running._on_storage_error(StoragePoisoned("planted by the test"))
     world.hub.heal()
     await groups[cut].when().online()
     await groups[cut].when().quorum_restored()
@@ -376,7 +378,7 @@ async def test_nothing_is_written_to_a_log_that_is_being_retired(
     retire = OpenedLog.retire
 
     async def watched(opened: OpenedLog) -> None:
-        running.append(group._replica._core is not None)
+        running.append(group._driver._core is not None)
         await retire(opened)
 
     monkeypatch.setattr(OpenedLog, "retire", watched)

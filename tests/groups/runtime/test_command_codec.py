@@ -13,7 +13,7 @@ import pytest
 import pytest_asyncio
 
 from mosaik.errors import CodecError, FrameTooLarge, NoCommands, Offline
-from mosaik.groups.runtime.request import PROVEN_AT_ONCE
+from mosaik.groups.runtime.request import VALIDATED_PER_TURN
 from mosaik.machines import ApplyContext, Counter, Map, StateMachine
 from mosaik.primitives.encoding.depth import MAX_NESTING
 from mosaik.primitives.entry import MAX_ENTRY_SIZE
@@ -62,10 +62,12 @@ async def test_what_the_caller_changes_after_the_call_does_not_reach_the_log(wor
     async with stage.with_log_storage(FakeStore()).join() as group:
         await group.when().online()
         value = [1]
-        given = group.execute_many([Map.Insert(key, value) for key in range(3 * PROVEN_AT_ONCE)])
+        given = group.execute_many(
+            [Map.Insert(key, value) for key in range(3 * VALIDATED_PER_TURN)]
+        )
         value.append(2)
         await given
-        assert await group.query(Map.Get(3 * PROVEN_AT_ONCE - 1)) == [1]
+        assert await group.query(Map.Get(3 * VALIDATED_PER_TURN - 1)) == [1]
 
 
 ANYTHING: Any = Any
@@ -112,7 +114,7 @@ class Taking(Counter):
         (Taking(_Note), _Note("tea"), _Signed("tea", "ann"), "a _Signed would arrive as a _Note"),
     ],
 )
-@pytest.mark.parametrize("before", [0, PROVEN_AT_ONCE])
+@pytest.mark.parametrize("before", [0, VALIDATED_PER_TURN])
 async def test_what_would_arrive_as_something_else_is_refused(
     world: World, machine: StateMachine[Any, Any, Any], good: Any, wrong: Any, why: str, before: int
 ) -> None:
@@ -215,6 +217,6 @@ async def test_a_forwarded_payload_that_is_no_command_is_refused_by_the_leader(
     follower = next(group for group in groups if not group.is_leader)
     for wrong in (b"\xa5hello", b"\x91" * 600 + b"\x01", b"\xc1\x02" + bytes(30)):
         with pytest.raises(Offline, match="not done: "):
-            await follower.give(None, wrong)
+            await follower._propose_payload(None, wrong)
     assert (await follower.execute(Counter.Increment(1))).result == 1
     await close_all(groups)

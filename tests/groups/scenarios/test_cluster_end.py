@@ -12,8 +12,8 @@ from mosaik.errors import ClusterLost, StoragePoisoned
 from mosaik.groups import Consistency
 from mosaik.machines import Counter
 from tests.groups.fakes import FakeStore, World, fast
+from tests.groups.runtime.log.test_storage_faults import Fault
 from tests.groups.test_group import close_all, join, settle
-from tests.groups.test_storage_faults import Fault
 from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("short_claim_timeout")
@@ -73,7 +73,7 @@ async def test_when_a_majority_forgot_the_rest_refuses_writes(world: World) -> N
         await group.close()
     world.hub.heal()
     again = [join(node, FakeStore(durable=False), config) for node in nodes[1:]]
-    await until(lambda: survivor._replica.view is not None and survivor._replica.view.lost, 10)
+    await until(lambda: survivor._driver.view is not None and survivor._driver.view.lost, 10)
     with pytest.raises(ClusterLost):
         survivor.execute(Counter.Increment(1))
     assert await survivor.query(Counter.Value(), Consistency.WEAK) == 1

@@ -21,18 +21,18 @@ from mosaik.errors import (
     SessionExpired,
 )
 from mosaik.groups import Group, Session
-from mosaik.groups.runtime.request import Call
+from mosaik.groups.runtime.request import WriteRequest
 from mosaik.groups.runtime.session_table import (
-    EXPIRED,
-    MAX_ANSWERS,
+    MAX_RESULTS,
     MAX_SESSIONS,
     SESSION_MS,
-    Answer,
-    Expired,
-    Past,
-    Sessions,
+    UNKNOWN_SESSION,
+    CachedResult,
+    ResultDiscarded,
+    SessionTable,
+    UnknownSession,
 )
-from mosaik.groups.session import _MAX_UNDER_WAY
+from mosaik.groups.session import _MAX_CONCURRENT
 from mosaik.machines import Counter
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap, wrap
@@ -57,17 +57,17 @@ class Deaf:
     def __init__(self, patch: pytest.MonkeyPatch, times: int) -> None:
         self.left = times
         self.lost = 0
-        heard = Call.applied
+        heard = WriteRequest.on_applied
 
-        def applied(call: Call, index: int, result: Any) -> None:
-            if self.left and isinstance(result, Answer):
+        def applied(call: WriteRequest, index: int, result: Any) -> None:
+            if self.left and isinstance(result, CachedResult):
                 self.left -= 1
                 self.lost += 1
-                call.unknown("the answer was lost")
+                call.mark_unknown("the answer was lost")
             else:
                 heard(call, index, result)
 
-        patch.setattr(Call, "applied", applied)
+        patch.setattr(WriteRequest, "on_applied", applied)
 
 
 # -- groups -----------------------------------------------------------------------------------------
@@ -160,7 +160,7 @@ async def restarted(
     group = join(node, store, fast(bootstrap_expect=1))
     await group.when().online()
     session = await group.session()
-    id_, number = session.id, session.next
+    id_, number = session.id, session.next_sequence
     Deaf(monkeypatch, times=10**9)
     with pytest.raises(OutcomeUnknown, match="give it again under its number"):
         await session.execute(ADD(1), timeout=0.3)
@@ -169,9 +169,9 @@ async def restarted(
         await group.close()
         group = join(node, store, fast(bootstrap_expect=1))
         await group.when().online()
-    again = await group.session(id_, next=number)
-    applied = await again.execute(ADD(1), number=number)
-    assert again.next > number
+    again = await group.session(id_, next_sequence=number)
+    applied = await again.execute(ADD(1), sequence=number)
+    assert again.next_sequence > number
     value = await group.query(Counter.Value())
     await group.close()
     return applied.result, int(value)
@@ -185,17 +185,17 @@ async def test_what_was_given_up_can_still_be_asked_for_after_others(
     async with join(node, config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
-        number = session.next
+        number = session.next_sequence
         Deaf(monkeypatch, times=10**9)
         with pytest.raises(OutcomeUnknown):
             await session.execute(ADD(1), timeout=0.3)
         monkeypatch.undo()
         for _ in range(3):
             await session.execute(ADD(10))
-        assert (await session.execute(ADD(1), number=number)).result == 1
+        assert (await session.execute(ADD(1), sequence=number)).result == 1
         assert (await session.execute(ADD(10))).result == 41
         with pytest.raises(OutcomeUnknown, match=f"has gone past command {number}"):
-            await session.execute(ADD(1), number=number)
+            await session.execute(ADD(1), sequence=number)
         assert await group.query(Counter.Value()) == 41
 
 
@@ -207,8 +207,8 @@ async def test_what_was_given_up_does_not_cost_the_session(
     async with join(node, config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
-        first = session.next
-        for lost in (_MAX_UNDER_WAY, 1):
+        first = session.next_sequence
+        for lost in (_MAX_CONCURRENT, 1):
             Deaf(monkeypatch, times=10**9)
             done = group.when().committed().reaches(group.committed + lost)
             stuck = [asyncio.create_task(session.execute(ADD(1))) for _ in range(lost)]
@@ -217,15 +217,15 @@ async def test_what_was_given_up_does_not_cost_the_session(
                 task.cancel()
             await asyncio.gather(*stuck, return_exceptions=True)
             monkeypatch.undo()
-        while session.next < first + MAX_ANSWERS:
+        while session.next_sequence < first + MAX_RESULTS:
             await session.execute(ADD(1))
-        assert (await session.execute(ADD(1), number=first + 1)).result == 2, "still kept"
-        assert (await session.execute(ADD(1))).result == MAX_ANSWERS + 1
+        assert (await session.execute(ADD(1), sequence=first + 1)).result == 2, "still kept"
+        assert (await session.execute(ADD(1))).result == MAX_RESULTS + 1
         with pytest.raises(OutcomeUnknown, match=f"has gone past command {first}"):
-            await session.execute(ADD(1), number=first)
+            await session.execute(ADD(1), sequence=first)
         for _ in range(3):
-            await asyncio.gather(*(session.execute(ADD(1)) for _ in range(_MAX_UNDER_WAY)))
-        assert await group.query(Counter.Value()) == MAX_ANSWERS + 1 + 3 * _MAX_UNDER_WAY
+            await asyncio.gather(*(session.execute(ADD(1)) for _ in range(_MAX_CONCURRENT)))
+        assert await group.query(Counter.Value()) == MAX_RESULTS + 1 + 3 * _MAX_CONCURRENT
 
 
 async def test_two_may_ask_for_one_command_at_once(
@@ -235,9 +235,9 @@ async def test_two_may_ask_for_one_command_at_once(
     async with join(node, config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
-        number = session.next
+        number = session.next_sequence
         Deaf(monkeypatch, times=1)
-        asked = [session.execute(ADD(1), number=number) for _ in range(2)]
+        asked = [session.execute(ADD(1), sequence=number) for _ in range(2)]
         assert [answer.result for answer in await asyncio.gather(*asked)] == [1, 1]
         assert await group.query(Counter.Value()) == 1
 
@@ -249,14 +249,16 @@ async def test_a_new_command_never_gets_the_answer_of_another(world: World) -> N
         await group.when().online()
         session = await group.session()
         await session.execute(ADD(5))
-        noted = session.next
+        noted = session.next_sequence
         await session.execute(ADD(6))
-        again = await group.session(session.id, next=noted)
-        assert (await again.execute(ADD(6), number=noted)).result == 11, "the same one: its answer"
+        again = await group.session(session.id, next_sequence=noted)
+        assert (await again.execute(ADD(6), sequence=noted)).result == 11, (
+            "the same one: its answer"
+        )
         with pytest.raises(SequenceConflict, match=r"command 2 of session \d+ was another one"):
-            await again.execute(ADD(100), number=noted)
+            await again.execute(ADD(100), sequence=noted)
         for expected in (17, 23):
-            third = await group.session(session.id, next=noted)
+            third = await group.session(session.id, next_sequence=noted)
             assert (await third.execute(ADD(6))).result == expected, "a new one, though it is equal"
         assert await group.query(Counter.Value()) == 23
 
@@ -270,7 +272,7 @@ async def test_one_of_two_who_use_a_session_is_never_told_what_is_not_so(
     async with join(node, config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
-        other = await group.session(session.id, next=session.next)
+        other = await group.session(session.id, next_sequence=session.next_sequence)
         Deaf(monkeypatch, times=lost)
         giving = asyncio.ensure_future(session.execute(ADD(1)))
         await group.when().committed().changed()
@@ -281,12 +283,12 @@ async def test_one_of_two_who_use_a_session_is_never_told_what_is_not_so(
         else:
             assert (await giving).result == 1
         assert (await session.execute(ADD(100))).result == 111, "under a number that is free"
-        assert session.next > other.next
+        assert session.next_sequence > other.next_sequence
         assert await group.query(Counter.Value()) == 111
 
 
 @pytest.mark.parametrize(
-    ("number", "told"), [(None, Offline), (_MAX_UNDER_WAY + 1, OutcomeUnknown)]
+    ("number", "told"), [(None, Offline), (_MAX_CONCURRENT + 1, OutcomeUnknown)]
 )
 async def test_a_command_without_room_gives_up_in_time(
     world: World, monkeypatch: pytest.MonkeyPatch, number: int | None, told: type[GroupError]
@@ -297,10 +299,10 @@ async def test_a_command_without_room_gives_up_in_time(
         await group.when().online()
         session = await group.session()
         Deaf(monkeypatch, times=10**9)
-        stuck = [asyncio.create_task(session.execute(ADD(1))) for _ in range(_MAX_UNDER_WAY)]
+        stuck = [asyncio.create_task(session.execute(ADD(1))) for _ in range(_MAX_CONCURRENT)]
         await turns()  # each of them takes its place
         with pytest.raises(told, match="one was not given"):
-            await session.execute(ADD(1), number=number, timeout=0.2)
+            await session.execute(ADD(1), sequence=number, timeout=0.2)
         for task in stuck:
             task.cancel()
         await asyncio.gather(*stuck, return_exceptions=True)
@@ -319,13 +321,15 @@ async def test_a_session_goes_on_from_both_or_not_at_all(world: World) -> None:
 
 def plant_no_table(patch: pytest.MonkeyPatch) -> None:
     """The replicas remember sessions, and never look."""
-    find = Sessions.find
+    find = SessionTable.find
 
-    def nothing(table: Sessions, header: SessionHeader, time_ms: int) -> Answer | Expired | None:
+    def nothing(
+        table: SessionTable, header: SessionHeader, time_ms: int
+    ) -> CachedResult | UnknownSession | None:
         find(table, header, time_ms)
         return None
 
-    patch.setattr(Sessions, "find", nothing)
+    patch.setattr(SessionTable, "find", nothing)
 
 
 async def test_the_planted_bug_that_does_not_look_is_found(world: World) -> None:
@@ -344,58 +348,58 @@ async def test_the_planted_bug_that_forgets_answers_at_a_restart_is_found(
 ) -> None:
     """What was applied before the restart is not entered when the log is replayed."""
 
-    def keep(table: Sessions, header: SessionHeader, answer: Answer) -> None:
+    def keep(table: SessionTable, header: SessionHeader, answer: CachedResult) -> None:
         del table, header, answer
 
     with pytest.MonkeyPatch.context() as bug:
-        bug.setattr(Sessions, "keep", keep)
+        bug.setattr(SessionTable, "store", keep)
         assert await restarted(world, monkeypatch, replayed=True) != (1, 1)
 
 
 # -- the table --------------------------------------------------------------------------------------
 
 
-def header(session: int, number: int, floor: int = 0) -> SessionHeader:
-    return SessionHeader(SessionOp.COMMAND, session, number, floor)
+def header(session: int, number: int, first_unanswered: int = 0) -> SessionHeader:
+    return SessionHeader(SessionOp.COMMAND, session, number, first_unanswered)
 
 
 @pytest.fixture
-def table() -> Sessions:
-    made = Sessions()
+def table() -> SessionTable:
+    made = SessionTable()
     made.open(1, 1000)
     return made
 
 
-def test_an_answer_is_kept_until_the_client_has_it(table: Sessions) -> None:
+def test_an_answer_is_kept_until_the_client_has_it(table: SessionTable) -> None:
     assert table.find(header(1, 1), 1000) is None
-    table.keep(header(1, 1), Answer(5, "five"))
-    assert table.find(header(1, 1), 1000) == Answer(5, "five")
-    assert table.find(header(1, 2, floor=2), 1000) is None
-    assert table.find(header(1, 1), 1000) == Past(floor=2), "never applied"
+    table.store(header(1, 1), CachedResult(5, "five"))
+    assert table.find(header(1, 1), 1000) == CachedResult(5, "five")
+    assert table.find(header(1, 2, first_unanswered=2), 1000) is None
+    assert table.find(header(1, 1), 1000) == ResultDiscarded(first_unanswered=2), "never applied"
 
 
-def test_a_session_that_is_opened_once_more_goes_on(table: Sessions) -> None:
+def test_a_session_that_is_opened_once_more_goes_on(table: SessionTable) -> None:
     """The outcome of opening it was unknown, and it was opened."""
-    table.keep(header(1, 1), Answer(5, "five"))
+    table.store(header(1, 1), CachedResult(5, "five"))
     table.open(1, 1000)
-    assert table.find(header(1, 1), 1000) == Answer(5, "five")
+    assert table.find(header(1, 1), 1000) == CachedResult(5, "five")
     assert len(table) == 1
 
 
-def test_a_floor_never_falls(table: Sessions) -> None:
+def test_a_floor_never_falls(table: SessionTable) -> None:
     """Entries of one session may be overtaken by others of it."""
-    assert table.find(header(1, 7, floor=5), 1000) is None
-    assert table.find(header(1, 4, floor=1), 1000) == Past(floor=5)
+    assert table.find(header(1, 7, first_unanswered=5), 1000) is None
+    assert table.find(header(1, 4, first_unanswered=1), 1000) == ResultDiscarded(first_unanswered=5)
 
 
-def test_a_session_expires_by_the_log_s_time(table: Sessions) -> None:
+def test_a_session_expires_by_the_log_s_time(table: SessionTable) -> None:
     assert table.find(header(1, 1), 1000 + SESSION_MS) is None, "used just in time"
     assert table.find(header(1, 2), 1000 + 2 * SESSION_MS) is None
-    assert table.find(header(1, 3), 1001 + 3 * SESSION_MS) is EXPIRED
+    assert table.find(header(1, 3), 1001 + 3 * SESSION_MS) is UNKNOWN_SESSION
     assert len(table) == 0
 
 
-def test_nobody_s_clock_counts(table: Sessions, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nobody_s_clock_counts(table: SessionTable, monkeypatch: pytest.MonkeyPatch) -> None:
     def forbidden() -> float:
         raise AssertionError("the table is a function of the log")
 
@@ -403,55 +407,57 @@ def test_nobody_s_clock_counts(table: Sessions, monkeypatch: pytest.MonkeyPatch)
         monkeypatch.setattr(f"time.{clock}", forbidden)
     table.open(2, 2000)
     assert table.find(header(2, 1), 3000) is None
-    table.keep(header(2, 1), Answer(3, None))
+    table.store(header(2, 1), CachedResult(3, None))
 
 
-def test_the_one_that_was_not_used_for_longest_makes_room(table: Sessions) -> None:
+def test_the_one_that_was_not_used_for_longest_makes_room(table: SessionTable) -> None:
     for index in range(2, MAX_SESSIONS + 1):
         table.open(index, 1000)
     assert table.find(header(1, 1), 1001) is None, "used: it is the youngest now"
     table.open(MAX_SESSIONS + 1, 1002)
     assert len(table) == MAX_SESSIONS
-    assert table.find(header(2, 1), 1003) is EXPIRED
+    assert table.find(header(2, 1), 1003) is UNKNOWN_SESSION
     assert table.find(header(1, 2), 1003) is None
 
 
-def test_a_client_that_never_says_what_it_has_got_loses_the_lowest(table: Sessions) -> None:
-    for number in range(1, MAX_ANSWERS + 1):
+def test_a_client_that_never_says_what_it_has_got_loses_the_lowest(table: SessionTable) -> None:
+    for number in range(1, MAX_RESULTS + 1):
         assert table.find(header(1, number), 1000) is None
-        table.keep(header(1, number), Answer(number, None))
-    assert table.find(header(1, 5), 1000) == Answer(5, None)
-    assert table.find(header(1, MAX_ANSWERS + 1), 1000) is None
-    table.keep(header(1, MAX_ANSWERS + 1), Answer(MAX_ANSWERS + 1, None))
-    assert table.find(header(1, 1), 1000) == Past(floor=2), "and it is not applied again"
-    for number in (2, MAX_ANSWERS + 1):
-        assert table.find(header(1, number), 1000) == Answer(number, None)
+        table.store(header(1, number), CachedResult(number, None))
+    assert table.find(header(1, 5), 1000) == CachedResult(5, None)
+    assert table.find(header(1, MAX_RESULTS + 1), 1000) is None
+    table.store(header(1, MAX_RESULTS + 1), CachedResult(MAX_RESULTS + 1, None))
+    assert table.find(header(1, 1), 1000) == ResultDiscarded(first_unanswered=2), (
+        "and it is not applied again"
+    )
+    for number in (2, MAX_RESULTS + 1):
+        assert table.find(header(1, number), 1000) == CachedResult(number, None)
 
 
-def test_an_answer_is_kept_as_it_was_given(table: Sessions) -> None:
+def test_an_answer_is_kept_as_it_was_given(table: SessionTable) -> None:
     """The machine goes on with what it answered, and callers do as they like with it."""
     answer = ["tea"]
-    table.keep(header(1, 1), Answer(5, answer))
+    table.store(header(1, 1), CachedResult(5, answer))
     answer.append("milk")
     for _ in range(2):
         found = table.find(header(1, 1), 1000)
-        assert found == Answer(5, ["tea"])
-        assert isinstance(found, Answer)
+        assert found == CachedResult(5, ["tea"])
+        assert isinstance(found, CachedResult)
         found.result.append("sugar")
 
 
-def test_an_expired_session_s_command_is_not_applied(table: Sessions) -> None:
+def test_an_expired_session_s_command_is_not_applied(table: SessionTable) -> None:
     table.close(1)
-    assert table.find(header(1, 1), 1000) is EXPIRED
+    assert table.find(header(1, 1), 1000) is UNKNOWN_SESSION
     table.close(1)
-    assert table.find(header(99, 1), 1000) is EXPIRED
+    assert table.find(header(99, 1), 1000) is UNKNOWN_SESSION
 
 
 # -- in the log -------------------------------------------------------------------------------------
 
 
 def test_a_payload_says_whose_it_is_and_others_stay_as_they_were() -> None:
-    said = header(7, 3, floor=2)
+    said = header(7, 3, first_unanswered=2)
     assert unwrap(wrap(said, b"\x01")) == (said, b"\x01")
     assert unwrap(b"\x01") == (None, b"\x01")
     assert unwrap(b"") == (None, b"")
@@ -486,7 +492,7 @@ async def test_a_session_s_entry_of_a_newer_version_ends_the_group(world: World)
     await group.when().online()
     ended = group.when().committed().advanced()
     newer = b"\xc1\x02" + wrap(header(1, 1))[2:]
-    group.give(None, newer).add_done_callback(lambda given: given.exception())
+    group._propose_payload(None, newer).add_done_callback(lambda given: given.exception())
     with pytest.raises(GroupTerminated) as error:
         await ended
     assert isinstance(error.value.__cause__, ApplyError)

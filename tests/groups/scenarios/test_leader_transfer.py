@@ -12,7 +12,7 @@ import pytest
 
 from mosaik.errors import GroupTerminated
 from mosaik.groups import Group, Observer
-from mosaik.groups.bonds.bond import Bond, Heard
+from mosaik.groups.bonds.bond import Bond, BondEvent
 from mosaik.machines import Counter
 from tests.groups.fakes import FakeStore, World, fast
 from tests.groups.test_group import CounterGroup, close_all, join, settle, world
@@ -87,15 +87,15 @@ def delay(
     monkeypatch: pytest.MonkeyPatch, receiver: CounterGroup, sender: CounterGroup
 ) -> list[Callable[[], None]]:
     """Delays all messages from one node to another; the list gets a function that delivers each."""
-    receive, delayed = receiver._replica.received, list[Callable[[], None]]()
+    receive, delayed = receiver._driver.on_message, list[Callable[[], None]]()
 
-    def received(bond: Bond, message: Heard) -> None:
+    def received(bond: Bond, message: BondEvent) -> None:
         if bond.remote == sender._running.node.peer:
             delayed.append(lambda: receive(bond, message))
         else:
             receive(bond, message)
 
-    monkeypatch.setattr(receiver._replica, "received", received)
+    monkeypatch.setattr(receiver._driver, "on_message", received)
     return delayed
 
 
@@ -105,7 +105,7 @@ async def test_command_that_a_closing_leader_never_read_is_applied_once(
     groups = await cluster(world)
     delay(monkeypatch, groups[0], groups[3])
     command = groups[3].execute(ONE)
-    await until(lambda: not groups[3]._replica.pipeline.queued)
+    await until(lambda: not groups[3]._driver.pipeline.has_queued)
     await groups[0].close()
     assert (await command).result == 1
     await close_all(groups)
@@ -121,7 +121,7 @@ async def test_command_succeeds_when_the_new_leader_s_commit_overtakes_the_answe
     await groups[0].when().committed().reaches(index)
     await groups[0].transfer_leadership()
     await until(lambda: observer.term > term and observer.commit_index > index)
-    await until(lambda: observer._replica.view and observer._replica.view.applicable_index > index)
+    await until(lambda: observer._driver.view and observer._driver.view.applicable_index > index)
     for deliver in late:
         deliver()
     assert (await command).result == 1
@@ -137,7 +137,7 @@ async def test_closing_the_node_while_a_handle_closes_completes_the_transfer(
         delayed = [delay(patch, follower, groups[0]) for follower in groups[1:3]]
         closing = asyncio.gather(groups[0].close(), node.groups.close())
         await turns(50)
-        assert not groups[0]._running.over, "no follower has taken over yet"
+        assert not groups[0]._running.has_ended, "no follower has taken over yet"
     for deliver in (*delayed[0], *delayed[1]):
         deliver()
     await closing
@@ -178,7 +178,7 @@ async def test_dropping_the_leader_s_last_handle_transfers_leadership(
         thread.join()
     else:
         drop(handles)
-    await running.ended()
+    await running.wait_ended()
     assert running.state.term > term, "it saw its successor before it stopped"
     assert (await command).result == 1
     node = next(node for node in world.nodes if node.peer == running.node.peer)

@@ -84,7 +84,7 @@ async def nodes() -> AsyncIterator[Nodes]:
 
 
 def has_log(group: AnyGroup) -> bool:
-    view = group._replica.view
+    view = group._driver.view
     return view is not None and bool(view.cluster_id)
 
 
@@ -223,7 +223,7 @@ async def test_peer_without_key_cannot_stop_bootstrap_or_read_components(nodes: 
 
     def answer(link: Link) -> None:
         dialled.append(link)
-        link.send(comparison_codec.encode(Comparison(bytes(32), dict(claimed.parts))))
+        link.send(comparison_codec.encode(Comparison(bytes(32), dict(claimed.components))))
 
     stranger.register(PROTOCOL, answer)
     stranger.discovery().add_groups(claimed.group_id)

@@ -24,9 +24,9 @@ from mosaik.primitives.peer import PeerEntry
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets import Es256SigningKey, Expiration, Jwt, VerifyingKey
 from mosaik.transport import CloseReason
+from tests.groups.bonds.test_bond import bonded, closed, start
+from tests.groups.bonds.test_peer_search import crowd
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
-from tests.groups.test_bonds import bonded, closed, start
-from tests.groups.test_search import crowd
 from tests.waiting import leave_time, turns, until
 
 CLASS = Digest("a class of tickets for tests")
@@ -253,7 +253,7 @@ async def test_a_bond_that_ends_for_want_of_a_ticket_is_counted_once(
     (_, group), (node, _), bond = await pair(world, validator, clock.now + 1000)
     node.revise(tickets=())
     for _ in range(3):  # before anybody has heard of its end
-        group._running.mesh._look()
+        group._running.mesh._reconcile()
     assert await ended(bond) == CloseReason.NOT_ALLOWED
     assert group.bonds().refused["NOT_ALLOWED"] == 1
 
@@ -303,12 +303,12 @@ async def test_each_version_of_an_entry_is_judged_once(
     entry = node.entry()
     assert all(judge.allows(entry) for _ in range(5))
     assert validator.asked == 1
-    assert judge.look_again == pytest.approx(10)
+    assert judge.next_expiry == pytest.approx(10)
     clock.now += 10
     assert not judge.allows(entry)
     assert validator.asked == 2
-    judge.forget_all_but([])
-    assert judge.look_again == float("inf")
+    judge.retain([])
+    assert judge.next_expiry == float("inf")
     judge.end()
     assert not validator.watchers
 
@@ -409,7 +409,7 @@ async def test_a_mesh_that_looks_at_members_only_misses_what_gossip_brings(
                 mesh._refuse(bond)
 
     _, (node, _), bond = await pair(world, validator, clock.now + 1000)
-    monkeypatch.setattr(Mesh, "_look", looks_at_members)
+    monkeypatch.setattr(Mesh, "_reconcile", looks_at_members)
     revised = node.entry().entry.revised(int(2e12), tickets=(), groups=frozenset())
     world.put(revised.sign(node.secret))
     with pytest.raises(TimeoutError):

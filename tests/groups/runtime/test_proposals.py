@@ -11,11 +11,16 @@ import pytest
 
 from mosaik.errors import CodecError, GroupTerminated, Offline, OutcomeUnknown
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.proposals import MAX_FLIGHT, MAX_FLIGHT_BYTES, Leadership, Pipeline
-from mosaik.groups.runtime.request import PROVEN_AT_ONCE, AppliedRange, Call
+from mosaik.groups.runtime.proposals import (
+    MAX_BATCH_BYTES,
+    MAX_BATCH_COMMANDS,
+    LeaderTerm,
+    ProposalPipeline,
+)
+from mosaik.groups.runtime.request import VALIDATED_PER_TURN, AppliedRange, WriteRequest
 from mosaik.primitives.entry import Entry, seal
 from mosaik.primitives.position import Applied, Index, IndexRange
-from tests.groups.scene import A1, B2, Scene, outcome
+from tests.groups.runtime.pipeline_harness import A1, B2, Scene, outcome
 from tests.waiting import turns
 
 
@@ -47,10 +52,10 @@ async def test_another_entry_in_its_place_is_no_success() -> None:
 
 
 async def test_the_planted_bug_that_trusts_the_index_reports_a_false_success() -> None:
-    class TrustsTheIndex(Pipeline):
-        def landed(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
+    class TrustsTheIndex(ProposalPipeline):
+        def on_applied(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
             same = [seal(e.kind, e.index, 1, 0, b"", 0) for e in entries]
-            super().landed(same, results)
+            super().on_applied(same, results)
 
     scene = Scene(TrustsTheIndex)
     one = scene.give("one")
@@ -84,9 +89,9 @@ async def test_an_answer_that_comes_too_late_to_tell_leaves_the_outcome_unknown(
 async def test_the_planted_bug_that_takes_a_late_answer_denies_what_was_done() -> None:
     """It may have been applied before the answer came; to say "certainly not done" would be a lie."""
 
-    class Hasty(Pipeline):
-        def accepted(self, peer: bytes, token: int, first: int, term: int, applied: int) -> None:
-            super().accepted(peer, token, first, term, applied=first - 1)
+    class Hasty(ProposalPipeline):
+        def on_accepted(self, peer: bytes, token: int, first: int, term: int, applied: int) -> None:
+            super().on_accepted(peer, token, first, term, applied=first - 1)
 
     scene = Scene(Hasty)
     one = scene.give("one")
@@ -100,8 +105,8 @@ async def test_who_was_not_asked_does_not_answer() -> None:
     scene = Scene()
     one = scene.give("one")
     token = scene.send()
-    scene.pipeline.accepted(b"somebody else", token, 3, 1, 2)
-    scene.pipeline.refused(b"somebody else", token, "no")
+    scene.pipeline.on_accepted(b"somebody else", token, 3, 1, 2)
+    scene.pipeline.on_refused(b"somebody else", token, "no")
     scene.land(3, 1)
     assert outcome(one) is None
     scene.accepted(token, first=4, term=1, applied=3)
@@ -183,8 +188,8 @@ async def test_what_is_given_behind_a_command_that_must_fail_fails_with_it() -> 
 
 
 async def test_the_planted_bug_without_dooming_breaks_the_order_of_calls() -> None:
-    class DoomsNothing(Pipeline):
-        def _doom(self, failed: object, why: str) -> None:
+    class DoomsNothing(ProposalPipeline):
+        def _fail_later(self, failed: object, reason: str) -> None:
             """The bug."""
 
     scene = Scene(DoomsNothing)
@@ -229,9 +234,9 @@ async def test_a_broken_link_decides_only_what_was_not_answered() -> None:
     two = scene.give("two")
     scene.send()
     three = scene.give("three")
-    scene.pipeline.unreachable(b"somebody else")
+    scene.pipeline.on_disconnected(b"somebody else")
     assert outcome(two) is None
-    scene.pipeline.unreachable(b"a")
+    scene.pipeline.on_disconnected(b"a")
     assert (outcome(one), outcome(two), outcome(three)) == (None, OutcomeUnknown, Offline)
     scene.land(5, 1)
     assert outcome(one) == 5
@@ -239,7 +244,7 @@ async def test_a_broken_link_decides_only_what_was_not_answered() -> None:
 
 @pytest.mark.parametrize("leadership", [None, A1], ids=["no leader", "unreachable leader"])
 async def test_command_without_a_reachable_leader_is_offline_after_the_timeout(
-    leadership: Leadership | None,
+    leadership: LeaderTerm | None,
 ) -> None:
     scene = Scene()
     scene.leader.reachable = False
@@ -283,7 +288,7 @@ async def test_a_batch_of_which_a_part_is_done_is_not_called_undone() -> None:
 
 async def test_a_batch_of_which_a_slice_is_accepted_is_not_called_undone() -> None:
     scene = Scene()
-    batch = scene.give(*[f"c{n}" for n in range(MAX_FLIGHT + 1)])
+    batch = scene.give(*[f"c{n}" for n in range(MAX_BATCH_COMMANDS + 1)])
     first = scene.send()
     second = scene.send()
     scene.accepted(first, first=5, term=1, applied=4)
@@ -293,7 +298,7 @@ async def test_a_batch_of_which_a_slice_is_accepted_is_not_called_undone() -> No
 
 async def test_a_batch_is_not_called_undone_while_a_slice_of_it_is_unanswered() -> None:
     scene = Scene()
-    batch = scene.give(*[f"c{n}" for n in range(3 * MAX_FLIGHT)])
+    batch = scene.give(*[f"c{n}" for n in range(3 * MAX_BATCH_COMMANDS)])
     first, second = scene.send(), scene.send()
     scene.refused(first, "leadership is being handed over")
     scene.accepted(second, first=5, term=1, applied=4)
@@ -302,38 +307,40 @@ async def test_a_batch_is_not_called_undone_while_a_slice_of_it_is_unanswered() 
 
 async def test_a_batch_that_is_refused_as_a_whole_comes_back_as_a_whole() -> None:
     scene = Scene()
-    batch = scene.give(*[f"c{n}" for n in range(MAX_FLIGHT)])
+    batch = scene.give(*[f"c{n}" for n in range(MAX_BATCH_COMMANDS)])
     scene.refused(scene.send(), "no")
     assert outcome(batch) is Offline
 
 
-def put_long(scene: Scene, commands: list[str], proven: list[str]) -> Pending[Any]:
-    """Gives a batch of which only the first commands are proven; ``proven`` takes down the rest."""
+def put_long(scene: Scene, commands: list[str], validated: list[str]) -> Pending[Any]:
+    """Gives a batch of which only the first commands are proven; ``validated`` takes down the rest."""
     pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
 
-    def prove(some: Sequence[str], payloads: Sequence[bytes]) -> None:
+    def validate(some: Sequence[str], payloads: Sequence[bytes]) -> None:
         assert [each.encode() for each in some] == payloads
         if "bad" in some:
             raise CodecError("bad")
-        proven.extend(some)
+        validated.extend(some)
 
     payloads = [each.encode() for each in commands]
-    scene.pipeline.put(Call(commands, payloads, pending, many=True, feed=False, prove=prove))
+    scene.pipeline.submit(
+        WriteRequest(commands, payloads, pending, many=True, feed=False, validate=validate)
+    )
     return pending
 
 
 async def test_a_long_batch_is_proven_in_turns_of_its_own_and_keeps_its_place() -> None:
     scene = Scene()
-    commands, proven = [f"c{n}" for n in range(3 * PROVEN_AT_ONCE)], list[str]()
+    commands, validated = [f"c{n}" for n in range(3 * VALIDATED_PER_TURN)], list[str]()
     scene.give("before")
-    put_long(scene, commands, proven)
+    put_long(scene, commands, validated)
     scene.give("after")
     progress = [0]
     while scene.pipeline.advance(A1, 0.0):
-        progress.append(len(proven))
-        if len(proven) < 2 * PROVEN_AT_ONCE:
+        progress.append(len(validated))
+        if len(validated) < 2 * VALIDATED_PER_TURN:
             assert len(scene.leader.flights) == 1, "none is sent before all are proven"
-    assert max(b - a for a, b in pairwise(progress)) == PROVEN_AT_ONCE
+    assert max(b - a for a, b in pairwise(progress)) == VALIDATED_PER_TURN
     sent = [payload for _, _, payloads in scene.leader.flights for payload in payloads]
     assert sent == [b"before", *(each.encode() for each in commands), b"after"]
 
@@ -343,7 +350,7 @@ async def test_a_long_batch_with_a_bad_command_leaves_none_done_nor_what_was_giv
 ):
     scene = Scene()
     before = scene.give("before")
-    batch = put_long(scene, [f"c{n}" for n in range(2 * PROVEN_AT_ONCE)] + ["bad"], [])
+    batch = put_long(scene, [f"c{n}" for n in range(2 * VALIDATED_PER_TURN)] + ["bad"], [])
     after = scene.give("after")
     while scene.pipeline.advance(A1, 0.0):
         pass
@@ -352,7 +359,7 @@ async def test_a_long_batch_with_a_bad_command_leaves_none_done_nor_what_was_giv
     assert len(scene.pipeline) == 1
 
 
-@pytest.mark.parametrize(("count", "size"), [(MAX_FLIGHT, 1), (6, MAX_FLIGHT_BYTES // 10)])
+@pytest.mark.parametrize(("count", "size"), [(MAX_BATCH_COMMANDS, 1), (6, MAX_BATCH_BYTES // 10)])
 async def test_a_batch_that_goes_into_one_flight_is_not_divided(count: int, size: int) -> None:
     scene = Scene()
     for _ in range(5):
@@ -373,7 +380,7 @@ async def test_a_dissolved_history_hands_everything_back() -> None:
     one = scene.give("one")
     scene.accepted(scene.send(), first=5, term=1, applied=4)
     two = scene.give("two")
-    scene.pipeline.discard("abandoned")
+    scene.pipeline.reject_all("abandoned")
     assert (outcome(one), outcome(two)) == (Offline, Offline)
 
 
@@ -382,7 +389,7 @@ async def test_an_ended_group_answers_everybody() -> None:
     one = scene.give("one")
     scene.send()
     two = scene.give("two")
-    scene.pipeline.raise_all(lambda: GroupTerminated("over"))
+    scene.pipeline.fail_all(lambda: GroupTerminated("over"))
     assert (outcome(one), outcome(two)) == (GroupTerminated, GroupTerminated)
     assert len(scene.pipeline) == 0
 
