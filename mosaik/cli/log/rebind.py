@@ -79,7 +79,10 @@ def rebind(
     ) as identity:
         where = _of_node(url, identity.peer)
         wanted = LogIdentity(
-            group=group.group_id, peer=identity.peer, key=key.fingerprint, components=group.components
+            group=group.group_id,
+            peer=identity.peer,
+            key=key.fingerprint,
+            components=group.components,
         )
         # Closed in between: a log that was opened to be read cannot be moved.
         with open_offline(where, data_dir=directory) as store:

@@ -52,7 +52,10 @@ def test_a_log_is_carried_over_to_changed_parameters(
         consensus = ConsensusConfig(heartbeat_interval=heartbeat)
         group = GroupConfig(key, consensus, Counter().signature())
         return LogIdentity(
-            group=group.group_id, peer=identity.peer, key=key.fingerprint, components=group.components
+            group=group.group_id,
+            peer=identity.peer,
+            key=key.fingerprint,
+            components=group.components,
         )
 
     entry = seal(EntryKind.COMMAND, 1, 1, 0, b"x", 0)
@@ -85,7 +88,10 @@ def test_tickets_that_are_asked_for_from_now_on_make_another_group(
     group = GroupConfig(key, ConsensusConfig(), Counter().signature())
     with closing(Identity.in_directory(tmp_path / "node")) as identity:
         before = LogIdentity(
-            group=group.group_id, peer=identity.peer, key=key.fingerprint, components=group.components
+            group=group.group_id,
+            peer=identity.peer,
+            key=key.fingerprint,
+            components=group.components,
         )
         with closing(
             open_storage("sqlite", peer=identity.peer, data_dir=tmp_path / "node")
@@ -159,7 +165,10 @@ class Node:
         identity = Identity.in_directory(directory / "node")
         group = GroupConfig(key, ConsensusConfig(), Counter().signature())
         self.log = LogIdentity(
-            group=group.group_id, peer=identity.peer, key=key.fingerprint, components=group.components
+            group=group.group_id,
+            peer=identity.peer,
+            key=key.fingerprint,
+            components=group.components,
         )
         store = open_storage(at or storage, peer=identity.peer)
         store.log(self.log).append([seal(EntryKind.COMMAND, 1, 1, 0, b"x", 0)])

@@ -106,7 +106,7 @@ async def test_node_with_other_local_settings_joins_and_logs_each_difference_onc
     await late.when().online()
     assert (await late.execute(Counter.Increment(1))).result == 8
     assert caplog.text.count("max_voters is 5 on this node and 1 in the group's log") == 1
-    assert caplog.text.count("on_state_loss is 'block' on this node and 'forget'") == 1
+    assert caplog.text.count("on_state_loss is 'block' on this node and 'reset'") == 1
 
 
 async def test_nodes_without_log_wait_for_largest_bootstrap_expect(
