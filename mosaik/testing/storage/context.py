@@ -19,7 +19,7 @@ from mosaik.storage import GroupLog, LogIdentity, Store
 from mosaik.testing.storage.backend import PEER, Subject
 
 if TYPE_CHECKING:
-    from mosaik.testing.storage.harness.workers import Worker
+    from mosaik.testing.storage.worker.client import Worker
 
 __all__ = ["Ground", "entries", "hard_state", "identity"]
 
@@ -153,7 +153,7 @@ class Ground:
 
     def fork(self) -> Worker:
         """A process of its own for the store; it is killed at the end."""
-        from mosaik.testing.storage.harness.workers import (
+        from mosaik.testing.storage.worker.client import (
             fork,  # which needs what is in this module
         )
 

@@ -15,8 +15,8 @@ from hypothesis import settings as Settings
 from mosaik.testing.storage import Mark, Outcome, Result, Subject, Verdict, check, rules, try_rule
 from mosaik.testing.storage.harness import strace
 from mosaik.testing.storage.harness.strace import needs_tracer
-from mosaik.testing.storage.harness.workers import _servers, fork
 from mosaik.testing.storage.rule import NotAttested
+from mosaik.testing.storage.worker.client import _servers, fork
 
 MUTANTS = Path(__file__).parent / "mutants"
 SOUND = "journal"

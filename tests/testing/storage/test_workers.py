@@ -11,8 +11,8 @@ import pytest
 from mosaik.testing.storage import Broken, Subject
 from mosaik.testing.storage.context import Ground
 from mosaik.testing.storage.harness.strace import needs_tracer, traced
-from mosaik.testing.storage.harness.workers import Ended, Silent
 from mosaik.testing.storage.rule import NotAttested
+from mosaik.testing.storage.worker.client import Ended, Silent
 from mosaik.testing.storage.workload import LOGS, History
 from tests.storage.durability.strace import sync_of
 

@@ -14,8 +14,8 @@ from mosaik.testing.storage.context import Ground
 from mosaik.testing.storage.harness.crash_states import lay_out
 from mosaik.testing.storage.harness.disk import SECTOR, Tree
 from mosaik.testing.storage.harness.reopen import Survey, files
-from mosaik.testing.storage.harness.workers import Ended, Silent
 from mosaik.testing.storage.rule import NotApplicable
+from mosaik.testing.storage.worker.client import Ended, Silent
 from mosaik.testing.storage.workload import GROWN, Reading
 
 __all__ = [

@@ -8,8 +8,8 @@ from typing import Final
 from mosaik.testing.storage.context import Ground
 from mosaik.testing.storage.harness.crash_states import lay_out
 from mosaik.testing.storage.harness.disk import Tree
-from mosaik.testing.storage.harness.workers import Ended, Silent, Worker
 from mosaik.testing.storage.rule import NotAttested
+from mosaik.testing.storage.worker.client import Ended, Silent, Worker
 from mosaik.testing.storage.workload import Reading
 
 __all__ = ["Survey", "files"]

@@ -13,8 +13,8 @@ from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mosaik.testing.storage.harness.workers import Worker
 from mosaik.testing.storage.rule import NotAttested
+from mosaik.testing.storage.worker.client import Worker
 
 __all__ = [
     "FAILING_SYNCS",

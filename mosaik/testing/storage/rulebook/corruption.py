@@ -25,8 +25,8 @@ from mosaik.testing.storage.harness.corruption import (
 )
 from mosaik.testing.storage.harness.crash_states import lay_out
 from mosaik.testing.storage.harness.reopen import Survey, files
-from mosaik.testing.storage.harness.workers import Ended, Silent
 from mosaik.testing.storage.rule import Broken, Mark, NotApplicable, NotAttested, rule
+from mosaik.testing.storage.worker.client import Ended, Silent
 
 __all__ = ["try_one"]
 

@@ -18,9 +18,9 @@ from mosaik.testing.storage.harness.disk import Moment
 from mosaik.testing.storage.harness.reopen import Survey
 from mosaik.testing.storage.harness.replay import Replay
 from mosaik.testing.storage.harness.strace import SYNCS, WRITES, Call, numbered, synchronous, traced
-from mosaik.testing.storage.harness.workers import Worker
 from mosaik.testing.storage.rule import Broken, NotApplicable, NotAttested
 from mosaik.testing.storage.rulebook.kill import expect, last_of
+from mosaik.testing.storage.worker.client import Worker
 from mosaik.testing.storage.workload import Reading
 
 __all__ = ["STEP", "Strike", "died_unheard", "lose_power", "read", "strikes"]

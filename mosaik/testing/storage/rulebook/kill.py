@@ -24,8 +24,8 @@ from mosaik.testing.storage.harness.strace import (
     numbered,
     traced,
 )
-from mosaik.testing.storage.harness.workers import Worker
 from mosaik.testing.storage.rule import Broken, Mark, NotApplicable, NotAttested, rule
+from mosaik.testing.storage.worker.client import Worker
 from mosaik.testing.storage.workload import History, Reading
 
 __all__ = ["expect", "last_of", "require_poisoned"]

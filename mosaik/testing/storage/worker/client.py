@@ -1,6 +1,6 @@
 """Processes that can be killed, limited and traced, for rules that need one that dies.
 
-See `mosaik.testing.storage.harness.child` for what a worker can be told.
+See `mosaik.testing.storage.worker.server` for what a worker can be told.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from weakref import WeakKeyDictionary, finalize
 import msgspec
 
 from mosaik.testing.storage.backend import Subject
-from mosaik.testing.storage.harness.child import PACKET
 from mosaik.testing.storage.rule import Broken
+from mosaik.testing.storage.worker.server import PACKET
 from mosaik.testing.storage.workload import Reading
 
 __all__ = ["Ended", "Silent", "Worker", "fork"]
@@ -50,7 +50,7 @@ class Silent(Broken):
 
 
 class Worker:
-    """A process with a store, opened or not; see `mosaik.testing.storage.harness.child.Worker`.
+    """A process with a store, opened or not; see `mosaik.testing.storage.worker.server.Worker`.
 
     Attributes:
         pid: its process id.
@@ -172,13 +172,13 @@ class Worker:
 
 
 class _Server:
-    """The process of `mosaik.testing.storage.harness.child`, which forks workers."""
+    """The process of `mosaik.testing.storage.worker.server`, which forks workers."""
 
     def __init__(self) -> None:
         self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "mosaik.testing.storage.harness.child"],
+                [sys.executable, "-m", "mosaik.testing.storage.worker.server"],
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,

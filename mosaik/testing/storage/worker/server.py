@@ -1,8 +1,8 @@
-"""Processes that use a store until somebody kills them: ``python -m mosaik.testing.storage.harness.child``.
+"""Processes that use a store until somebody kills them: ``python -m mosaik.testing.storage.worker.server``.
 
 Started as a program this is a *server of forks*: a process that imports a backend's modules once, opens
 nothing itself, and forks a *worker* whenever it is asked for one, which takes milliseconds where a new
-interpreter takes the better part of a second. `mosaik.testing.storage.harness.workers` is the other end.
+interpreter takes the better part of a second. `mosaik.testing.storage.worker.client` is the other end.
 
 Each of them is told what to do, and answers, by packets on a socket: an answer that was received was
 given, however the process ends. Nothing is written to a pipe or a file, so that a system call that writes
