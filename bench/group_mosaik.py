@@ -42,7 +42,7 @@ class Mosaik:
     async def start(self, directory: Path) -> None:
         self._cluster = Cluster(directory, storage=self._storage, network=NETWORK)
         await self._cluster.start()
-        await self._cluster.online()
+        await self._cluster.wait_online()
 
     async def measure(self, outstanding: int, seconds: float, warm_up: float) -> Sample:
         assert self._cluster is not None

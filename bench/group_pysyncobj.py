@@ -50,7 +50,7 @@ class PySyncObj:
             journal = str(directory / f"journal-{number}")
             self._members.append(Process([*command, "--journal", journal], log=directory / "log"))
             await self._members[-1].start()
-        await asyncio.gather(*(member.until("ready") for member in self._members))
+        await asyncio.gather(*(member.wait_for_event("ready") for member in self._members))
 
     async def measure(self, outstanding: int, seconds: float, warm_up: float) -> Sample:
         numbers = (str(outstanding), str(seconds), str(warm_up))

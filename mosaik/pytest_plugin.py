@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 __all__ = ["cluster", "pytest_configure"]
 
 #: Three times to ten times as fast as the defaults, for nodes on one machine.
-_FAST: Final = {
+_FAST_TIMING: Final = {
     "bootstrap_delay": 0.3,
     "heartbeat_interval": 0.1,
     "election_timeout": 0.5,
@@ -53,8 +53,8 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Generator[Cluster
     """
     from mosaik.testing.processes.cluster import Cluster
 
-    chosen: dict[str, Any] = {}
-    consensus: dict[str, Any] = dict(_FAST)
+    arguments: dict[str, Any] = {}
+    consensus: dict[str, Any] = dict(_FAST_TIMING)
     # `iter_markers` has the nearest of them first, but not the nearest marker of a class or a function.
     markers = (marker for node in request.node.listchain() for marker in node.own_markers)
     for marker in markers:
@@ -66,29 +66,29 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Generator[Cluster
                 "@pytest.mark.mosaik(nodes=3)"
             )
         consensus |= marker.kwargs.get("consensus", {})
-        chosen |= {name: value for name, value in marker.kwargs.items() if name != "consensus"}
-    _require_sound(chosen, inspect.signature(Cluster).parameters)
-    directory = chosen.pop("directory", tmp_path / "cluster")
+        arguments |= {name: value for name, value in marker.kwargs.items() if name != "consensus"}
+    _validate_arguments(arguments, inspect.signature(Cluster).parameters)
+    directory = arguments.pop("directory", tmp_path / "cluster")
     # As pytest does: what lies in a package is imported by the package's name, and hides nothing else.
-    own = next(each for each in request.path.parents if not (each / "__init__.py").exists())
-    beside = [own, request.config.rootpath, *request.config.getini("pythonpath")]
-    path = [*chosen.pop("path", ()), *beside]
-    settings: dict[str, Any] = {"instrumented": True, "path": path, **chosen}
-    made = Cluster(directory, consensus=consensus, **settings)
-    yield made
-    left = made.abandon()
-    if left:
+    import_root = next(each for each in request.path.parents if not (each / "__init__.py").exists())
+    project_paths = [import_root, request.config.rootpath, *request.config.getini("pythonpath")]
+    path = [*arguments.pop("path", ()), *project_paths]
+    settings: dict[str, Any] = {"instrumented": True, "path": path, **arguments}
+    instance = Cluster(directory, consensus=consensus, **settings)
+    yield instance
+    running = instance.kill_remaining()
+    if running:
         pytest.fail(
-            f"the test left {', '.join(left)} running; start the cluster by `async with cluster:`"
+            f"the test left {', '.join(running)} running; start the cluster by `async with cluster:`"
         )
 
 
-def _require_sound(chosen: Mapping[str, Any], known: Collection[str]) -> None:
-    unknown = [name for name in chosen if name not in known]
+def _validate_arguments(arguments: Mapping[str, Any], known: Collection[str]) -> None:
+    unknown = [name for name in arguments if name not in known]
     if unknown:
         names = ", ".join(known)
         raise pytest.UsageError(f"@pytest.mark.mosaik has no argument {unknown[0]}; it has {names}")
-    machine, nodes = chosen.get("machine"), chosen.get("nodes", 1)
+    machine, nodes = arguments.get("machine"), arguments.get("nodes", 1)
     if not isinstance(machine, str | None):
         name = f"{getattr(machine, '__module__', 'module')}:{getattr(machine, '__name__', 'name')}"
         raise pytest.UsageError(

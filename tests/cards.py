@@ -21,7 +21,14 @@ import msgspec
 
 from bench.report import README, write
 from mosaik.storage import list_backends
-from mosaik.testing.storage import Card, Mark, Outcome, Subject, Verdict, check
+from mosaik.testing.storage import (
+    BackendUnderTest,
+    Guarantee,
+    GuaranteeVerdict,
+    ReportCard,
+    RuleOutcome,
+    check_backend,
+)
 from tests.storage.backends import example_plugin
 from tests.storage.backends.sql.servers import KINDS, Kind, NoServer, Own, ServerSubject, start_own
 
@@ -31,9 +38,9 @@ PLACE: Final = "cards"
 #: Stores in files or memory, by their backend.
 SUBJECTS: Final[Mapping[str, str]] = {
     "memory": "memory://",
-    "sqlite": "sqlite://{place}/store.db",
-    "lmdb": "lmdb://{place}/store",
-    "rocksdb": "rocksdb://{place}/store",
+    "sqlite": "sqlite://{dir}/store.db",
+    "lmdb": "lmdb://{dir}/store",
+    "rocksdb": "rocksdb://{dir}/store",
     "file": example_plugin.URL,
 }
 #: Kinds of servers, by their backend.
@@ -47,7 +54,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--write", action="store_true", help="put the table into the README")
     given = parser.parse_args(arguments)
     logging.getLogger("mosaik").setLevel(logging.ERROR)  # what the rules provoke worries nobody
-    cards: dict[str, Card | str] = {}
+    cards: dict[str, ReportCard | str] = {}
     with example_plugin.installed():
         for name in given.backend or [*SUBJECTS, *SERVERS]:
             sys.stderr.write(f"{name}\n")
@@ -61,13 +68,13 @@ def main(arguments: Sequence[str]) -> int:
     return 0 if all(isinstance(card, str) or card.passed for card in cards.values()) else 1
 
 
-def card_of(name: str) -> Card | str:
+def card_of(name: str) -> ReportCard | str:
     """The card of a backend, or why there is none."""
     problems = {each.scheme: each.problem for each in list_backends()}
     if problem := problems.get(name, "not installed"):
         return problem
     if name in SUBJECTS:
-        return check(Subject(SUBJECTS[name]))
+        return check_backend(BackendUnderTest(SUBJECTS[name]))
     kind = SERVERS[name]
     own: Own | None = None
     try:
@@ -79,14 +86,14 @@ def card_of(name: str) -> Card | str:
             return f"{kind.variable} is not set; {why}"
     subject = ServerSubject(kind, url, own)
     try:
-        return msgspec.structs.replace(check(subject), url=kind.scheme)
+        return msgspec.structs.replace(check_backend(subject), url=kind.scheme)
     finally:
         subject.close()
 
 
-def table(cards: Mapping[str, Card | str]) -> str:
+def table(cards: Mapping[str, ReportCard | str]) -> str:
     """The cards as Markdown, with what was not attested below."""
-    marks = list(Mark)
+    marks = list(Guarantee)
     lines = [f"| store | {' | '.join(marks)} | rules kept |", "|---" * (len(marks) + 2) + "|"]
     notes: list[str] = []
     for name, card in cards.items():
@@ -95,22 +102,28 @@ def table(cards: Mapping[str, Card | str]) -> str:
             continue
         told = " | ".join(_told(card.verdicts[mark]) for mark in marks)
         count = Counter(result.outcome for result in card.results)
-        applied = len(card.results) - count[Outcome.NOT_APPLICABLE]
-        lines.append(f"| `{name}`, {card.engine} | {told} | {count[Outcome.KEPT]} of {applied} |")
+        applied = len(card.results) - count[RuleOutcome.NOT_APPLICABLE]
+        lines.append(
+            f"| `{name}`, {card.engine} | {told} | {count[RuleOutcome.PASSED]} of {applied} |"
+        )
         notes += _notes(name, card)
     return "\n".join([*lines, *([""] if notes else []), *notes])
 
 
-def _told(verdict: Verdict) -> str:
-    return f"**{verdict}**" if verdict in {Verdict.BROKEN, Verdict.BY_ACCIDENT} else verdict.value
+def _told(verdict: GuaranteeVerdict) -> str:
+    return (
+        f"**{verdict}**"
+        if verdict in {GuaranteeVerdict.FAILED, GuaranteeVerdict.CLAIM_MISSING}
+        else verdict.value
+    )
 
 
-def _notes(name: str, card: Card) -> Iterator[str]:
+def _notes(name: str, card: ReportCard) -> Iterator[str]:
     """What was broken though it is claimed, or could not be tried; rules with one reason together."""
     told: dict[str, list[str]] = {}
     for result in card.results:
-        claimed = result.mark is Mark.FUNCTIONAL or result.mark in card.claims
-        unkept = {Outcome.NOT_ATTESTED, Outcome.BROKEN}
+        claimed = result.guarantee is Guarantee.FUNCTIONAL or result.guarantee in card.claims
+        unkept = {RuleOutcome.NOT_VERIFIED, RuleOutcome.FAILED}
         if result.outcome in unkept and claimed:
             detail = result.detail.partition("\n")[0]
             told.setdefault(f"{result.outcome}: {detail}", []).append(result.rule)

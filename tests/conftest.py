@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Generator
 from typing import Final
 
 import pytest
@@ -33,3 +35,19 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             if function in seen:
                 item.add_marker(pytest.mark.slow)
             seen.add(function)
+
+
+#: Skip reasons that the conformance kit gives when it cannot trace system calls.
+NO_STRACE: Final = ("strace is not installed", "cannot be traced")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Turn a skip for lack of strace into a failure if ``MOSAIK_REQUIRE`` lists ``strace``."""
+    report = yield
+    if report.skipped and "strace" in os.environ.get("MOSAIK_REQUIRE", "").split(","):
+        reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else ""
+        if any(text in reason for text in NO_STRACE):
+            report.outcome = "failed"
+            report.longrepr = f"strace is required: {reason}"
+    return report

@@ -25,11 +25,11 @@ import msgspec
 from tests.admin.million import around
 from tests.docs.follow import follow
 from tests.testing.storage.soak import (
-    DAMAGE_ROUNDS,
+    CORRUPTION_ROUNDS,
     MODEL_ROUNDS,
     POWER_ROUNDS,
     SUBJECTS,
-    damage,
+    corruption,
     model,
     power,
 )
@@ -195,8 +195,8 @@ PARTS: Final[Mapping[str, SoakPart]] = {
     **{
         f"damage-{name}": SoakPart(
             f"every byte of headers, footers and the last batch, and 2,000 others, damaged on {name}",
-            DAMAGE_ROUNDS,
-            damage(name),
+            CORRUPTION_ROUNDS,
+            corruption(name),
         )
         for name in SUBJECTS
     },

@@ -101,7 +101,7 @@ async def run_demo(options: Options, directory: Path, progress: Progress) -> Rep
     progress.say(f"starting {options.nodes} nodes on {report.backend} in {directory}")
     async with cluster:
         progress.say("waiting for a leader")
-        await cluster.online(timeout=PATIENCE)
+        await cluster.wait_online(timeout=PATIENCE)
         load = await _replicate(options, cluster, report, progress)
         progress.say("stopping all nodes")
         await cluster.stop()
@@ -215,7 +215,7 @@ class _Killer:
     def _leader(self) -> ClusterNode | None:
         leader = self._group.leader
         node = self._cluster.node_of(leader) if leader is not None else None
-        return node if node is not None and node.running else None
+        return node if node is not None and node.is_running else None
 
     async def _kill_leader(self) -> None:
         node = self._leader()
@@ -228,7 +228,7 @@ class _Killer:
             await self._until("a command after the kill", lambda: self._acknowledged > before)
             self._report.failover.append(time.monotonic() - killed)
         await node.start()
-        await node.until("online", timeout=PATIENCE)
+        await node.wait_for_event("online", timeout=PATIENCE)
 
     async def _until(self, what: str, fulfilled: Callable[[], bool]) -> None:
         try:
@@ -237,7 +237,7 @@ class _Killer:
                 async with asyncio.timeout(PATIENCE):
                     await self._arrived.wait()
         except TimeoutError as error:
-            running = [node.name for node in self._cluster.nodes if node.running]
+            running = [node.name for node in self._cluster.nodes if node.is_running]
             raise DemoStalled(
                 f"no command was acknowledged for {PATIENCE:.0f} s, while the demo waited for {what}; after "
                 f"{self._report.kills} kills and {self._acknowledged} commands {running} run, the "

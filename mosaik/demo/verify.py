@@ -59,10 +59,10 @@ async def verify(cluster: Cluster, ledger: Ledger) -> tuple[Findings, list[Entry
     findings = Findings()
     check_answers(findings, ledger)
     await cluster.start()
-    await cluster.online()
+    await cluster.wait_online()
     last = max(ledger.acknowledged.values(), default=0)
     for node in cluster.nodes:
-        await node.reaches(last, timeout=REPLAY)
+        await node.wait_applied(last, timeout=REPLAY)
         check_state(findings, node.name, await node.query(Map.Items(), timeout=REPLAY), ledger)
     # Killed and not stopped: a leader that is stopped hands over first, which lengthens the log.
     await cluster.kill()

@@ -15,7 +15,7 @@ from mosaik.transport.identity import Identity
 __all__ = ["read_log"]
 
 #: So many entries are read at a time.
-_SLICE: Final = 4096
+_PAGE_SIZE: Final = 4096
 
 
 def read_log(
@@ -45,8 +45,8 @@ def read_log(
             log = store.log(logs[0], decode)
             start, end = log.available()
             entries: list[Entry[Any]] = []
-            for first in range(start + 1, end + 1, _SLICE):
-                entries += log.get_range(first, min(end, first + _SLICE - 1))
+            for first in range(start + 1, end + 1, _PAGE_SIZE):
+                entries += log.get_range(first, min(end, first + _PAGE_SIZE - 1))
             return entries
         finally:
             store.close()

@@ -14,13 +14,13 @@ from mosaik.testing.linearizability import History
 from mosaik.testing.processes.node import ClusterNode
 from mosaik.testing.processes.process import NotRunning, RequestFailed
 
-__all__ = ["Acknowledged", "Recorder"]
+__all__ = ["AcknowledgedCommand", "Recorder"]
 
-Through = ClusterNode | Group[Any, Any, Any]
+_Target = ClusterNode | Group[Any, Any, Any]
 
 
 @dataclass(frozen=True)
-class Acknowledged:
+class AcknowledgedCommand:
     """A command of which somebody was told that it was applied.
 
     Attributes:
@@ -56,19 +56,19 @@ class Recorder:
 
     def __init__(self, key_of: Callable[[Any], Hashable] | None = None) -> None:
         self.history: Final = History()
-        self.acknowledged: Final[list[Acknowledged]] = []
-        self.changes: Final[list[tuple[float, float]]] = []
-        self._key_of: Final = key_of or self._own_key
+        self.acknowledged: Final[list[AcknowledgedCommand]] = []
+        self.leader_changes: Final[list[tuple[float, float]]] = []
+        self._key_of: Final = key_of or self._default_key
         self._keyed: bool | None = None
 
     @contextmanager
     def leader_change(self) -> Generator[None]:
         """Notes in `changes` that a leader goes and another one comes within the block."""
-        began = self.history.mark()
+        start = self.history.mark()
         yield
-        self.changes.append((began, self.history.mark()))
+        self.leader_changes.append((start, self.history.mark()))
 
-    async def execute(self, through: Through, command: Any, *, client: Hashable = None) -> Any:
+    async def execute(self, target: _Target, command: Any, *, client: Hashable = None) -> Any:
         """Executes a command through a node or a group, and answers the machine's result.
 
         Raises:
@@ -76,23 +76,23 @@ class Recorder:
             ValueError: the command has an attribute ``key`` and others had none, or the other way round.
         """
         command = deepcopy(command)
-        number = self.history.begin(self._key_of(command), command, client=client)
+        operation_id = self.history.begin(self._key_of(command), command, client=client)
         try:
-            if isinstance(through, ClusterNode):
-                index, result = await through.execute(command)
+            if isinstance(target, ClusterNode):
+                index, result = await target.execute(command)
             else:
-                applied = await through.execute(command)
+                applied = await target.execute(command)
                 index, result = int(applied), applied.result
         except BaseException as error:  # a cancelled call, too, may have been done
-            (self.history.discard if _certainly_not_done(error) else self.history.mark_unknown)(
-                number
+            (self.history.discard if _was_rejected(error) else self.history.mark_unknown)(
+                operation_id
             )
             raise
-        self.history.end(number, deepcopy(result), entry=index)
-        self.acknowledged.append(Acknowledged(index, command))
+        self.history.end(operation_id, deepcopy(result), entry=index)
+        self.acknowledged.append(AcknowledgedCommand(index, command))
         return result
 
-    async def query(self, through: Through, query: Any, *, client: Hashable = None) -> Any:
+    async def query(self, target: _Target, query: Any, *, client: Hashable = None) -> Any:
         """Asks by a strong read, and answers what the machine does.
 
         Raises:
@@ -101,27 +101,27 @@ class Recorder:
             ValueError: as `execute` does.
         """
         query = deepcopy(query)
-        number = self.history.begin(self._key_of(query), query, client=client)
+        operation_id = self.history.begin(self._key_of(query), query, client=client)
         try:
-            answer = await through.query(query)
+            result = await target.query(query)
         except BaseException:  # a question without an answer says nothing, whatever ended it
-            self.history.discard(number)
+            self.history.discard(operation_id)
             raise
-        self.history.end(number, deepcopy(answer))
-        return answer
+        self.history.end(operation_id, deepcopy(result))
+        return result
 
-    def _own_key(self, asked: Any) -> Hashable:
-        keyed = hasattr(asked, "key")
+    def _default_key(self, operation: Any) -> Hashable:
+        keyed = hasattr(operation, "key")
         if self._keyed not in {None, keyed}:
             raise ValueError(
-                f"{asked} has {'a' if keyed else 'no'} key, unlike what was asked before, and may have to do "
+                f"{operation} has {'a' if keyed else 'no'} key, unlike what was asked before, and may have to do "
                 "with it all the same; make the recorder with key_of=, which answers what each is done to"
             )
         self._keyed = keyed
-        return asked.key if keyed else None
+        return operation.key if keyed else None
 
 
-def _certainly_not_done(error: BaseException) -> bool:
+def _was_rejected(error: BaseException) -> bool:
     if isinstance(error, RequestFailed):
         return error.kind == Offline.__name__
     return isinstance(error, MosaikError) and isinstance(error, Offline | NotRunning)

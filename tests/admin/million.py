@@ -23,7 +23,13 @@ from typing import Any, Final
 from mosaik.admin.copy import copy_log, require_equal
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import open_storage
-from mosaik.testing.storage import PEER, Subject, entries, hard_state, identity
+from mosaik.testing.storage import (
+    PEER,
+    BackendUnderTest,
+    make_entries,
+    make_hard_state,
+    make_identity,
+)
 from tests.storage.backends import example_plugin
 from tests.storage.stores import ROOT
 
@@ -74,28 +80,28 @@ def around(directory: Path, length: int = LENGTH) -> Mapping[str, int]:
 
 
 @contextmanager
-def _subjects() -> Generator[Mapping[str, Subject]]:
+def _subjects() -> Generator[Mapping[str, BackendUnderTest]]:
     """Every backend that stores can be made on here, by its name."""
     with ExitStack() as opened:
-        servers: dict[str, Subject] = {}
+        servers: dict[str, BackendUnderTest] = {}
         for name in ("postgres", "mariadb"):
             if url := os.environ.get(f"MOSAIK_TEST_{name.upper()}_URL"):
                 from tests.storage.backends.sql.servers import KINDS, ServerSubject
 
                 servers[name] = subject = ServerSubject(KINDS[name], url)
                 opened.callback(subject.close)
-        yield {**{name: Subject(f"{name}://{{place}}/store") for name in FILES}, **servers}
+        yield {**{name: BackendUnderTest(f"{name}://{{dir}}/store") for name in FILES}, **servers}
 
 
 def _fill(url: str, length: int) -> None:
     with closing(open_storage(url, peer=PEER)) as environment:
-        log = environment.log(identity())
+        log = environment.log(make_identity())
         term = 1
         while log.last_id.index < length:
             count = min(_BATCH, length - log.last_id.index)
             term += log.last_id.index % (_BATCH * 16) == 0
-            run = entries(count, log.last_id, term=term, size=_SIZE)
-            log.write(WriteBatch(hard_state=hard_state(log, term=term), entries=run))
+            run = make_entries(count, log.last_id, term=term, size=_SIZE)
+            log.write(WriteBatch(hard_state=make_hard_state(log, term=term), entries=run))
 
 
 def _copy(source: str, destination: str) -> None:
@@ -103,7 +109,7 @@ def _copy(source: str, destination: str) -> None:
         closing(open_storage(source, peer=PEER)) as one,
         closing(open_storage(destination, peer=PEER)) as other,
     ):
-        copy_log(one, other, identity())
+        copy_log(one, other, make_identity())
 
 
 def _compare(source: str, destination: str) -> None:
@@ -111,13 +117,13 @@ def _compare(source: str, destination: str) -> None:
         closing(open_storage(source, peer=PEER)) as one,
         closing(open_storage(destination, peer=PEER)) as other,
     ):
-        require_equal(one, other, identity())
+        require_equal(one, other, make_identity())
 
 
 def _verify(name: str, url: str, length: int) -> None:
     seen: list[int] = []
     with closing(open_storage(url, peer=PEER)) as environment:
-        log = environment.log(identity())
+        log = environment.log(make_identity())
         took = _seconds(environment.verify, log, seen.append)
     assert seen == sorted(set(seen)), "progress went back"
     assert seen[-1] == length, "it stopped before the end"
@@ -164,11 +170,11 @@ def open_once(end: str, url: str, length: int) -> None:
     """Opens a store, prints how long that took, and ends as it is told; a ``kill`` comes in the middle of
     commits that change nothing."""
     warm = open_storage(f"{url}-warm", peer=PEER)  # so that every module is loaded
-    warm.log(identity())
+    warm.log(make_identity())
     warm.close()
     started = time.perf_counter()
     environment = open_storage(url, peer=PEER)
-    log = environment.log(identity())
+    log = environment.log(make_identity())
     last = log.get(log.last_id.index)
     took = time.perf_counter() - started
     assert log.last_id.index == length
@@ -178,7 +184,7 @@ def open_once(end: str, url: str, length: int) -> None:
         environment.close()
         return
     for _ in range(64):  # entries that stand in the engine's own log, and are taken back
-        log.append(entries(_BATCH, log.last_id, term=log.last_id.term, size=_SIZE))
+        log.append(make_entries(_BATCH, log.last_id, term=log.last_id.term, size=_SIZE))
     log.truncate(length + 1)
     os.kill(os.getpid(), signal.SIGKILL)
 

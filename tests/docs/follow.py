@@ -39,7 +39,7 @@ def follow(directory: Path) -> Mapping[str, int]:
     _type(directory, [*asked, *(line for block in later for line in block)])
     _type(directory, [*asked, f"{check} --json > {card}"])
     verdicts = json.loads(card.read_text())["verdicts"]
-    assert set(verdicts.values()) == {"earned"}, verdicts
+    assert set(verdicts.values()) == {"verified"}, verdicts
     return {"commands": sum(map(len, commands())), "marks": len(verdicts)}
 
 

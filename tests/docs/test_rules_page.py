@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from mosaik.testing.storage import Mark, rules
+from mosaik.testing.storage import Guarantee, rules
 from mosaik.testing.storage.page import page
 
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs" / "reference" / "storage-rules.md"
@@ -17,7 +17,7 @@ def test_the_page_is_made_from_the_rules() -> None:
 
 def test_each_rule_stands_on_it_under_its_mark() -> None:
     sections = PAGE.read_text().split("\n## ")[1:]
-    for mark, section in zip(Mark, sections, strict=True):
+    for mark, section in zip(Guarantee, sections, strict=True):
         assert section.lower().startswith(mark)
         for each in rules(mark):
-            assert f"| `{each.id}` | {each.sentence} |" in section
+            assert f"| `{each.id}` | {each.statement} |" in section

@@ -16,8 +16,8 @@ import pytest
 
 from mosaik import Network
 from mosaik.errors import ConfigError
-from mosaik.testing import Hosts
-from mosaik.testing.processes.namespaces import Host
+from mosaik.testing import NetworkNamespaces
+from mosaik.testing.processes.namespaces import NetworkNamespace
 from mosaik.transport import resolver
 from tests.waiting import until
 
@@ -25,22 +25,22 @@ EVERYWHERE = "0.0.0.0:4433"
 
 
 @pytest.fixture
-def hosts() -> Generator[Hosts]:
+def hosts() -> Generator[NetworkNamespaces]:
     """Three hosts on one switch, without a default route."""
     with ExitStack() as stack:
         try:
-            made = stack.enter_context(Hosts(3))
+            made = stack.enter_context(NetworkNamespaces(3))
         except ConfigError as error:
             pytest.skip(str(error))
         yield made
 
 
-def ip(host: Host, *commands: str) -> None:
+def ip(host: NetworkNamespace, *commands: str) -> None:
     script = "\n".join(commands)
     subprocess.run(["ip", "-n", host.namespace, "-batch", "-"], input=script, text=True, check=True)
 
 
-def add_dead_end(host: Host) -> None:
+def add_dead_end(host: NetworkNamespace) -> None:
     """A second interface that has the default route and leads to no peer."""
     ip(
         host,
@@ -53,7 +53,7 @@ def add_dead_end(host: Host) -> None:
 
 
 @asynccontextmanager
-async def node(host: Host, listen: str, *bootstrap: str) -> AsyncGenerator[Network]:
+async def node(host: NetworkNamespace, listen: str, *bootstrap: str) -> AsyncGenerator[Network]:
     """A node on a thread that has entered the host's namespace. Read its catalog, not its addresses."""
     started: Future[Network] = Future()
     stop: Future[None] = Future()
@@ -100,7 +100,7 @@ async def announces(network: Network, to: Network, *addresses: str) -> None:
 @pytest.mark.parametrize("listen", [EVERYWHERE, "[::]:4433"])
 @pytest.mark.parametrize("dead_end", [False, True], ids=["no default route", "default elsewhere"])
 async def test_wildcard_nodes_announce_the_addresses_that_reach_each_other(
-    hosts: Hosts, listen: str, dead_end: bool, monkeypatch: pytest.MonkeyPatch
+    hosts: NetworkNamespaces, listen: str, dead_end: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first node has no bootstrap address, the second a numeric one, the third a name."""
 
@@ -121,7 +121,9 @@ async def test_wildcard_nodes_announce_the_addresses_that_reach_each_other(
         await until(lambda: third.peer in second.discovery().neighbours())
 
 
-async def test_first_node_announces_each_network_that_it_has_peers_on(hosts: Hosts) -> None:
+async def test_first_node_announces_each_network_that_it_has_peers_on(
+    hosts: NetworkNamespaces,
+) -> None:
     ip(
         hosts[0],
         f"link add direct type veth peer name direct netns {hosts[2].namespace}",
@@ -143,7 +145,9 @@ async def test_first_node_announces_each_network_that_it_has_peers_on(hosts: Hos
             await announces(first, third, hosts[0].address, "10.231.78.1:4433")
 
 
-async def test_ipv6_nodes_without_default_route_announce_their_addresses(hosts: Hosts) -> None:
+async def test_ipv6_nodes_without_default_route_announce_their_addresses(
+    hosts: NetworkNamespaces,
+) -> None:
     try:
         for number in (0, 1):
             ip(hosts[number], f"address add fd77::{number + 1}/64 dev eth0 nodad")
@@ -157,7 +161,9 @@ async def test_ipv6_nodes_without_default_route_announce_their_addresses(hosts: 
         await announces(second, first, "[fd77::2]:4433")
 
 
-async def test_node_without_peers_announces_its_interfaces_or_else_loopback(hosts: Hosts) -> None:
+async def test_node_without_peers_announces_its_interfaces_or_else_loopback(
+    hosts: NetworkNamespaces,
+) -> None:
     add_dead_end(hosts[0])
     ip(hosts[1], "link set eth0 down")
     async with node(hosts[0], EVERYWHERE) as two, node(hosts[1], EVERYWHERE) as none:
@@ -168,7 +174,7 @@ async def test_node_without_peers_announces_its_interfaces_or_else_loopback(host
 
 
 async def test_address_without_a_route_is_logged_as_unreachable(
-    hosts: Hosts, caplog: pytest.LogCaptureFixture
+    hosts: NetworkNamespaces, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with node(hosts[0], EVERYWHERE, "10.99.0.1:4433"):
         await until(lambda: "unreachable (Network is unreachable)" in caplog.text)

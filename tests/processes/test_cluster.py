@@ -32,7 +32,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
 
 @pytest.mark.slow
 async def test_a_command_given_to_one_node_is_read_from_every_other(cluster: Cluster) -> None:
-    await cluster.online()
+    await cluster.wait_online()
     for number, node in enumerate(cluster.nodes):
         await node.execute(Map.Insert(f"key-{number}", node.name))
     expected = {f"key-{number}": node.name for number, node in enumerate(cluster.nodes)}
@@ -48,7 +48,7 @@ async def test_a_killed_leader_is_replaced_and_comes_back_with_everything(cluste
     assert successor is not leader
     assert await successor.query(Map.Get("colour")) == "red"
     await leader.start()
-    await leader.until("online")
+    await leader.wait_for_event("online")
     assert await leader.query(Map.Get("colour")) == "red"
     assert (await leader.status())["applied"] >= index
 
@@ -72,7 +72,7 @@ async def test_all_killed_at_once_come_back_with_equal_logs(cluster: Cluster) ->
         await leader.execute(Map.Insert(f"key-{number}", "x"))
     await cluster.kill()
     await cluster.start()
-    await cluster.online()
+    await cluster.wait_online()
     for node in cluster.nodes:
         assert len(await node.query(Map.Items())) == 20
     await cluster.kill()
@@ -87,7 +87,7 @@ async def test_all_killed_at_once_come_back_with_equal_logs(cluster: Cluster) ->
 
 @pytest.mark.slow
 async def test_a_clean_stop_has_exit_status_zero(cluster: Cluster) -> None:
-    await cluster.online()
+    await cluster.wait_online()
     assert [await node.process.stop() for node in cluster.nodes] == [0, 0, 0]
 
 
@@ -143,7 +143,7 @@ async def test_a_changed_parameter_over_an_existing_log_is_named(
     tmp_path: Path, storage: str
 ) -> None:
     async with Cluster(tmp_path, nodes=1, storage=storage, consensus=FAST) as cluster:
-        await cluster.online()
+        await cluster.wait_online()
         await cluster.nodes[0].execute(Map.Insert("colour", "red"))
         await cluster.stop()
     changed = Cluster(
@@ -152,12 +152,12 @@ async def test_a_changed_parameter_over_an_existing_log_is_named(
     try:
         await changed.start()
         with pytest.raises(ProcessEnded, match=r"election_timeout.*0\.5.*0\.7"):
-            await changed.nodes[0].until("online")
+            await changed.nodes[0].wait_for_event("online")
         assert changed.nodes[0].process.exit_status == 1
     finally:
         await changed.kill()
     async with Cluster(tmp_path, nodes=1, storage=storage, consensus=FAST) as cluster:
-        await cluster.online()
+        await cluster.wait_online()
         assert await cluster.nodes[0].query(Map.Get("colour")) == "red"
 
 
@@ -184,7 +184,7 @@ async def test_a_query_that_raises_ends_nobody_but_its_caller(tmp_path: Path) ->
     machine = f"{__name__}:touchy_map"
     async with Cluster(tmp_path, nodes=1, machine=machine, consensus=FAST) as cluster:
         (node,) = cluster.nodes
-        await node.until("online")
+        await node.wait_for_event("online")
         with pytest.raises(RequestFailed, match="KeyError"):
             await node.query(Map.Get("what it has never heard of"))
         await node.execute(Map.Insert("colour", "red"))
@@ -193,7 +193,7 @@ async def test_a_query_that_raises_ends_nobody_but_its_caller(tmp_path: Path) ->
 
 async def test_a_line_that_is_no_request_ends_nothing(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=1, storage="memory", consensus=FAST) as cluster:
-        await cluster.online()
+        await cluster.wait_online()
         (node,) = cluster.nodes
         child = node.process._child
         assert child is not None

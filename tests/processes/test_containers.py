@@ -19,7 +19,7 @@ from testcontainers.core.docker_client import DockerClient
 from mosaik.errors import ConfigError
 from mosaik.machines import Counter, Map
 from mosaik.testing import Cluster, Container, Recorder, assert_nothing_lost, containers
-from mosaik.testing.processes.namespaces import tool
+from mosaik.testing.processes.namespaces import run_tool
 from tests.processes.support.container_engine import stand_in
 from tests.processes.support.kills import FAST
 
@@ -48,7 +48,7 @@ def engine(request: pytest.FixtureRequest) -> Generator[DockerClient]:
     if request.param == "stand-in":
         request.getfixturevalue("standing_in")
     try:
-        tool("docker", "version", needs="only the stand-in is tried")
+        run_tool("docker", "version", hint="only the stand-in is tried")
     except ConfigError as error:
         if request.param == "stand-in":
             raise
@@ -70,25 +70,25 @@ async def test_a_cluster_in_containers_is_one_like_any_other(
 ) -> None:
     recorder = Recorder()
     async with Cluster(tmp_path / "cluster", consensus=FAST, hosts=hosts) as cluster:
-        await cluster.online()
+        await cluster.wait_online()
         killed = await cluster.leader()
         await recorder.execute(killed, Map.Insert("a", "first"))
         await killed.kill()
         frozen = await cluster.leader()
         await recorder.execute(frozen, Map.Insert("a", "second"))
         await killed.start()
-        await killed.until("online")
+        await killed.wait_for_event("online")
         frozen.pause()
         successor = await cluster.leader(among=[n for n in cluster.nodes if n is not frozen])
         await recorder.execute(successor, Map.Insert("a", "third"))
         frozen.resume()
         for node in cluster.nodes:
-            await node.reaches(recorder.acknowledged[-1].index)
+            await node.wait_applied(recorder.acknowledged[-1].index)
             assert await recorder.query(node, Map.Get("a")) == "third"
         await cluster.stop()
         assert [node.process.exit_status for node in cluster.nodes] == [0, 0, 0]
     assert len(recorder.acknowledged) == 3
-    assert_nothing_lost(recorder.acknowledged, await cluster.logs(Map(str, str).command_type))
+    assert_nothing_lost(recorder.acknowledged, await cluster.read_logs(Map(str, str).command_type))
 
 
 @pytest.mark.slow
@@ -104,7 +104,7 @@ async def test_a_node_that_is_killed_while_it_starts_can_start_again(
                 await node.kill()
                 assert node.process.exit_status == 128 + signal.SIGKILL
             await node.start()
-            await node.serves()
+            await node.wait_online()
 
 
 @pytest.mark.slow
@@ -197,6 +197,6 @@ def test_whatever_is_missing_is_named(tmp_path: Path, monkeypatch: pytest.Monkey
 
 
 def test_a_command_that_hangs_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mosaik.testing.processes.namespaces._HANGS_AFTER", 0.1)
+    monkeypatch.setattr("mosaik.testing.processes.namespaces._TOOL_TIMEOUT", 0.1)
     with pytest.raises(ConfigError, match=r"timed out.*an engine"):
-        tool("sleep", "5", needs="an engine")  # as `docker` does when its engine is stuck
+        run_tool("sleep", "5", hint="an engine")  # as `docker` does when its engine is stuck

@@ -62,7 +62,7 @@ async def ended(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 @pytest.mark.slow
 async def test_a_thousand_half_open_connections_cost_a_bounded_lot(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=1, consensus=FAST) as cluster:
-        await cluster.online()
+        await cluster.wait_online()
         [node] = cluster.nodes
         network = Digest(node.settings["network"]["name"])
         before, pid = memory(node.process.pid), node.process.pid

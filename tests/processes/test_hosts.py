@@ -13,7 +13,7 @@ import pytest
 from mosaik.errors import ConfigError
 from mosaik.machines import Map
 from mosaik.storage import list_backends
-from mosaik.testing import Cluster, Hosts, Recorder, RequestFailed, assert_nothing_lost
+from mosaik.testing import Cluster, NetworkNamespaces, Recorder, RequestFailed, assert_nothing_lost
 from mosaik.testing.processes import namespaces as hosts_module
 
 FAST = {
@@ -27,72 +27,72 @@ FAST = {
 
 
 @pytest.fixture
-def hosts() -> Generator[Hosts]:
+def hosts() -> Generator[NetworkNamespaces]:
     row = next(each for each in list_backends() if each.scheme == "sqlite")
     if not row.importable:
         pytest.skip(row.problem)
-    made = Hosts(3)
+    made = NetworkNamespaces(3)
     try:
         made.__enter__()
     except ConfigError as error:
         pytest.skip(str(error))
-    with made._made:
+    with made._cleanup:
         yield made
 
 
-def test_what_a_killed_process_left_is_deleted(hosts: Hosts) -> None:
+def test_what_a_killed_process_left_is_deleted(hosts: NetworkNamespaces) -> None:
     with subprocess.Popen(["true"]) as dead:
         pass
     left = [f"mosaik-{dead.pid}-1-switch", hosts[0].namespace]
     subprocess.run(["ip", "netns", "add", left[0]], check=True)
-    with Hosts(1):
+    with NetworkNamespaces(1):
         there = [(Path("/run/netns") / name).exists() for name in left]
     assert there == [False, True], "this process lives, and keeps its own"
 
 
 @pytest.mark.slow
 async def test_a_leader_whose_wire_is_pulled_acknowledges_nothing(
-    tmp_path: Path, hosts: Hosts
+    tmp_path: Path, hosts: NetworkNamespaces
 ) -> None:
     recorder = Recorder()
     async with Cluster(tmp_path, storage="sqlite", consensus=FAST, hosts=hosts) as cluster:
-        await cluster.online()
+        await cluster.wait_online()
         leader = await cluster.leader()
         others = [node for node in cluster.nodes if node is not leader]
         await recorder.execute(leader, Map.Insert("a", "before"))
-        seen = leader.seen
+        seen = leader.event_count
         hosts.unplug(leader)
         doomed = asyncio.ensure_future(recorder.execute(leader, Map.Insert("a", "lost?")))
         successor = await cluster.leader(among=others)
         await recorder.execute(successor, Map.Insert("a", "after"))
-        await leader.until("offline", after=seen)
+        await leader.wait_for_event("offline", after=seen)
         with pytest.raises(RequestFailed) as error:
             await doomed
         assert error.value.kind == "OutcomeUnknown"
         hosts.plug(leader)
-        await leader.until("online", after=seen)
+        await leader.wait_for_event("online", after=seen)
         assert await recorder.query(leader, Map.Get("a")) == "after"
         for node in cluster.nodes:
-            await node.reaches(recorder.acknowledged[-1].index)
+            await node.wait_applied(recorder.acknowledged[-1].index)
     assert len(recorder.acknowledged) == 2
-    assert_nothing_lost(recorder.acknowledged, await cluster.logs(Map(str, str).command_type))
+    assert_nothing_lost(recorder.acknowledged, await cluster.read_logs(Map(str, str).command_type))
 
 
-def test_nothing_is_left_of_the_hosts(hosts: Hosts) -> None:
+def test_nothing_is_left_of_the_hosts(hosts: NetworkNamespaces) -> None:
     def namespaces() -> str:
         return subprocess.run(["ip", "netns"], capture_output=True, text=True, check=True).stdout
 
     assert all(host.namespace in namespaces() for host in hosts)
-    hosts._made.close()
+    hosts._cleanup.close()
     assert not any(host.namespace in namespaces() for host in hosts)
 
 
 def test_what_cannot_be_is_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(ConfigError, match="3 nodes need 3 hosts"):
-        Cluster(tmp_path, hosts=Hosts(2))
+        Cluster(tmp_path, hosts=NetworkNamespaces(2))
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(ConfigError, match="the command `ip`"):
-        Hosts(1).__enter__()
+        NetworkNamespaces(1).__enter__()
 
 
 def test_what_others_called_mosaik_is_left_alone(

@@ -73,7 +73,7 @@ async def test_a_node_is_asked_and_backed_up_while_it_works(tmp_path: Path) -> N
         )
         # The socket that it left does not keep it from coming back.
         await node.start()
-        await node.until("online")
+        await node.wait_for_event("online")
         await mosaik("node", "inspect", "--data-dir", place)
         await node.stop()
         assert not (node.data_dir / "node.sock").exists()
@@ -85,7 +85,7 @@ async def test_a_node_is_asked_and_backed_up_while_it_works(tmp_path: Path) -> N
         (restored,) = (await mosaik(*restore, "--new-cluster", "--yes"))["logs"]
         assert restored["entries"] > last
         await node.start()
-        await node.until("online")
+        await node.wait_for_event("online")
         items = await node.query(Map.Items())
         assert {f"key-{number}" for number in range(20)} <= items.keys()
         index, _ = await node.execute(Map.Insert("after", "all"))
@@ -98,7 +98,7 @@ async def test_node_leaves_on_shutdown_unless_it_is_the_last_voter(tmp_path: Pat
         for node in cluster.nodes:
             node.settings["group"]["leave_on_shutdown"] = True
             await node.restart()
-        await cluster.online()
+        await cluster.wait_online()
         first = await cluster.leader()
         (last,) = [node for node in cluster.nodes if node is not first]
         await first.execute(Map.Insert("key", "red"))
@@ -109,7 +109,7 @@ async def test_node_leaves_on_shutdown_unless_it_is_the_last_voter(tmp_path: Pat
         await last.stop()
         assert "left" not in [event["event"] for event in last.process.events]
         await last.start()
-        await last.until("online")
+        await last.wait_for_event("online")
         assert await last.query(Map.Get("key")) == "red"
 
 
@@ -127,6 +127,6 @@ async def test_backup_of_a_volatile_group_restored_as_a_new_cluster_is_durable(
         await mosaik("log", "restore", file, "sqlite", *place, "--new-cluster", "--yes")
         node.settings["storage"]["url"] = "sqlite"
         await node.start()
-        await node.until("online")
+        await node.wait_for_event("online")
         assert await node.query(Map.Get("key")) == "red"
         assert (await mosaik("node", "inspect", *place))["group"]["kind"] == "durable"

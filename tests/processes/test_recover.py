@@ -32,12 +32,12 @@ async def test_one_of_three_goes_on_and_the_others_join_it(tmp_path: Path) -> No
     cluster = Cluster(tmp_path / "cluster", storage="sqlite", consensus=FAST)
     left, second, third = cluster.nodes
     async with cluster:
-        await cluster.online()
+        await cluster.wait_online()
         last = 0
         for number in range(20):
             last, _ = await left.execute(Map.Insert(f"key-{number}", str(number)))
         for node in cluster.nodes:
-            await node.reaches(last)
+            await node.wait_applied(last)
         await cluster.kill()
     kept = tmp_path / "kept"
     no_socket = shutil.ignore_patterns("*.sock")
@@ -58,7 +58,7 @@ async def test_one_of_three_goes_on_and_the_others_join_it(tmp_path: Path) -> No
         assert await left.query(Map.Get("key-19")) == "19"
         last, _ = await left.execute(Map.Insert("after", "all"))
         for node in (second, third):
-            await node.reaches(last)
+            await node.wait_applied(last)
             assert await node.query(Map.Get("key-7")) == "7"
 
         # A voter of the old history comes back with its disk.

@@ -45,7 +45,7 @@ async def test_no_event_loop_waits_for_the_disk(tmp_path: Path, backend: str) ->
         pytest.skip(row.problem)
     consensus = {"bootstrap_delay": 0.3}
     async with Cluster(tmp_path, storage=backend, consensus=consensus, wrapper=SLOW) as cluster:
-        await cluster.online()
+        await cluster.wait_online()
         stalls: list[float] = []
         # Another program on this machine may keep a node off its core for longer than that, now and
         # then; a loop that waits for the disk waits in every window.
@@ -88,7 +88,7 @@ async def test_a_loop_that_is_blocked_is_noticed(tmp_path: Path) -> None:
     async with Cluster(
         tmp_path, nodes=1, storage="memory", consensus=consensus, machine=machine
     ) as cluster:
-        await cluster.online()
+        await cluster.wait_online()
         node = cluster.nodes[0]
         watching = asyncio.create_task(node.longest_stall(1.0))
         await turns()  # its request goes first

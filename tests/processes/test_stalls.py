@@ -90,7 +90,7 @@ async def test_ten_thousand_commands_at_once_in_a_group_of_three(
         machine="tests.processes.support.watched:watched_map",
     )
     async with cluster:
-        await cluster.online()
+        await cluster.wait_online()
 
         async def give() -> list[Stall]:
             for node in cluster.nodes:
@@ -99,7 +99,7 @@ async def test_ten_thousand_commands_at_once_in_a_group_of_three(
             require_done(outcome)
             stalls = [outcome.giving]
             for node in cluster.nodes:
-                await node.reaches(outcome.last)
+                await node.wait_applied(outcome.last)
                 stalls += await stalls_of(node)
             return stalls
 

@@ -56,7 +56,7 @@ class Club:
 
     def renew(self, *nodes: ClusterNode) -> None:
         for node in nodes:
-            if node.running:
+            if node.is_running:
                 node.process.send_signal(signal.SIGHUP)
 
     async def refusals(self) -> int:
@@ -83,7 +83,7 @@ class Club:
     async def serves(self) -> int:
         """The members do; answers an index."""
         index, _ = await self.members[0].execute(Map.Insert("colour", "red"))
-        await self.members[1].reaches(index)
+        await self.members[1].wait_applied(index)
         return index
 
 
@@ -128,7 +128,7 @@ async def test_outsiders_never_get_in(club: Club) -> None:
 async def test_a_ticket_is_renewed_and_expires_and_its_key_is_put_out_of_use(club: Club) -> None:
     club.give(club.guest, GUESTS, 3)
     await club.until_guest(there=True)
-    await club.guest.reaches(await club.serves())
+    await club.guest.wait_applied(await club.serves())
     refused = await club.refusals()
     club.give(club.guest, GUESTS, 3600)
     with pytest.raises(TimeoutError):  # the first one expires meanwhile

@@ -27,7 +27,7 @@ async def test_acknowledged_commands_survive_sigkill_of_all_nodes(tmp_path: Path
     results: list[int] = []
 
     async def write(node: ClusterNode) -> None:
-        while node.running:
+        while node.is_running:
             with suppress(MosaikError):
                 results.append(await recorder.execute(node, Counter.Increment(1)))
             if len(recorder.acknowledged) >= COMMANDS:
@@ -35,17 +35,17 @@ async def test_acknowledged_commands_survive_sigkill_of_all_nodes(tmp_path: Path
             await asyncio.sleep(0)
 
     async with cluster:
-        await cluster.online()
+        await cluster.wait_online()
         async with asyncio.TaskGroup() as writers:
             for node in cluster.nodes:
                 writers.create_task(write(node))
             await enough.wait()
             await cluster.kill()
         await cluster.start()
-        await cluster.online()
+        await cluster.wait_online()
         assert len(set(results)) == len(results) >= COMMANDS
         for node in cluster.nodes:
-            await node.reaches(max(each.index for each in recorder.acknowledged))
+            await node.wait_applied(max(each.index for each in recorder.acknowledged))
             assert await node.query(Counter.Value()) >= max(results)
         await cluster.kill()
-        assert_nothing_lost(recorder.acknowledged, await cluster.logs(Counter().command_type))
+        assert_nothing_lost(recorder.acknowledged, await cluster.read_logs(Counter().command_type))

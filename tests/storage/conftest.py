@@ -1,7 +1,6 @@
 from __future__ import annotations
 
-import os
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -17,22 +16,6 @@ if TYPE_CHECKING:
 BACKENDS = ["memory", "sqlite", "lmdb", "rocksdb"]
 
 OpenBackend = Callable[[], Store]
-
-
-#: What the kit says where it cannot see the calls of a process.
-UNTRACED = ("strace is not installed", "cannot be traced")
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """What is skipped for want of a tracer fails where ``MOSAIK_REQUIRE`` has ``strace``."""
-    report = yield
-    if report.skipped and "strace" in os.environ.get("MOSAIK_REQUIRE", "").split(","):
-        why = report.longrepr[2] if isinstance(report.longrepr, tuple) else ""
-        if any(each in why for each in UNTRACED):
-            report.outcome = "failed"
-            report.longrepr = f"strace is required: {why}"
-    return report
 
 
 @pytest.fixture(params=BACKENDS)

@@ -10,7 +10,14 @@ import pytest
 
 from mosaik.errors import MosaikError, Offline, OutcomeUnknown
 from mosaik.machines import Map
-from mosaik.testing import Acknowledged, Cluster, ClusterNode, NotRunning, Recorder, RequestFailed
+from mosaik.testing import (
+    AcknowledgedCommand,
+    Cluster,
+    ClusterNode,
+    NotRunning,
+    Recorder,
+    RequestFailed,
+)
 from mosaik.testing.linearizability import UNKNOWN, MapModel, NotLinearizable, assert_linearizable
 
 SET = Map.Insert("colour", "red")
@@ -44,7 +51,7 @@ async def test_what_was_done_is_kept_with_where() -> None:
     assert (write.key, write.input, write.output, write.client) == ("colour", SET, None, "anna")
     assert (read.input, read.output) == (GET, "red")
     assert (write.entry, read.entry) == (7, None)
-    assert recorder.acknowledged == [Acknowledged(7, SET)]
+    assert recorder.acknowledged == [AcknowledgedCommand(7, SET)]
     assert_linearizable([write, read], MapModel())
 
 
@@ -65,7 +72,7 @@ async def test_changes_of_leaders_are_noted_on_the_historys_clock() -> None:
     await recorder.query(Node("red"), GET)
     with recorder.leader_change():
         await recorder.query(Node("red"), GET)
-    ((began, over),) = recorder.changes
+    ((began, over),) = recorder.leader_changes
     before, meanwhile = recorder.history.operations()
     assert (before.ended or 0) < began < meanwhile.call < (meanwhile.ended or 0) < over
 

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from mosaik.testing.storage import StorageConformance, Subject
+from mosaik.testing.storage import BackendUnderTest, StorageConformance
 
 
 class TestFile(StorageConformance):
     """As it comes."""
 
-    subject = Subject("file://{place}/store.log")
+    backend = BackendUnderTest("file://{dir}/store.log")
 
 
 class TestCompacting(StorageConformance):
     """The same, with a new file for every commit."""
 
-    subject = Subject("file://{place}/store.log?compact_at=1&compact_above=0")
+    backend = BackendUnderTest("file://{dir}/store.log?compact_at=1&compact_above=0")

@@ -205,9 +205,9 @@ async def serve(
     if config.group.has_tickets:
         loop.add_signal_handler(signal.SIGHUP, renew.set)
     if trail and config.network.data_dir is not None:
-        from mosaik.testing.checks.apply_trace import trailed
+        from mosaik.testing.checks.apply_trace import trace_machine
 
-        machine = trailed(machine, config.network.data_dir)
+        machine = trace_machine(machine, config.network.data_dir)
     gc.collect()  # now, while nobody waits: it takes 15 ms
     async with Network.from_settings(config) as network:
         report("listening", peer=str(network.peer), addresses=list(network.addresses))

@@ -22,7 +22,7 @@ from mosaik.storage.backends.user.plugin import class_url
 from mosaik.storage.url import StorageURL
 
 if TYPE_CHECKING:
-    from mosaik.testing.storage import Card, Rule
+    from mosaik.testing.storage import ReportCard, Rule
 
 __all__ = ["check", "template_of"]
 
@@ -47,21 +47,21 @@ def check(
     """Try every rule of the storage contract on a backend, and print its report card.
 
     URL says how a store of the backend is named: a scheme alone, such as sqlite, or a template such as
-    'sqlite://{place}/raft.db?sync=os'. Each rule makes stores of its own: {place} becomes the path of an
+    'sqlite://{dir}/raft.db?sync=os'. Each rule makes stores of its own: {dir} becomes the path of an
     empty directory, {name} a name that nothing else has, as in 'postgresql://host/db?store={name}'.
-    Existing stores are never touched. What is made outside of {place} stays there, under names that begin
+    Existing stores are never touched. What is made outside of {dir} stays there, under names that begin
     with kit: give a server a database for it. Ends with status 1 if the card does not pass.
 
     In place of a URL, module:Class names a Storage class whose constructor takes a path. The module may be
     in the working directory.
     """
-    from mosaik.testing.storage import Subject
-    from mosaik.testing.storage import check as fill_in
+    from mosaik.testing.storage import BackendUnderTest
+    from mosaik.testing.storage import check_backend as fill_in
 
     if _CLASS.fullmatch(url):
         search_working_directory()
-        url = class_url(url, "{place}/store")
-    subject, chosen = Subject(template_of(url)), _chosen(only)
+        url = class_url(url, "{dir}/store")
+    subject, chosen = BackendUnderTest(template_of(url)), _chosen(only)
     with counting("trying", len(chosen), "rules") as count, _quiet():
         card = fill_in(
             subject, seed=seed, thorough=thorough, only=chosen, progress=lambda: count(1)
@@ -82,15 +82,15 @@ def template_of(url: str) -> str:
     Raises:
         ConfigError: it names one store, which the rules would damage.
     """
-    if "{place}" in url or "{name}" in url:
+    if "{dir}" in url or "{name}" in url:
         return url
     parsed = StorageURL.parse(url)
     if parsed.path or parsed.host:
         raise ConfigError(
-            f"the rules make, kill and damage stores, so '{parsed}' must not name one: write {{place}} where "
+            f"the rules make, kill and damage stores, so '{parsed}' must not name one: write {{dir}} where "
             f"a directory's path belongs, or {{name}} where a store's name does"
         )
-    return url if parsed.query else f"{url}://{{place}}/store"
+    return url if parsed.query else f"{url}://{{dir}}/store"
 
 
 def _chosen(only: Sequence[str]) -> Sequence[Rule]:
@@ -124,24 +124,24 @@ def _quiet() -> Generator[None]:
         logger.setLevel(level)
 
 
-def _lines(card: Card, verbose: bool) -> Generator[str]:
-    from mosaik.testing.storage import Mark, Outcome
-    from mosaik.testing.storage.report_card import NOT_ASKED
+def _lines(card: ReportCard, verbose: bool) -> Generator[str]:
+    from mosaik.testing.storage import Guarantee, RuleOutcome
+    from mosaik.testing.storage.report_card import NOT_SELECTED
 
     yield f"{card.url} · {card.engine}"
     yield ""
-    for mark in Mark:
-        tally = Counter(each.outcome for each in card.results if each.mark is mark)
-        told = ", ".join(f"{tally[outcome]} {outcome}" for outcome in Outcome if tally[outcome])
-        if disks := sum(each.disks for each in card.results if each.mark is mark):
+    for mark in Guarantee:
+        tally = Counter(each.outcome for each in card.results if each.guarantee is mark)
+        told = ", ".join(f"{tally[outcome]} {outcome}" for outcome in RuleOutcome if tally[outcome])
+        if disks := sum(each.crash_states for each in card.results if each.guarantee is mark):
             told += f"; {disks:,} disks tried that a power failure may leave"
         yield f"{mark:<22}{card.verdicts[mark]:<14}{told}"
-    hidden: set[Outcome] = set() if verbose else {Outcome.KEPT}
-    for outcome in reversed(Outcome):
+    hidden: set[RuleOutcome] = set() if verbose else {RuleOutcome.PASSED}
+    for outcome in reversed(RuleOutcome):
         for each in card.results:
-            if each.outcome is outcome not in hidden and each.detail != NOT_ASKED:
+            if each.outcome is outcome not in hidden and each.detail != NOT_SELECTED:
                 yield ""
-                yield f"{outcome}: {each.rule} · {each.sentence}"
+                yield f"{outcome}: {each.rule} · {each.statement}"
                 yield from textwrap.wrap(
                     each.detail, _WIDTH, initial_indent="  ", subsequent_indent="  "
                 )

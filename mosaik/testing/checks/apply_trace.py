@@ -17,31 +17,31 @@ import msgspec
 
 from mosaik.machines.machine import ApplyContext, StateMachine
 from mosaik.primitives.ids import Digest
-from mosaik.testing.checks.digest import digested, parts_of
+from mosaik.testing.checks.digest import digest_with_opaque, parts_of
 
 __all__ = [
-    "ASKED",
-    "FILE",
-    "Changed",
-    "Part",
-    "Step",
-    "Trail",
-    "read_changed",
-    "read_trails",
-    "trailed",
+    "MUTATIONS_FILE",
+    "TRACE_FILE_PREFIX",
+    "PartSnapshot",
+    "QueryMutation",
+    "TraceRecord",
+    "TracingMachine",
+    "read_query_mutations",
+    "read_traces",
+    "trace_machine",
 ]
 
 #: In the node's data directory; followed by the number of the run.
-FILE: Final = "mosaik.trail."
+TRACE_FILE_PREFIX: Final = "mosaik.trail."
 #: Beside it: the questions that changed the machine.
-ASKED: Final = "mosaik.asked"
+MUTATIONS_FILE: Final = "mosaik.asked"
 #: So much of a command or an answer is written out,
-_SHOWN: Final = 200
+_MAX_SHOWN: Final = 200
 #: and so much of a part of the state, of which the first difference is looked for.
-_STATE_SHOWN: Final = 4000
+_MAX_STATE_SHOWN: Final = 4000
 
 
-class Part(msgspec.Struct, frozen=True, array_like=True):
+class PartSnapshot(msgspec.Struct, frozen=True, array_like=True):
     """One part of a machine's state, such as an attribute.
 
     Attributes:
@@ -51,11 +51,11 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
     """
 
     digest: str
-    shown: str
+    text: str
     opaque: tuple[str, ...] = ()
 
 
-class Step(msgspec.Struct, frozen=True, array_like=True):
+class TraceRecord(msgspec.Struct, frozen=True, array_like=True):
     """One command that was applied.
 
     Attributes:
@@ -67,14 +67,14 @@ class Step(msgspec.Struct, frozen=True, array_like=True):
     """
 
     index: int
-    answered: str
-    state: Mapping[str, Part] | None
+    result_digest: str
+    state: Mapping[str, PartSnapshot] | None
     command: str
-    answer: str
+    result: str
     raised: bool = False
 
 
-class Changed(msgspec.Struct, frozen=True, array_like=True):
+class QueryMutation(msgspec.Struct, frozen=True, array_like=True):
     """A question that changed the machine, which only commands may.
 
     Attributes:
@@ -85,15 +85,15 @@ class Changed(msgspec.Struct, frozen=True, array_like=True):
 
     index: int
     parts: tuple[str, ...]
-    said: str
+    message: str
 
 
 _encode: Final = msgspec.json.Encoder().encode
-_decode: Final = msgspec.json.Decoder(Step).decode
-_decode_changed: Final = msgspec.json.Decoder(Changed).decode
+_decode: Final = msgspec.json.Decoder(TraceRecord).decode
+_decode_mutation: Final = msgspec.json.Decoder(QueryMutation).decode
 
 
-class Trail(StateMachine[Any, Any, Any]):
+class TracingMachine(StateMachine[Any, Any, Any]):
     """A machine that keeps a trail, and is otherwise the one behind it; `trailed` makes it.
 
     Args:
@@ -107,7 +107,7 @@ class Trail(StateMachine[Any, Any, Any]):
         self._machine: Final = machine
         self._data_dir: Final = Path(data_dir)
         self._file: BinaryIO | None = None
-        self._after: Mapping[str, Part] = self._state()
+        self._last_state: Mapping[str, PartSnapshot] = self._snapshot_state()
         self._index = 0
 
     @property
@@ -138,40 +138,42 @@ class Trail(StateMachine[Any, Any, Any]):
             self._require_unchanged(query)
 
     def _require_unchanged(self, query: Any) -> None:
-        after = self._state()
+        after = self._snapshot_state()
         parts = tuple(
-            name for name in {**self._after, **after} if after.get(name) != self._after.get(name)
+            name
+            for name in {**self._last_state, **after}
+            if after.get(name) != self._last_state.get(name)
         )
         if parts:
-            said = f"query() changed {', '.join(parts)} when it was asked {_shown(query)}; only apply() may"
+            message = f"query() changed {', '.join(parts)} when it was asked {_safe_repr(query)}; only apply() may"
             # A client may go on after any error, so that nobody would hear of it.
-            with (self._data_dir / ASKED).open("ab", buffering=0) as file:
-                file.write(_encode(Changed(self._index, parts, said)) + b"\n")
-            raise ValueError(said)
+            with (self._data_dir / MUTATIONS_FILE).open("ab", buffering=0) as file:
+                file.write(_encode(QueryMutation(self._index, parts, message)) + b"\n")
+            raise ValueError(message)
 
     def reset(self) -> None:
         self._machine.reset()
-        self._after = self._state()
+        self._last_state = self._snapshot_state()
         self._index = 0
         if self._file is not None:
             self._file.close()
             self._file = None
 
     def apply(self, command: Any, context: ApplyContext) -> Any:
-        shown = _shown(command)  # before the machine may change it
+        text = _safe_repr(command)  # before the machine may change it
         try:
             result = self._machine.apply(command, context)
         except Exception as error:  # it is the application's, and goes on to whoever applies
-            self._write(shown, context, error, self._state(), raised=True)
+            self._write(text, context, error, self._snapshot_state(), raised=True)
             raise
-        self._write(shown, context, result, self._state())
+        self._write(text, context, result, self._snapshot_state())
         return result
 
-    def _state(self) -> Mapping[str, Part]:
-        state: dict[str, Part] = {}
+    def _snapshot_state(self) -> Mapping[str, PartSnapshot]:
+        state: dict[str, PartSnapshot] = {}
         for name, part in parts_of(self._machine).items():
-            digest, opaque = digested(part)
-            state[name] = Part(digest, _shown(part, _STATE_SHOWN), opaque)
+            digest, opaque = digest_with_opaque(part)
+            state[name] = PartSnapshot(digest, _safe_repr(part, _MAX_STATE_SHOWN), opaque)
         return state
 
     def _write(
@@ -179,79 +181,84 @@ class Trail(StateMachine[Any, Any, Any]):
         command: str,
         context: ApplyContext,
         result: Any,
-        state: Mapping[str, Part] | None,
+        state: Mapping[str, PartSnapshot] | None,
         *,
         raised: bool = False,
     ) -> None:
         if self._file is None:
-            number = len(_files(self._data_dir)) + 1
-            self._file = (self._data_dir / f"{FILE}{number}").open("xb", buffering=0)
+            number = len(_trace_files(self._data_dir)) + 1
+            self._file = (self._data_dir / f"{TRACE_FILE_PREFIX}{number}").open("xb", buffering=0)
         # What an error says may hold an address; its class is what counts.
-        answered, _ = digested(type(result) if raised else result)
+        result_digest, _ = digest_with_opaque(type(result) if raised else result)
         self._index = context.cursor.index
-        step = Step(self._index, answered, state, command, _shown(result), raised)
-        self._file.write(_encode(step) + b"\n")
+        record = TraceRecord(self._index, result_digest, state, command, _safe_repr(result), raised)
+        self._file.write(_encode(record) + b"\n")
         if state is not None:
-            self._after = state
+            self._last_state = state
 
 
-class _BatchTrail(Trail):
+class _BatchTracingMachine(TracingMachine):
     """The trail of a machine that applies batches at once: its state is known after each of them."""
 
     def apply_batch(self, commands: Sequence[tuple[Any, ApplyContext]]) -> list[Any]:
-        shown = [(_shown(command), context) for command, context in commands]
+        text = [(_safe_repr(command), context) for command, context in commands]
         try:
             results = self._machine.apply_batch(commands)
         except Exception as error:  # as above
             # Nobody knows at which of them; that the others answered the first one shows where to look.
-            self._write(*shown[0], error, self._state(), raised=True)
+            self._write(*text[0], error, self._snapshot_state(), raised=True)
             raise
         last = len(commands) - 1
-        for number, ((command, context), result) in enumerate(zip(shown, results, strict=True)):
-            state = self._state() if number == last else None
+        for number, ((command, context), result) in enumerate(zip(text, results, strict=True)):
+            state = self._snapshot_state() if number == last else None
             self._write(command, context, result, state)
         return results
 
 
-def trailed(machine: StateMachine[Any, Any, Any], data_dir: str | os.PathLike[str]) -> Trail:
+def trace_machine(
+    machine: StateMachine[Any, Any, Any], data_dir: str | os.PathLike[str]
+) -> TracingMachine:
     """The machine, which keeps a trail in a node's data directory from now on.
 
     It goes by the machine's own name, as errors name the class of the machine that raised them.
     """
-    at_once = type(machine).apply_batch is not StateMachine[Any, Any, Any].apply_batch
-    kind = type(type(machine).__name__, (_BatchTrail if at_once else Trail,), {})
-    return cast("type[Trail]", kind)(machine, data_dir)
+    overrides_batch = type(machine).apply_batch is not StateMachine[Any, Any, Any].apply_batch
+    kind = type(
+        type(machine).__name__, (_BatchTracingMachine if overrides_batch else TracingMachine,), {}
+    )
+    return cast("type[TracingMachine]", kind)(machine, data_dir)
 
 
-def _shown(value: Any, length: int = _SHOWN) -> str:
+def _safe_repr(value: Any, length: int = _MAX_SHOWN) -> str:
     try:
-        shown = repr(value)
+        text = repr(value)
     except Exception:  # noqa: BLE001 - a class that cannot show itself is no reason to end a node
         return f"<{type(value).__qualname__}>"
-    return shown if len(shown) <= length else f"{shown[:length]}…"
+    return text if len(text) <= length else f"{text[:length]}…"
 
 
-def _files(data_dir: Path) -> list[Path]:
+def _trace_files(data_dir: Path) -> list[Path]:
     """Those of all runs, the first one first."""
-    return sorted(data_dir.glob(f"{FILE}*"), key=lambda path: int(path.suffix[1:]))
+    return sorted(data_dir.glob(f"{TRACE_FILE_PREFIX}*"), key=lambda path: int(path.suffix[1:]))
 
 
-def read_trails(data_dir: str | os.PathLike[str]) -> list[dict[int, Step]]:
+def read_traces(data_dir: str | os.PathLike[str]) -> list[dict[int, TraceRecord]]:
     """What the machine of the node in this directory did, by index: for each of its runs, the last one last.
 
     A run begins with the node, and whenever it opens its store anew.
     """
     return [
-        {step.index: step for step in map(_decode, _lines(path))} for path in _files(Path(data_dir))
+        {record.index: record for record in map(_decode, _complete_lines(path))}
+        for path in _trace_files(Path(data_dir))
     ]
 
 
-def read_changed(data_dir: str | os.PathLike[str]) -> list[Changed]:
+def read_query_mutations(data_dir: str | os.PathLike[str]) -> list[QueryMutation]:
     """The questions that changed the machine of the node in this directory, in any of its runs."""
-    path = Path(data_dir) / ASKED
-    return list(map(_decode_changed, _lines(path))) if path.exists() else []
+    path = Path(data_dir) / MUTATIONS_FILE
+    return list(map(_decode_mutation, _complete_lines(path))) if path.exists() else []
 
 
-def _lines(path: Path) -> list[bytes]:
+def _complete_lines(path: Path) -> list[bytes]:
     # The last piece is empty, or a line that is being written, or never was to its end.
     return path.read_bytes().split(b"\n")[:-1]

@@ -28,13 +28,13 @@ import msgspec
 
 from mosaik.machines.machine import StateMachine
 
-__all__ = ["digest_of", "digested", "parts_of"]
+__all__ = ["digest_of", "digest_with_opaque", "parts_of"]
 
 _SIZE: Final = 8
 _PROTOCOL: Final = 4
 _ATOMS: Final = frozenset({type(None), bool, float, complex, str, bytes, type(...)})
 #: No state, although nobody can take them apart: locks, and what encodes.
-_TOOLS: Final = (
+_STATELESS: Final = (
     type(Lock()),
     type(RLock()),
     msgspec.json.Encoder,
@@ -50,10 +50,10 @@ _Visit = Generator[Any, bytes, bytes]
 
 def digest_of(value: Any) -> str:
     """Equal for equal values, in whatever process they are."""
-    return digested(value)[0]
+    return digest_with_opaque(value)[0]
 
 
-def digested(value: Any) -> tuple[str, tuple[str, ...]]:
+def digest_with_opaque(value: Any) -> tuple[str, tuple[str, ...]]:
     """The digest of a value, and the classes of what is in it and could not be looked into."""
     digester = _Digester()
     digest = digester.digest(value).hex()
@@ -63,23 +63,23 @@ def digested(value: Any) -> tuple[str, tuple[str, ...]]:
 
 def parts_of(value: object) -> dict[str, Any]:
     """What an object consists of: its own attributes and its class's, unless that says otherwise."""
-    made = _reduced(value)
-    state = made[2] if len(made) > 2 else None
+    reduced = _reduce(value)
+    state = reduced[2] if len(reduced) > 2 else None
     # With slots there are two dictionaries: attributes and slots.
     halves = state if _is_pair(state) else (state,)
     parts: dict[str, Any] = {}
-    has_items = any(items is not None for items in made[3:5])
-    if made[:1] != (__newobj__,) or has_items or not all(map(_is_attributes, halves)):
-        parts["itself"] = _taken_apart(value) or value  # made in a way of its own
+    has_items = any(items is not None for items in reduced[3:5])
+    if reduced[:1] != (__newobj__,) or has_items or not all(map(_is_attributes, halves)):
+        parts["itself"] = _decompose(value) or value  # made in a way of its own
     else:
         if type(value).__getstate__ is object.__getstate__:
-            parts.update(_kept_by_class(type(value)))
+            parts.update(_class_attributes(type(value)))
         for half in halves:
             parts.update(half or {})
     return parts
 
 
-def _kept_by_class(kind: type) -> dict[str, Any]:
+def _class_attributes(kind: type) -> dict[str, Any]:
     """Attributes in the body of a class, which its objects may change or bind anew: their state, too."""
     return {
         name: value
@@ -105,9 +105,9 @@ class _Digester:
     """
 
     def __init__(self) -> None:
-        self._done: dict[int, bytes] = {}
-        self._open: dict[int, int] = {}
-        self._kept: list[Any] = []
+        self._digests: dict[int, bytes] = {}
+        self._depths: dict[int, int] = {}
+        self._keep_alive: list[Any] = []
         self._sets: list[AbstractSet[Any]] = []
         self.opaque: set[str] = set()
         self.ambiguous = False
@@ -118,97 +118,97 @@ class _Digester:
         part, known = value, self._known(value)
         while True:
             if known is None:
-                self._open[id(part)] = len(visits)
-                self._kept.append(part)
+                self._depths[id(part)] = len(visits)
+                self._keep_alive.append(part)
                 visits.append((id(part), self._visit(part)))
             elif not visits:
-                return _hashed("value", [known])
+                return _hash("value", [known])
             try:
                 part = visits[-1][1].send(known)  # type: ignore[arg-type]  # None begins a visit
                 known = self._known(part)
             except StopIteration as end:
                 address, _ = visits.pop()
-                del self._open[address]
-                known = self._done[address] = end.value
+                del self._depths[address]
+                known = self._digests[address] = end.value
 
     def _known(self, value: Any) -> bytes | None:
         if type(value) is int:
             return b"int %x" % value  # large ones are not written in decimals
         if type(value) in _ATOMS:
             return f"{type(value).__name__} {value!r}".encode(errors="surrogatepass")
-        if isinstance(value, _CODE) and not _kept_by_function(value):
+        if isinstance(value, _CODE) and not _captured_values(value):
             return f"code {value.__name__}".encode()
-        above = self._open.get(id(value))
-        if above is not None:  # it contains itself
+        depth = self._depths.get(id(value))
+        if depth is not None:  # it contains itself
             if self._sets:
                 self.ambiguous = True
                 members = {_name_of(_class_of(each)) for each in self._sets[-1]}
                 self.opaque.add(
                     f"set of {' and '.join(sorted(members))} that know each other or their owner"
                 )
-            return b"above %d" % (len(self._open) - above)
-        return self._done.get(id(value))
+            return b"above %d" % (len(self._depths) - depth)
+        return self._digests.get(id(value))
 
     def _visit(self, value: Any) -> _Visit:
         """The digest of a value, made of those of its parts."""
         kind = _class_of(value)
-        found: list[bytes] = []
+        digests: list[bytes] = []
         if kind is dict or kind is list or kind is tuple:
-            for part in _flat(value.items()) if kind is dict else value:
-                found.append((yield part))  # noqa: PERF401 - what is yielded is not what is kept
-            return _hashed(kind.__qualname__, found)
+            for part in _flatten(value.items()) if kind is dict else value:
+                digests.append((yield part))  # noqa: PERF401 - what is yielded is not what is kept
+            return _hash(kind.__qualname__, digests)
         if _is_set(value):
             if len(value) > 1:
                 self._sets.append(value)
             for part in value:
-                found.append((yield part))  # noqa: PERF401  # as above
+                digests.append((yield part))  # noqa: PERF401  # as above
             if len(value) > 1:
                 self._sets.pop()
-            found.sort()
+            digests.sort()
             if kind is set or kind is frozenset:
-                return _hashed("set", found)
-            found.append((yield getattr(value, "__dict__", None)))
-            return _hashed(kind.__qualname__, found)
+                return _hash("set", digests)
+            digests.append((yield getattr(value, "__dict__", None)))
+            return _hash(kind.__qualname__, digests)
         if isinstance(value, MethodType):
-            found.append((yield value.__func__))
-            found.append((yield value.__self__))
-            return _hashed("method", found)
+            digests.append((yield value.__func__))
+            digests.append((yield value.__self__))
+            return _hash("method", digests)
         if isinstance(value, FunctionType):
-            for part in _kept_by_function(value):
-                found.append((yield part))  # noqa: PERF401  # as above
-            return _hashed(f"code {value.__name__}", found)
-        parts = _taken_apart(value)
+            for part in _captured_values(value):
+                digests.append((yield part))  # noqa: PERF401  # as above
+            return _hash(f"code {value.__name__}", digests)
+        parts = _decompose(value)
         if parts is None:
-            if not isinstance(value, _TOOLS):
+            if not isinstance(value, _STATELESS):
                 self.opaque.add(_name_of(kind))
             parts = ()
         for part in parts:
-            found.append((yield part))  # noqa: PERF401  # as above
-        return _hashed(kind.__qualname__, found)
+            digests.append((yield part))  # noqa: PERF401  # as above
+        return _hash(kind.__qualname__, digests)
 
 
-def _taken_apart(value: Any) -> Iterable[Any] | None:
+def _decompose(value: Any) -> Iterable[Any] | None:
     """What belongs to a value; None when nobody can say."""
-    made = _reduced(value)
-    if made:
+    reduced = _reduce(value)
+    if reduced:
         # Items are given by iterators.
-        return [*made[:3], *(list(items) for items in made[3:5] if items is not None)]
+        return [*reduced[:3], *(list(items) for items in reduced[3:5] if items is not None)]
     if _is_mapping(value):
-        return _flat(value.items())
+        return _flatten(value.items())
     return list(value) if _is_sequence(value) else None
 
 
-def _reduced(value: object) -> tuple[Any, ...]:
+def _reduce(value: object) -> tuple[Any, ...]:
     """What pickle would keep; empty when it cannot."""
     try:
         reduce = copyreg.dispatch_table.get(type(value))
-        made = value.__reduce_ex__(_PROTOCOL) if reduce is None else reduce(value)
+        reduced = value.__reduce_ex__(_PROTOCOL) if reduce is None else reduce(value)
     except Exception:  # noqa: BLE001 - whatever a class says against it, it has no state to be shown
         return ()
-    return (made,) if isinstance(made, str) else made
+    return (reduced,) if isinstance(reduced, str) else reduced
 
 
-def _kept_by_function(value: object) -> list[Any]:
+def _captured_values(value: object) -> list[Any]:
     """What a function has besides its code: what it refers to, and the defaults of its arguments."""
     if not isinstance(value, FunctionType):
         return []
@@ -223,11 +223,11 @@ def _contents(cell: CellType) -> Any:
         return None
 
 
-def _flat(pairs: Iterable[tuple[Any, Any]]) -> list[Any]:
+def _flatten(pairs: Iterable[tuple[Any, Any]]) -> list[Any]:
     return [each for pair in pairs for each in pair]
 
 
-def _hashed(name: str, parts: Iterable[bytes]) -> bytes:
+def _hash(name: str, parts: Iterable[bytes]) -> bytes:
     digest = blake2b(name.encode(), digest_size=_SIZE)
     for part in parts:
         digest.update(b"%d:" % len(part))

@@ -8,21 +8,21 @@ from typing import Any, Final
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.session_header import SessionOp
-from mosaik.testing.recorder import Acknowledged
+from mosaik.testing.recorder import AcknowledgedCommand
 
-__all__ = ["AcknowledgedLost", "assert_nothing_lost"]
+__all__ = ["AcknowledgedCommandLost", "assert_nothing_lost"]
 
 #: So many of those that are missing are written out.
-_SHOWN: Final = 3
+_MAX_SHOWN: Final = 3
 _CODEC: Final = Codec[Any](Any)
 
 
-class AcknowledgedLost(AssertionError):
+class AcknowledgedCommandLost(AssertionError):
     """Something that was acknowledged is not there, or is not what it was."""
 
 
 def assert_nothing_lost(
-    acknowledged: Iterable[Acknowledged], logs: Mapping[str, Sequence[Entry[Any]]]
+    acknowledged: Iterable[AcknowledgedCommand], logs: Mapping[str, Sequence[Entry[Any]]]
 ) -> None:
     """Requires that each acknowledged command stands in every log at the index that was told, as it was.
 
@@ -36,37 +36,41 @@ def assert_nothing_lost(
             of two replicas differ in what stands before the last of them. ValueError: there is nothing to
             compare.
     """
-    told = list(acknowledged)
-    if not told or not logs:
+    commands = list(acknowledged)
+    if not commands or not logs:
         raise ValueError("nothing was acknowledged, or no log was read: this would show nothing")
-    wrong = list(_told_twice(told))
+    problems = list(_find_duplicate_indexes(commands))
     for name, log in logs.items():
-        wrong += _missing(name, told, log)
-    wrong += _parted(logs, max(each.index for each in told))
-    if wrong:
-        raise AcknowledgedLost("\n".join(wrong))
+        problems += _find_missing(name, commands, log)
+    problems += _find_divergence(logs, max(each.index for each in commands))
+    if problems:
+        raise AcknowledgedCommandLost("\n".join(problems))
 
 
-def _told_twice(told: Sequence[Acknowledged]) -> Iterable[str]:
+def _find_duplicate_indexes(commands: Sequence[AcknowledgedCommand]) -> Iterable[str]:
     seen: dict[int, Any] = {}
-    for each in told:
+    for each in commands:
         if each.index in seen:
             yield f"two callers were told index {each.index}: {seen[each.index]} and {each.command}"
         seen[each.index] = each.command
 
 
-def _missing(name: str, told: Sequence[Acknowledged], log: Sequence[Entry[Any]]) -> Iterable[str]:
-    held = {entry.index: entry for entry in log}
-    missing = [each for each in told if not _holds(held.get(each.index), each.command)]
+def _find_missing(
+    name: str, commands: Sequence[AcknowledgedCommand], log: Sequence[Entry[Any]]
+) -> Iterable[str]:
+    by_index = {entry.index: entry for entry in log}
+    missing = [
+        each for each in commands if not _has_command(by_index.get(each.index), each.command)
+    ]
     if missing:
-        yield f"{name} lacks {len(missing)} of {len(told)} acknowledged commands, such as"
-    for each in missing[:_SHOWN]:
-        there = held.get(each.index)
-        found = "nothing" if there is None else _words(there)
+        yield f"{name} lacks {len(missing)} of {len(commands)} acknowledged commands, such as"
+    for each in missing[:_MAX_SHOWN]:
+        entry = by_index.get(each.index)
+        found = "nothing" if entry is None else _describe(entry)
         yield f"  {each.index}: {each.command}; found: {found}"
 
 
-def _holds(entry: Entry[Any] | None, command: Any) -> bool:
+def _has_command(entry: Entry[Any] | None, command: Any) -> bool:
     if entry is None or not _is_command(entry):
         return False
     # Some values are not equal to what is decoded of them, such as NaN, objects of a class without `==`, or a
@@ -77,21 +81,21 @@ def _holds(entry: Entry[Any] | None, command: Any) -> bool:
     )
 
 
-def _parted(logs: Mapping[str, Sequence[Entry[Any]]], last: int) -> Iterable[str]:
+def _find_divergence(logs: Mapping[str, Sequence[Entry[Any]]], last: int) -> Iterable[str]:
     """Up to the last one that was acknowledged: behind it, a leader that was lost may have left others."""
     (first, one), *others = logs.items()
     for name, other in others:
-        for mine, theirs in zip(one, other, strict=False):
-            if mine.index > last:
+        for left, right in zip(one, other, strict=False):
+            if left.index > last:
                 break
-            if mine.sealed != theirs.sealed:
+            if left.sealed != right.sealed:
                 yield (
-                    f"{first} and {name} part at entry {mine.index}: {_words(mine)} and {_words(theirs)}"
+                    f"{first} and {name} part at entry {left.index}: {_describe(left)} and {_describe(right)}"
                 )
                 break
 
 
-def _words(entry: Entry[Any]) -> str:
+def _describe(entry: Entry[Any]) -> str:
     return str(entry.command if _is_command(entry) else entry)
 
 

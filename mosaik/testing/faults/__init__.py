@@ -8,46 +8,46 @@ registered as an entry point like any backend.
 from __future__ import annotations
 
 from mosaik.testing.faults.disks import (
-    FaultyEnvironment,
     FaultyOptions,
-    FullEnvironment,
+    FaultyStore,
     FullOptions,
-    SlowEnvironment,
+    FullStore,
     SlowOptions,
+    SlowStore,
     faulty,
     full,
     slow,
 )
 from mosaik.testing.faults.switched import (
-    Ordered,
-    SwitchedEnvironment,
+    DiskFaults,
     SwitchedOptions,
-    order,
+    SwitchedStore,
     switched,
+    write_faults,
 )
-from mosaik.testing.faults.tee import Difference, TeeEnvironment, TeeOptions, tee
-from mosaik.testing.faults.wrapper import WrappedEnvironment, WrappedStorage, Wrapper
+from mosaik.testing.faults.tee import StoresDiffer, TeeOptions, TeeStore, tee
+from mosaik.testing.faults.wrapper import WrappedLog, WrappedStore, Wrapper
 
 __all__ = [
-    "Difference",
-    "FaultyEnvironment",
+    "DiskFaults",
     "FaultyOptions",
-    "FullEnvironment",
+    "FaultyStore",
     "FullOptions",
-    "Ordered",
-    "SlowEnvironment",
+    "FullStore",
     "SlowOptions",
-    "SwitchedEnvironment",
+    "SlowStore",
+    "StoresDiffer",
     "SwitchedOptions",
-    "TeeEnvironment",
+    "SwitchedStore",
     "TeeOptions",
-    "WrappedEnvironment",
-    "WrappedStorage",
+    "TeeStore",
+    "WrappedLog",
+    "WrappedStore",
     "Wrapper",
     "faulty",
     "full",
-    "order",
     "slow",
     "switched",
     "tee",
+    "write_faults",
 ]

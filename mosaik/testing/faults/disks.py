@@ -20,26 +20,26 @@ import msgspec
 from mosaik.errors import CorruptEntry, InvalidBatch, StorageFull
 from mosaik.storage import Store
 from mosaik.storage.url import Seconds, Size
-from mosaik.testing.faults.wrapper import Batches, WrappedEnvironment, Wrapper
+from mosaik.testing.faults.wrapper import Batches, WrappedStore, Wrapper
 
 __all__ = [
-    "FaultyEnvironment",
     "FaultyOptions",
-    "FullEnvironment",
+    "FaultyStore",
     "FullOptions",
-    "SlowEnvironment",
+    "FullStore",
     "SlowOptions",
+    "SlowStore",
     "faulty",
     "full",
     "slow",
 ]
 
 #: The number of a commit, counted from 1; 0 is none.
-_Number = Annotated[int, msgspec.Meta(ge=0)]
+_CommitNumber = Annotated[int, msgspec.Meta(ge=0)]
 
 #: What has happened to stores of this process, by their key: a fault happens once, not once an opening,
 #: so that a replica whose store failed finds a good one when it opens it again. A clean close forgets it.
-_happened: Final[dict[str, set[str]]] = {}
+_injected: Final[dict[str, set[str]]] = {}
 
 
 class FaultyOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -52,17 +52,17 @@ class FaultyOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         full_at: this commit is refused with `StorageFull`, as nothing of it was written.
     """
 
-    fail_sync_at: _Number = 0
-    fail_write_at: _Number = 0
-    full_at: _Number = 0
+    fail_sync_at: _CommitNumber = 0
+    fail_write_at: _CommitNumber = 0
+    full_at: _CommitNumber = 0
 
 
-class FaultyEnvironment(WrappedEnvironment):
+class FaultyStore(WrappedStore):
     """Fails at chosen commits. What the store behind refuses by itself is not counted."""
 
     def __init__(self, inner: Store, options: FaultyOptions) -> None:
         super().__init__("faulty", inner)
-        self._at = {name: at for name, at in msgspec.structs.asdict(options).items() if at}
+        self._schedule = {name: at for name, at in msgspec.structs.asdict(options).items() if at}
         self._commits = 0
 
     def write(self, batches: Batches) -> None:
@@ -70,33 +70,33 @@ class FaultyEnvironment(WrappedEnvironment):
             super().write(batches)
             return
         self._commits += 1
-        if self._happens("full_at"):
+        if self._should_inject("full_at"):
             raise StorageFull(
                 f"commit {self._commits} finds no space, as planned", url=self.describe().url
             )
-        if self._happens("fail_write_at"):
-            raise self.poison(self._failure("write"))
+        if self._should_inject("fail_write_at"):
+            raise self.poison(self._make_error("write"))
         try:
             super().write(batches)
         except (InvalidBatch, CorruptEntry, StorageFull):
             self._commits -= 1
             raise
-        if self._happens("fail_sync_at"):
-            raise self.poison(self._failure("sync"))
+        if self._should_inject("fail_sync_at"):
+            raise self.poison(self._make_error("sync"))
 
-    def _happens(self, fault: str) -> bool:
-        happened = _happened.setdefault(self.key, set())
-        if self._at.get(fault) != self._commits or fault in happened:
+    def _should_inject(self, fault: str) -> bool:
+        injected = _injected.setdefault(self.key, set())
+        if self._schedule.get(fault) != self._commits or fault in injected:
             return False
-        happened.add(fault)
+        injected.add(fault)
         return True
 
-    def _failure(self, call: str) -> OSError:
+    def _make_error(self, call: str) -> OSError:
         return OSError(errno.EIO, f"the {call} of commit {self._commits} fails, as planned")
 
     def close(self) -> None:
         if self.poisoned is None:
-            _happened.pop(self.key, None)
+            _injected.pop(self.key, None)
         super().close()
 
 
@@ -110,7 +110,7 @@ class SlowOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     delay: Seconds
 
 
-class SlowEnvironment(WrappedEnvironment):
+class SlowStore(WrappedStore):
     """Takes its time over each commit, on the writer thread."""
 
     def __init__(self, inner: Store, options: SlowOptions) -> None:
@@ -133,13 +133,13 @@ class FullOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     after: Size
 
 
-class FullEnvironment(WrappedEnvironment):
+class FullStore(WrappedStore):
     """Has room for so many sealed bytes, counted since it was opened. From the first commit that does not
     fit it refuses every one, until it is closed; pruning gives nothing back."""
 
     def __init__(self, inner: Store, options: FullOptions) -> None:
         super().__init__("full", inner)
-        self._left = int(options.after)
+        self._remaining = int(options.after)
         self._full = False
 
     def write(self, batches: Batches) -> None:
@@ -147,13 +147,13 @@ class FullEnvironment(WrappedEnvironment):
             super().write(batches)
             return
         size = sum(len(entry.sealed) for _, batch in batches for entry in batch.entries)
-        self._full = self._full or size > self._left
+        self._full = self._full or size > self._remaining
         if self._full:
             raise StorageFull("the disk is full, as planned", url=self.describe().url)
         super().write(batches)
-        self._left -= size
+        self._remaining -= size
 
 
-faulty: Final = Wrapper("faulty", FaultyOptions, FaultyEnvironment)
-slow: Final = Wrapper("slow", SlowOptions, SlowEnvironment)
-full: Final = Wrapper("full", FullOptions, FullEnvironment)
+faulty: Final = Wrapper("faulty", FaultyOptions, FaultyStore)
+slow: Final = Wrapper("slow", SlowOptions, SlowStore)
+full: Final = Wrapper("full", FullOptions, FullStore)

@@ -19,29 +19,29 @@ import msgspec
 
 from mosaik.errors import ConfigError, StorageFull
 from mosaik.storage import Store
-from mosaik.testing.faults.wrapper import Batches, WrappedEnvironment, Wrapper
+from mosaik.testing.faults.wrapper import Batches, WrappedStore, Wrapper
 
 __all__ = [
-    "FAILED",
-    "FILE",
-    "LONGEST_DELAY",
-    "Ordered",
-    "SwitchedEnvironment",
+    "FAILED_SYNCS_FILE",
+    "FAULTS_FILE",
+    "MAX_DELAY",
+    "DiskFaults",
     "SwitchedOptions",
-    "failed",
-    "order",
-    "ordered",
+    "SwitchedStore",
+    "read_failed_syncs",
+    "read_faults",
     "switched",
+    "write_faults",
 ]
 
 #: In the node's data directory: what is ordered, and how many syncs have failed.
-FILE: Final = "mosaik.faults"
-FAILED: Final = "mosaik.failed"
+FAULTS_FILE: Final = "mosaik.faults"
+FAILED_SYNCS_FILE: Final = "mosaik.failed"
 #: Seconds that a commit can be made to take longer.
-LONGEST_DELAY: Final = 60
+MAX_DELAY: Final = 60
 
 
-class Ordered(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class DiskFaults(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """What a disk does from now on.
 
     Attributes:
@@ -53,46 +53,46 @@ class Ordered(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     fail_until: Annotated[int, msgspec.Meta(ge=0)] = 0
     full: bool = False
-    delay: Annotated[float, msgspec.Meta(ge=0, le=LONGEST_DELAY)] = 0.0
+    delay: Annotated[float, msgspec.Meta(ge=0, le=MAX_DELAY)] = 0.0
 
 
-_decode: Final = msgspec.json.Decoder(Ordered).decode
-_NOTHING: Final = Ordered()
+_decode: Final = msgspec.json.Decoder(DiskFaults).decode
+_NO_FAULTS: Final = DiskFaults()
 
 
-def order(data_dir: Path, what: Ordered) -> None:
+def write_faults(data_dir: Path, faults: DiskFaults) -> None:
     """Tells the disk of the node in this directory what to do."""
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)  # the node may start later
-    _put(data_dir / FILE, msgspec.json.encode(what))
+    _write_atomically(data_dir / FAULTS_FILE, msgspec.json.encode(faults))
 
 
-def ordered(data_dir: Path) -> Ordered:
+def read_faults(data_dir: Path) -> DiskFaults:
     """What the disk of the node in this directory was told."""
     try:
-        return _decode((data_dir / FILE).read_bytes())
+        return _decode((data_dir / FAULTS_FILE).read_bytes())
     except FileNotFoundError:
-        return _NOTHING
+        return _NO_FAULTS
 
 
-def failed(data_dir: Path) -> int:
+def read_failed_syncs(data_dir: Path) -> int:
     """How many syncs of the node in this directory have failed as ordered."""
     try:
-        return int((data_dir / FAILED).read_bytes())
+        return int((data_dir / FAILED_SYNCS_FILE).read_bytes())
     except FileNotFoundError:
         return 0
 
 
-def _put(path: Path, content: bytes) -> None:
-    draft = path.with_suffix(f"{path.suffix}.draft")
-    draft.write_bytes(content)
-    draft.replace(path)
+def _write_atomically(path: Path, content: bytes) -> None:
+    temporary = path.with_suffix(f"{path.suffix}.draft")
+    temporary.write_bytes(content)
+    temporary.replace(path)
 
 
 class SwitchedOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """There are none: a test orders."""
 
 
-class SwitchedEnvironment(WrappedEnvironment):
+class SwitchedStore(WrappedStore):
     """Does what is ordered."""
 
     def __init__(self, inner: Store, data_dir: Path) -> None:
@@ -103,15 +103,15 @@ class SwitchedEnvironment(WrappedEnvironment):
         if all(batch.is_empty for _, batch in batches):
             super().write(batches)
             return
-        what = ordered(self._data_dir)
-        if what.full:
+        faults = read_faults(self._data_dir)
+        if faults.full:
             raise StorageFull("the disk is full, as ordered", url=self.describe().url)
         super().write(batches)
-        if what.delay:
+        if faults.delay:
             # Nothing is waited for: a slow disk is one that takes this long.
-            time.sleep(what.delay)
-        if what.fail_until and (times := failed(self._data_dir)) < what.fail_until:
-            _put(self._data_dir / FAILED, b"%d" % (times + 1))
+            time.sleep(faults.delay)
+        if faults.fail_until and (times := read_failed_syncs(self._data_dir)) < faults.fail_until:
+            _write_atomically(self._data_dir / FAILED_SYNCS_FILE, b"%d" % (times + 1))
             raise self.poison(OSError(errno.EIO, "the sync fails, as ordered"))
 
 
@@ -124,14 +124,14 @@ class _Switched(Wrapper[SwitchedOptions]):
         *,
         data_dir: Path | None,
         peer: bytes,
-    ) -> WrappedEnvironment:
+    ) -> WrappedStore:
         del options, opened, peer
         if data_dir is None:
             raise ConfigError(
-                f"a switched+ store is told what to do by the file {FILE} in the node's data directory, and "
+                f"a switched+ store is told what to do by the file {FAULTS_FILE} in the node's data directory, and "
                 f"this node has none; set [network] data_dir"
             )
-        return SwitchedEnvironment(inner, Path(os.fspath(data_dir)))
+        return SwitchedStore(inner, Path(os.fspath(data_dir)))
 
 
 switched: Final = _Switched("switched", SwitchedOptions)

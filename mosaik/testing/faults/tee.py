@@ -37,17 +37,17 @@ from mosaik.storage import (
     SyncMode,
 )
 from mosaik.storage.registry import open_storage
-from mosaik.testing.faults.wrapper import Batches, WrappedEnvironment, WrappedStorage, Wrapper
+from mosaik.testing.faults.wrapper import Batches, WrappedLog, WrappedStore, Wrapper
 
-__all__ = ["Difference", "TeeEnvironment", "TeeOptions", "tee"]
+__all__ = ["StoresDiffer", "TeeOptions", "TeeStore", "tee"]
 
 C = TypeVar("C")
 T = TypeVar("T")
-_shown: Final = Repr()
-_shown.maxstring = _shown.maxother = 200
+_repr: Final = Repr()
+_repr.maxstring = _repr.maxother = 200
 
 
-class Difference(StoragePoisoned):
+class StoresDiffer(StoragePoisoned):
     """Two stores that were told the same answer differently. The opening is poisoned by it.
 
     Attributes:
@@ -58,23 +58,23 @@ class Difference(StoragePoisoned):
     """
 
     def __init__(
-        self, url: str, log: bytes, index: int, question: str, first: object, second: object
+        self, url: str, log: bytes, index: int, operation: str, first: object, second: object
     ) -> None:
         where = f"log {short(log)}" if log else "the store"
         at = f" at index {index}" if index else ""
         super().__init__(
-            f"two stores differ in {where}{at}: {question} gives {_shown.repr(first)} in the first and "
-            f"{_shown.repr(second)} in the second",
+            f"two stores differ in {where}{at}: {operation} gives {_repr.repr(first)} in the first and "
+            f"{_repr.repr(second)} in the second",
             url=url,
         )
         self.log = log
         self.index = index
-        self.question = question
+        self.operation = operation
         self.first = first
         self.second = second
 
 
-class TeeStorage(WrappedStorage[C], Generic[C]):
+class TeeLog(WrappedLog[C], Generic[C]):
     """One log in both stores.
 
     Attributes:
@@ -83,7 +83,7 @@ class TeeStorage(WrappedStorage[C], Generic[C]):
     """
 
     def __init__(
-        self, store: TeeEnvironment, group: bytes, inner: GroupLog[C], second: GroupLog[C]
+        self, store: TeeStore, group: bytes, inner: GroupLog[C], second: GroupLog[C]
     ) -> None:
         super().__init__(store, inner)
         self.group: Final = group
@@ -91,38 +91,38 @@ class TeeStorage(WrappedStorage[C], Generic[C]):
         self._tee = store
 
     def available(self) -> IndexRange:
-        return self._both("available()", lambda log: log.available())
+        return self._compare("available()", lambda log: log.available())
 
     def last(self) -> Cursor:
-        return self._both("last()", lambda log: log.last())
+        return self._compare("last()", lambda log: log.last())
 
     def term_at(self, index: int) -> int | None:
-        return self._both(f"term_at({index})", lambda log: log.term_at(index), index)
+        return self._compare(f"term_at({index})", lambda log: log.term_at(index), index)
 
     def get(self, index: int) -> Entry[C] | None:
-        return self._both(f"get({index})", lambda log: log.get(index), index)
+        return self._compare(f"get({index})", lambda log: log.get(index), index)
 
     def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[C]]:
-        question = f"get_range({first}, {last}, limit={limit})"
-        return self._both(question, lambda log: log.get_range(first, last, limit=limit))
+        operation = f"get_range({first}, {last}, limit={limit})"
+        return self._compare(operation, lambda log: log.get_range(first, last, limit=limit))
 
     def delete(self) -> None:
-        self._both("delete()", lambda log: log.delete())
+        self._compare("delete()", lambda log: log.delete())
 
-    def _both(self, question: str, ask: Callable[[GroupLog[C]], T], index: int = 0) -> T:
+    def _compare(self, operation: str, call: Callable[[GroupLog[C]], T], index: int = 0) -> T:
         return self._tee.compare(
-            self.group, question, lambda: ask(self.inner), lambda: ask(self.second), index
+            self.group, operation, lambda: call(self.inner), lambda: call(self.second), index
         )
 
     def compare_state(self) -> None:
         """Compares what is known of the log without reading it."""
-        self._both("hard_state", lambda log: self._normal(log.hard_state))
-        self._both("last_pruned", lambda log: log.last_pruned)
-        self._both("last_id", lambda log: log.last_id)
-        self._both("term_starts", lambda log: list(log.term_starts))
-        self._both("snapshot", lambda log: log.snapshot)
-        self._both("suspect", lambda log: log.suspect)
-        self._both("suspect_term", lambda log: log.suspect_term)
+        self._compare("hard_state", lambda log: self._normalize(log.hard_state))
+        self._compare("last_pruned", lambda log: log.last_pruned)
+        self._compare("last_id", lambda log: log.last_id)
+        self._compare("term_starts", lambda log: list(log.term_starts))
+        self._compare("snapshot", lambda log: log.snapshot)
+        self._compare("suspect", lambda log: log.suspect)
+        self._compare("suspect_term", lambda log: log.suspect_term)
 
     def second_batch(self, batch: WriteBatch[C]) -> WriteBatch[C]:
         """The batch for the second store, whose log has a store id of its own."""
@@ -132,13 +132,13 @@ class TeeStorage(WrappedStorage[C], Generic[C]):
         own = msgspec.structs.replace(state, store=self.second.hard_state.store)
         return msgspec.structs.replace(batch, hard_state=own)
 
-    def _normal(self, state: HardState) -> HardState:
+    def _normalize(self, state: HardState) -> HardState:
         if state.store != self.second.hard_state.store:
             return state
         return msgspec.structs.replace(state, store=self.inner.hard_state.store)
 
 
-class TeeEnvironment(WrappedEnvironment):
+class TeeStore(WrappedStore):
     """Puts everything to two stores.
 
     Args:
@@ -176,7 +176,7 @@ class TeeEnvironment(WrappedEnvironment):
             self.compare(
                 identity.group, "log()", lambda: open_in(self.inner), lambda: open_in(self.second)
             )
-            log = TeeStorage(self, identity.group, *opened)
+            log = TeeLog(self, identity.group, *opened)
             log.compare_state()
         return log
 
@@ -212,7 +212,7 @@ class TeeEnvironment(WrappedEnvironment):
         with self._lock:
             return self.compare(
                 identity.group,
-                f"distrust({first})",
+                f"mark_faulty({first})",
                 lambda: mark_faulty(self.inner),
                 lambda: mark_faulty(self.second),
             )
@@ -225,8 +225,8 @@ class TeeEnvironment(WrappedEnvironment):
 
     def commit(self, batches: Batches) -> None:
         with self._lock:
-            self.usable()
-            logs = [self._mine(log) for log, _ in batches]
+            self.check_usable()
+            logs = [self._as_tee_log(log) for log, _ in batches]
             first = [(log.inner, batch) for log, (_, batch) in zip(logs, batches, strict=True)]
             second = [
                 (log.second, log.second_batch(batch))
@@ -240,12 +240,12 @@ class TeeEnvironment(WrappedEnvironment):
                 log.compare_state()
 
     def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
-        mine = self._mine(log)
+        tee_log = self._as_tee_log(log)
         self.compare(
-            mine.group,
+            tee_log.group,
             "verify()",
-            lambda: self.inner.verify(mine.inner, report),
-            lambda: self.second.verify(mine.second),
+            lambda: self.inner.verify(tee_log.inner, report),
+            lambda: self.second.verify(tee_log.second),
         )
 
     def describe(self) -> Description:
@@ -277,7 +277,7 @@ class TeeEnvironment(WrappedEnvironment):
     def compare(
         self,
         group: bytes,
-        question: str,
+        operation: str,
         first: Callable[[], T],
         second: Callable[[], T],
         index: int = 0,
@@ -288,21 +288,23 @@ class TeeEnvironment(WrappedEnvironment):
             Difference: they do not. Whatever both raise.
         """
         with self._lock:
-            self.usable()
-            one, other = _answer(first), _answer(second)
+            self.check_usable()
+            one, other = _capture(first), _capture(second)
             if _comparable(one) != _comparable(other):
                 at = index or _first_difference(one, other)
                 url = self.describe().url
-                difference = Difference(url, group, at, question, _plain(one), _plain(other))
+                difference = StoresDiffer(
+                    url, group, at, operation, _unwrap_result(one), _unwrap_result(other)
+                )
                 self.poison(difference)
                 raise difference
         if isinstance(one, _Raised):
             raise one.error
         return one
 
-    def _mine(self, log: GroupLog[Any]) -> TeeStorage[Any]:
-        self.behind(log)
-        assert isinstance(log, TeeStorage)
+    def _as_tee_log(self, log: GroupLog[Any]) -> TeeLog[Any]:
+        self.unwrap(log)
+        assert isinstance(log, TeeLog)
         return log
 
 
@@ -316,33 +318,33 @@ class _Raised:
         return repr(self.error)
 
 
-def _answer(ask: Callable[[], T]) -> T | _Raised:
+def _capture(call: Callable[[], T]) -> T | _Raised:
     try:
-        return ask()
+        return call()
     except MosaikError as error:
         return _Raised(error)
 
 
-def _plain(answer: object) -> object:
-    return answer.error if isinstance(answer, _Raised) else answer
+def _unwrap_result(result: object) -> object:
+    return result.error if isinstance(result, _Raised) else result
 
 
-def _comparable(answer: object) -> object:
+def _comparable(result: object) -> object:
     """What of an answer has to be equal: of an error its kind, and the index that it names."""
-    if isinstance(answer, _Raised):
-        return type(answer.error), _index_of(answer.error)
-    if isinstance(answer, Entry):
-        return answer.sealed
-    if isinstance(answer, list):
-        return [_comparable(each) for each in cast("list[object]", answer)]
-    return answer
+    if isinstance(result, _Raised):
+        return type(result.error), _index_of(result.error)
+    if isinstance(result, Entry):
+        return result.sealed
+    if isinstance(result, list):
+        return [_comparable(each) for each in cast("list[object]", result)]
+    return result
 
 
 def _first_difference(one: object, other: object) -> int:
     """The first index at which two answers part; 0 when they are not about entries."""
-    for answer in (one, other):
-        if isinstance(answer, _Raised):
-            return _index_of(answer.error)
+    for result in (one, other):
+        if isinstance(result, _Raised):
+            return _index_of(result.error)
     if isinstance(one, LogId) and isinstance(other, LogId):
         return min(one.index, other.index) + (one.index != other.index)
     if isinstance(one, list) and isinstance(other, list):
@@ -378,13 +380,13 @@ class _Tee(Wrapper[TeeOptions]):
         *,
         data_dir: Path | None,
         peer: bytes,
-    ) -> TeeEnvironment:
+    ) -> TeeStore:
         second = open_storage(options.second, peer=peer, data_dir=data_dir)
         opened.callback(second.close)
         if second.key == inner.key:
-            shown = StorageURL.redact(options.second)
-            raise ConfigError(f"both stores of the tee are {shown}; name two")
-        return TeeEnvironment(inner, second)
+            redacted = StorageURL.redact(options.second)
+            raise ConfigError(f"both stores of the tee are {redacted}; name two")
+        return TeeStore(inner, second)
 
 
 tee: Final = _Tee("tee", TeeOptions)

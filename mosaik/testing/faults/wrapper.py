@@ -31,7 +31,7 @@ from mosaik.storage.registry import examine_storage, open_storage
 from mosaik.storage.store.pool import share
 from mosaik.storage.url import StorageURL
 
-__all__ = ["Batches", "WrappedEnvironment", "WrappedStorage", "Wrapper"]
+__all__ = ["Batches", "WrappedLog", "WrappedStore", "Wrapper"]
 
 C = TypeVar("C")
 O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
@@ -40,19 +40,19 @@ O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
 Batches = Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]
 
 
-class WrappedStorage(Generic[C]):
+class WrappedLog(Generic[C]):
     """Implements `GroupLog`: reads what the log behind it holds, writes through its own environment.
 
     Attributes:
         inner: the log behind.
     """
 
-    def __init__(self, store: WrappedEnvironment, inner: GroupLog[C]) -> None:
+    def __init__(self, store: WrappedStore, inner: GroupLog[C]) -> None:
         self._environment = store
         self.inner: Final = inner
 
     @property
-    def store(self) -> WrappedEnvironment:
+    def store(self) -> WrappedStore:
         return self._environment
 
     @property
@@ -97,11 +97,11 @@ class WrappedStorage(Generic[C]):
         return self.inner.term_at(index)
 
     def get(self, index: int) -> Entry[C] | None:
-        self._environment.usable()
+        self._environment.check_usable()
         return self.inner.get(index)
 
     def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[C]]:
-        self._environment.usable()
+        self._environment.check_usable()
         return self.inner.get_range(first, last, limit=limit)
 
     def write(self, batch: WriteBatch[C]) -> None:
@@ -120,14 +120,14 @@ class WrappedStorage(Generic[C]):
         self.write(WriteBatch(reset_to=last_pruned))
 
     def delete(self) -> None:
-        self._environment.usable()
+        self._environment.check_usable()
         self.inner.delete()
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.inner!r})"
 
 
-class WrappedEnvironment:
+class WrappedStore:
     """Implements `Store` over another one.
 
     A subclass overrides `write`, and calls `poison` where a disk would fail.
@@ -159,45 +159,45 @@ class WrappedEnvironment:
     def log(
         self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None
     ) -> GroupLog[Any]:
-        self.usable()
+        self.check_usable()
         # Two calls because an overload is chosen by the caller's argument, and None is one of them.
         inner = self.inner.log(identity) if decode is None else self.inner.log(identity, decode)
-        return WrappedStorage(self, inner)
+        return WrappedLog(self, inner)
 
     def logs(self) -> list[LogIdentity]:
-        self.usable()
+        self.check_usable()
         return self.inner.logs()
 
     def commit(self, batches: Batches) -> None:
-        self.usable()
-        self.write([(self.behind(log), batch) for log, batch in batches])
+        self.check_usable()
+        self.write([(self.unwrap(log), batch) for log, batch in batches])
 
     def write(self, batches: Batches) -> None:
         """Commits batches of logs of the store behind."""
         self.inner.commit(batches)
 
     def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
-        self.usable()
-        self.inner.verify(self.behind(log), report)
+        self.check_usable()
+        self.inner.verify(self.unwrap(log), report)
 
     def first_corrupt(self, identity: LogIdentity, index: int) -> int:
-        self.usable()
+        self.check_usable()
         inner = self.inner
         return inner.first_corrupt(identity, index) if isinstance(inner, Repairable) else index
 
     def repair(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
-        self.usable()
+        self.check_usable()
         return isinstance(self.inner, Repairable) and self.inner.repair(identity, entries)
 
     def read_for_repair(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
-        self.usable()
+        self.check_usable()
         inner = self.inner
         return (
             inner.read_for_repair(identity, first, limit) if isinstance(inner, Repairable) else []
         )
 
     def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
-        self.usable()
+        self.check_usable()
         return isinstance(self.inner, Repairable) and self.inner.mark_faulty(identity, first)
 
     def describe(self) -> Description:
@@ -205,7 +205,7 @@ class WrappedEnvironment:
         return msgspec.structs.replace(inner, url=f"{self.scheme}+{inner.url}")
 
     def idle(self) -> None:
-        self.usable()
+        self.check_usable()
         self.inner.idle()
 
     def close(self) -> None:
@@ -216,20 +216,20 @@ class WrappedEnvironment:
         """Lets go of the store behind. Twice does nothing more."""
         self.inner.close()
 
-    def behind(self, log: GroupLog[Any]) -> GroupLog[Any]:
+    def unwrap(self, log: GroupLog[Any]) -> GroupLog[Any]:
         """The log that a log of this store stands in front of.
 
         Raises:
             InvalidBatch: it is another store's.
         """
-        if not isinstance(log, WrappedStorage) or log.store is not self:
+        if not isinstance(log, WrappedLog) or log.store is not self:
             raise InvalidBatch(f"{log!r} is not a log of this store", url=self.describe().url)
         return log.inner
 
-    def usable(self) -> None:
+    def check_usable(self) -> None:
         """Raises `StoragePoisoned` after `poison`, and `StorageClosed` after `close`."""
         if self._poison is not None:
-            raise self._unknown() from self._poison
+            raise self._poisoned_error() from self._poison
         if self._closed:
             raise StorageClosed("the store is closed", url=self.describe().url)
 
@@ -238,11 +238,11 @@ class WrappedEnvironment:
         opened anew; answers what is to be raised."""
         self._poison = error
         self.release()
-        poisoned = self._unknown()
+        poisoned = self._poisoned_error()
         poisoned.__cause__ = error
         return poisoned
 
-    def _unknown(self) -> StoragePoisoned:
+    def _poisoned_error(self) -> StoragePoisoned:
         return StoragePoisoned(f"{self._poison}; open the store again", url=self.describe().url)
 
     def __enter__(self) -> Self:
@@ -275,7 +275,7 @@ class Wrapper(Generic[O]):
         self,
         scheme: str,
         options: type[O],
-        wrap: Callable[[Store, O], WrappedEnvironment] | None = None,
+        wrap: Callable[[Store, O], WrappedStore] | None = None,
     ) -> None:
         self.scheme: Final = scheme
         self.options: Final = options
@@ -286,9 +286,9 @@ class Wrapper(Generic[O]):
         with ExitStack() as opened:
             inner = open_storage(url, peer=peer, data_dir=data_dir)
             opened.callback(inner.close)
-            made = self.connect(inner, options, opened, data_dir=data_dir, peer=peer)
-            shared = share(made.key, options, lambda: made, peer=peer)
-            if shared.shared is made:
+            wrapped = self.connect(inner, options, opened, data_dir=data_dir, peer=peer)
+            shared = share(wrapped.key, options, lambda: wrapped, peer=peer)
+            if shared.shared is wrapped:
                 opened.pop_all()  # they are closed with it
         return shared
 
@@ -300,14 +300,14 @@ class Wrapper(Generic[O]):
         *,
         data_dir: Path | None,
         peer: bytes,
-    ) -> WrappedEnvironment:
+    ) -> WrappedStore:
         """Makes the environment, which owns what it is given unless it turns out that there is one.
 
         Args:
             opened: closes what was opened for it, in that case.
         """
         del opened, data_dir, peer
-        return self._wrap(inner, options) if self._wrap else WrappedEnvironment(self.scheme, inner)
+        return self._wrap(inner, options) if self._wrap else WrappedStore(self.scheme, inner)
 
     def examine(self, url: StorageURL, *, data_dir: Path | None) -> None:
         """Looks at the store behind; see `mosaik.storage.examine_storage`."""

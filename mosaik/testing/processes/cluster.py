@@ -34,9 +34,13 @@ from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.agreement import ReplicasDiffer, note_difference
 from mosaik.testing.offline import read_log
 from mosaik.testing.processes.container import Container
-from mosaik.testing.processes.fault_injection import NodeDisk, require_sources, source_of
-from mosaik.testing.processes.namespaces import Host
-from mosaik.testing.processes.node import PATIENCE, ClusterNode
+from mosaik.testing.processes.fault_injection import (
+    NodeDisk,
+    check_source_addresses,
+    source_address,
+)
+from mosaik.testing.processes.namespaces import NetworkNamespace
+from mosaik.testing.processes.node import DEFAULT_TIMEOUT, ClusterNode
 from mosaik.testing.processes.ports import free_ports
 from mosaik.testing.processes.process import NotRunning
 from mosaik.testing.processes.proxy import Proxy, ProxyThread
@@ -83,7 +87,7 @@ class Cluster:
         wrapper: Sequence[str] = (),
         instrumented: bool = False,
         path: Sequence[str | os.PathLike[str]] = (),
-        hosts: Sequence[Host | Container] | None = None,
+        hosts: Sequence[NetworkNamespace | Container] | None = None,
     ) -> None:
         if hosts is not None and (instrumented or len(hosts) != nodes):
             raise ConfigError(f"{nodes} nodes need {nodes} hosts, whose wires no instruments hold")
@@ -98,7 +102,7 @@ class Cluster:
             "max_voters": max(nodes, ConsensusConfig().max_voters),
             **(consensus or {}),
         }
-        self.key: Final = self._key()
+        self.key: Final = self._load_or_create_key()
         self._result_type: Final = result_type
         self.instrumented: Final = instrumented
         addresses = [
@@ -108,7 +112,7 @@ class Cluster:
             addresses = [host.address for host in hosts]
         self.addresses: Final[Sequence[str]] = addresses[:nodes]
         """What others dial to reach the nodes: what to begin with."""
-        self._behind: Final = addresses[nodes:]
+        self._listen_addresses: Final = addresses[nodes:]
         shared: dict[str, Any] = {
             "group": {"key_file": "group.key"} | ({"machine": machine} if machine else {}),
             "consensus": self.settings,
@@ -118,26 +122,26 @@ class Cluster:
             # Else a seed in the environment, such as tox puts there, gives sets the same order everywhere.
             environ["PYTHONHASHSEED"] = "random"
         self.nodes: Final = tuple(
-            self._node(number, storage, shared, wrapper, environ, host)
+            self._make_node(number, storage, shared, wrapper, environ, host)
             for number, host in enumerate(hosts or [None] * nodes, 1)
         )
         self._proxy = self._make_proxy() if instrumented else None
 
-    def _key(self) -> GroupKey:
+    def _load_or_create_key(self) -> GroupKey:
         path = self.directory / "group.key"
         self.directory.mkdir(parents=True, exist_ok=True)
         if not path.exists():
             GroupKey.generate().write_file(path)
         return GroupKey.from_file(path)
 
-    def _node(
+    def _make_node(
         self,
         number: int,
         storage: str,
         shared: Mapping[str, Any],
         wrapper: Sequence[str],
         environ: Mapping[str, str],
-        host: Host | Container | None,
+        host: NetworkNamespace | Container | None,
     ) -> ClusterNode:
         name, address = f"node-{number}", self.addresses[number - 1]
         url = storage.replace("{node}", name)
@@ -153,12 +157,12 @@ class Cluster:
                 url = f"switched+{url}"
             options = ["--apply-trace"]
             network |= {
-                "listen": self._behind[number - 1],
+                "listen": self._listen_addresses[number - 1],
                 "advertise": [address],
-                "source": source_of(number),
+                "source": source_address(number),
             }
         settings = {"network": network, "storage": {"url": url}, **shared}
-        python = [*wrapper, sys.executable] if host is None else host.python(wrapper)
+        python = [*wrapper, sys.executable] if host is None else host.python_command(wrapper)
         kill = os.kill if host is None else host.kill
         return ClusterNode(
             name,
@@ -175,9 +179,9 @@ class Cluster:
 
     def _make_proxy(self) -> ProxyThread:
         names = [node.name for node in self.nodes]
-        ways = zip(self.addresses, self._behind, strict=True)
-        sources = {source_of(number): name for number, name in enumerate(names, 1)}
-        return ProxyThread(Proxy(dict(zip(names, ways, strict=True)), sources))
+        routes = zip(self.addresses, self._listen_addresses, strict=True)
+        sources = {source_address(number): name for number, name in enumerate(names, 1)}
+        return ProxyThread(Proxy(dict(zip(names, routes, strict=True)), sources))
 
     @property
     def consensus(self) -> ConsensusConfig:
@@ -194,28 +198,28 @@ class Cluster:
         Raises:
             ProcessEnded: one ended instead. ConfigError: this system cannot run an instrumented cluster.
         """
-        if self._proxy is not None and not self._proxy.running:
-            require_sources(len(self.nodes))
+        if self._proxy is not None and not self._proxy.is_running:
+            check_source_addresses(len(self.nodes))
             await self._proxy.start()
-        await asyncio.gather(*(node.start() for node in self.nodes if not node.running))
+        await asyncio.gather(*(node.start() for node in self.nodes if not node.is_running))
 
     async def stop(self) -> None:
         """Asks every node to end, and waits for all."""
-        await asyncio.gather(*(node.stop() for node in self.nodes if node.running))
+        await asyncio.gather(*(node.stop() for node in self.nodes if node.is_running))
 
     async def kill(self) -> None:
         """Kills every node at once."""
         await asyncio.gather(*(node.kill() for node in self.nodes))
 
-    def abandon(self) -> list[str]:
+    def kill_remaining(self) -> list[str]:
         """Ends, without an event loop, what a test left running; answers the names of the nodes that were."""
-        left = [node for node in self.nodes if node.running]
-        for node in left:
+        running = [node for node in self.nodes if node.is_running]
+        for node in running:
             with suppress(ProcessLookupError):  # it has ended, and nobody was there to hear of it
                 node.process.send_signal(signal.SIGKILL)
         if self._proxy is not None:
             self._proxy.close()
-        return [node.name for node in left]
+        return [node.name for node in running]
 
     # -- wires and disks ----------------------------------------------------------------------------
 
@@ -242,7 +246,7 @@ class Cluster:
         Raises:
             ConfigError: the cluster is not instrumented.
         """
-        self._instrument().cut([(source.name, target.name)])
+        self._require_proxy().cut([(source.name, target.name)])
 
     def heal(self) -> None:
         """Mends all wires; what was held back arrives.
@@ -250,7 +254,7 @@ class Cluster:
         Raises:
             ConfigError: the cluster is not instrumented.
         """
-        self._instrument().heal()
+        self._require_proxy().heal()
 
     def disk(self, node: ClusterNode) -> NodeDisk:
         """The node's disk, which can be told to fail.
@@ -258,14 +262,14 @@ class Cluster:
         Raises:
             ConfigError: the cluster is not instrumented, or keeps its stores in memory.
         """
-        self._instrument()
+        self._require_proxy()
         if not node.storage.startswith("switched+"):
             raise ConfigError(
                 f"{node.name} keeps its store in memory, and has no disk that could fail"
             )
         return NodeDisk(node.data_dir)
 
-    def _instrument(self) -> ProxyThread:
+    def _require_proxy(self) -> ProxyThread:
         if self._proxy is None:
             raise ConfigError(
                 "wires and disks are real here; make it Cluster(..., instrumented=True)"
@@ -275,7 +279,7 @@ class Cluster:
     # -- who leads ----------------------------------------------------------------------------------
 
     async def leader(
-        self, *, among: Iterable[ClusterNode] | None = None, timeout: float = PATIENCE
+        self, *, among: Iterable[ClusterNode] | None = None, timeout: float = DEFAULT_TIMEOUT
     ) -> ClusterNode:
         """The node that reports that it leads and takes commands; of several the one of the highest term.
 
@@ -287,20 +291,20 @@ class Cluster:
         Raises:
             NotRunning: none of them runs. ProcessEnded: a node ended, or none reported it in time.
         """
-        candidates = _running(self.nodes if among is None else among)
-        waiting = [asyncio.create_task(node.leads(timeout=timeout)) for node in candidates]
+        candidates = _require_running(self.nodes if among is None else among)
+        tasks = [asyncio.create_task(node.wait_leader(timeout=timeout)) for node in candidates]
         try:
-            done, _ = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 task.result()
         finally:
-            for task in waiting:
+            for task in tasks:
                 task.cancel()
-            await asyncio.gather(*waiting, return_exceptions=True)
-        leaders = [node for node in candidates if node.term_led is not None]
-        return max(leaders, key=lambda node: node.term_led or 0)
+            await asyncio.gather(*tasks, return_exceptions=True)
+        leaders = [node for node in candidates if node.leader_term is not None]
+        return max(leaders, key=lambda node: node.leader_term or 0)
 
-    async def logs(self, command_type: Any) -> Mapping[str, list[Entry[Any]]]:
+    async def read_logs(self, command_type: Any) -> Mapping[str, list[Entry[Any]]]:
         """The log of every node, by the node's name; none of them may run.
 
         Args:
@@ -313,23 +317,25 @@ class Cluster:
         def read(node: ClusterNode) -> list[Entry[Any]]:
             return read_log(node.storage, data_dir=node.data_dir, command_type=command_type)
 
-        found = await asyncio.gather(*(asyncio.to_thread(read, node) for node in self.nodes))
-        return {node.name: log for node, log in zip(self.nodes, found, strict=True)}
+        logs = await asyncio.gather(*(asyncio.to_thread(read, node) for node in self.nodes))
+        return {node.name: log for node, log in zip(self.nodes, logs, strict=True)}
 
-    async def online(self, *, timeout: float = PATIENCE) -> None:
+    async def wait_online(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Waits until the last word of every running node is that it is online (`When.online`). One that was
         just cut off, frozen or given a failing disk may not have noticed yet.
 
         Raises:
             NotRunning: there is none. ProcessEnded: one ended, or the time passed, before that.
         """
-        await asyncio.gather(*(node.serves(timeout=timeout) for node in _running(self.nodes)))
+        await asyncio.gather(
+            *(node.wait_online(timeout=timeout) for node in _require_running(self.nodes))
+        )
 
     async def __aenter__(self) -> Self:
         try:
             await self.start()
         except BaseException:  # an interrupted test, too, leaves no process behind
-            await self._end()
+            await self._shut_down()
             raise
         return self
 
@@ -341,26 +347,28 @@ class Cluster:
     ) -> None:
         try:
             # Not when the test is told to end, or knows it already.
-            told = asyncio.CancelledError | KeyboardInterrupt | SystemExit | ReplicasDiffer
-            if self.instrumented and error is not None and not isinstance(error, told):
+            needs_no_note = asyncio.CancelledError | KeyboardInterrupt | SystemExit | ReplicasDiffer
+            if self.instrumented and error is not None and not isinstance(error, needs_no_note):
                 await note_difference(error, self.nodes)
         finally:
-            await self._end()
+            await self._shut_down()
 
-    async def _end(self) -> None:
+    async def _shut_down(self) -> None:
         await self.kill()
         if self._proxy is not None:
             self._proxy.close()
 
 
-def _running(nodes: Iterable[ClusterNode]) -> list[ClusterNode]:
+def _require_running(nodes: Iterable[ClusterNode]) -> list[ClusterNode]:
     """Those that run; it is an error when none does, as then nothing could ever happen."""
-    running = [node for node in nodes if node.running]
+    running = [node for node in nodes if node.is_running]
     if not running:
         raise NotRunning("none of these nodes runs; start the cluster by `async with cluster:`")
     return running
 
 
 def _python_path(path: Sequence[str | os.PathLike[str]]) -> str:
-    more = os.environ.get("PYTHONPATH", "")
-    return os.pathsep.join([*(os.fspath(each) for each in path), *([more] if more else [])])
+    inherited = os.environ.get("PYTHONPATH", "")
+    return os.pathsep.join(
+        [*(os.fspath(each) for each in path), *([inherited] if inherited else [])]
+    )

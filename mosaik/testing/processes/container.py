@@ -28,11 +28,11 @@ from typing import Final, NamedTuple
 
 import mosaik
 from mosaik.errors import ConfigError
-from mosaik.testing.processes.namespaces import PORT, tool
+from mosaik.testing.processes.namespaces import PORT, run_tool
 
 __all__ = ["Container", "containers"]
 
-_NEEDS: Final = "containers need the command `docker`, and an engine on this machine"
+_DOCKER_HINT: Final = "containers need the command `docker`, and an engine on this machine"
 #: Where, within its container, a node leaves the number of its process.
 _PID_FILE: Final = '"${TMPDIR:-/tmp}/mosaik.pid"'
 #: A node cannot see the parent that it is told of; of an option that is given twice the last one counts.
@@ -51,7 +51,7 @@ class Container(NamedTuple):
     id: str
     address: str
 
-    def python(self, wrapper: Sequence[str]) -> list[str]:
+    def python_command(self, wrapper: Sequence[str]) -> list[str]:
         """The command that runs the image's Python for a node, behind a wrapper."""
         return self._shell(_START, *wrapper, "python")
 
@@ -63,7 +63,7 @@ class Container(NamedTuple):
         """
         del pid
         try:
-            tool(*self._shell(_SIGNAL, str(signum.value)), needs="is the node running?")
+            run_tool(*self._shell(_SIGNAL, str(signum.value)), hint="is the node running?")
         except ConfigError as error:
             raise ProcessLookupError(str(error)) from error
 
@@ -97,12 +97,12 @@ def containers(
     except ImportError as error:
         raise ConfigError(f"{error}; containers need mosaik's extra `containers`") from error
     # The command asks first: where nobody answers, Docker's library leaves its socket open.
-    tool("docker", "version", needs=_NEEDS)
+    run_tool("docker", "version", hint=_DOCKER_HINT)
     shared = os.path.abspath(directory)
     os.makedirs(shared, exist_ok=True)
-    modules, user = _modules(path), _user()
+    modules, user = _module_paths(path), _container_user()
 
-    with _lifeline() as lifeline, ExitStack() as made:
+    with _lifeline() as lifeline, ExitStack() as cleanup:
         volumes = [*((each, each, "ro") for each in (*modules, lifeline)), (shared, shared, "rw")]
 
         def start(network: Network) -> Container:
@@ -118,11 +118,13 @@ def containers(
                 userns_mode="host",
                 security_opt=["label=disable"],
             )
-            own = made.enter_context(container).get_container_id()
-            return Container(own, f"{container.get_docker_client().bridge_ip(own)}:{PORT}")
+            container_id = cleanup.enter_context(container).get_container_id()
+            return Container(
+                container_id, f"{container.get_docker_client().bridge_ip(container_id)}:{PORT}"
+            )
 
         try:
-            network = made.enter_context(Network())
+            network = cleanup.enter_context(Network())
             hosts = [start(network) for _ in range(number)]
         except (DockerException, OSError, RuntimeError) as error:  # the last are testcontainers'
             raise ConfigError(
@@ -135,24 +137,24 @@ def containers(
 @contextmanager
 def _lifeline() -> Generator[str]:
     """A named pipe that ends with this process, however that ends, and so does a container that reads it."""
-    with tempfile.TemporaryDirectory(prefix="mosaik-") as place:
-        pipe = os.path.join(place, "lifeline")
+    with tempfile.TemporaryDirectory(prefix="mosaik-") as directory:
+        pipe = os.path.join(directory, "lifeline")
         os.mkfifo(pipe)
         with open(pipe, "r+b", buffering=0):  # for reading too, or it would wait for a reader
             yield pipe
 
 
-def _user() -> str:
+def _container_user() -> str:
     """Who we are within a container: a node refuses keys that are somebody else's."""
-    security = tool("docker", "info", "--format", "{{.SecurityOptions}}", needs=_NEEDS)
+    security = run_tool("docker", "info", "--format", "{{.SecurityOptions}}", hint=_DOCKER_HINT)
     return "0:0" if "rootless" in security else f"{os.getuid()}:{os.getgid()}"
 
 
-def _modules(path: Sequence[str | os.PathLike[str]]) -> list[str]:
+def _module_paths(path: Sequence[str | os.PathLike[str]]) -> list[str]:
     """The directories of this machine from which a node imports."""
     for each in path:
         if not os.path.isdir(each):  # the engine would make it, as root
             raise ConfigError(f"containers(path=...) names {each}, which is no directory")
     installed = sysconfig.get_path("purelib"), sysconfig.get_path("platlib")
-    places = (*path, Path(mosaik.__file__).parents[1], *installed)
-    return list(dict.fromkeys(os.path.abspath(each) for each in places))
+    paths = (*path, Path(mosaik.__file__).parents[1], *installed)
+    return list(dict.fromkeys(os.path.abspath(each) for each in paths))

@@ -31,7 +31,7 @@ from mosaik.errors import ConfigError
 if TYPE_CHECKING:
     from mosaik.testing.processes.node import ClusterNode
 
-__all__ = ["PORT", "Host", "Hosts", "tool"]
+__all__ = ["PORT", "NetworkNamespace", "NetworkNamespaces", "run_tool"]
 
 #: A network that exists in these namespaces only, so that it may be in use elsewhere.
 _NETWORK: Final = "10.231.77"
@@ -40,13 +40,13 @@ PORT: Final = 4433
 #: Where `ip` keeps them.
 _NAMESPACES: Final = Path("/run/netns")
 #: The names of ours: the process that made them, and what each is.
-_OURS: Final = re.compile(r"mosaik-(\d+)-\d+-(?:\d+|switch)")
+_NAMESPACE_NAME: Final = re.compile(r"mosaik-(\d+)-\d+-(?:\d+|switch)")
 #: Seconds that a program of the system may take.
-_HANGS_AFTER: Final = 30.0
+_TOOL_TIMEOUT: Final = 30.0
 _serial: Final = count(1)
 
 
-class Host(NamedTuple):
+class NetworkNamespace(NamedTuple):
     """One host.
 
     Attributes:
@@ -57,7 +57,7 @@ class Host(NamedTuple):
     namespace: str
     address: str
 
-    def python(self, wrapper: Sequence[str]) -> list[str]:
+    def python_command(self, wrapper: Sequence[str]) -> list[str]:
         """The command that runs Python on it, behind a wrapper."""
         return ["ip", "netns", "exec", self.namespace, *wrapper, sys.executable]
 
@@ -66,7 +66,7 @@ class Host(NamedTuple):
         os.kill(pid, signum)
 
 
-class Hosts(Sequence[Host]):
+class NetworkNamespaces(Sequence[NetworkNamespace]):
     """So many hosts on a switch, as long as the block lasts.
 
     Args:
@@ -80,39 +80,40 @@ class Hosts(Sequence[Host]):
         prefix = f"mosaik-{os.getpid()}-{next(_serial)}"
         self._switch: Final = f"{prefix}-switch"
         self._hosts: Final = [
-            Host(f"{prefix}-{each}", f"{_NETWORK}.{each}:{PORT}") for each in range(1, number + 1)
+            NetworkNamespace(f"{prefix}-{each}", f"{_NETWORK}.{each}:{PORT}")
+            for each in range(1, number + 1)
         ]
-        self._made = ExitStack()
+        self._cleanup = ExitStack()
 
-    def __getitem__(self, index: int) -> Host:  # type: ignore[override]  # a slice of hosts is no network
+    def __getitem__(self, index: int) -> NetworkNamespace:  # type: ignore[override]  # a slice of hosts is no network
         return self._hosts[index]
 
     def __len__(self) -> int:
         return len(self._hosts)
 
-    def __iter__(self) -> Iterator[Host]:
+    def __iter__(self) -> Iterator[NetworkNamespace]:
         return iter(self._hosts)
 
     def __enter__(self) -> Self:
         if not sys.platform.startswith("linux") or shutil.which("ip") is None:
             raise ConfigError("network namespaces need Linux and the command `ip` (iproute2)")
         _delete_leftovers()
-        with self._made:
-            self._namespace(self._switch)
+        with self._cleanup:
+            self._add_namespace(self._switch)
             _ip("-n", self._switch, "link", "add", "switch", "type", "bridge")
             _ip("-n", self._switch, "link", "set", "switch", "up")
             for number, host in enumerate(self._hosts, 1):
-                self._namespace(host.namespace)
-                self._plug(number, host)
-            self._made = self._made.pop_all()
+                self._add_namespace(host.namespace)
+                self._connect(number, host)
+            self._cleanup = self._cleanup.pop_all()
         return self
 
-    def _namespace(self, name: str) -> None:
+    def _add_namespace(self, name: str) -> None:
         _ip("netns", "add", name)
-        self._made.callback(_ip, "netns", "delete", name)
+        self._cleanup.callback(_ip, "netns", "delete", name)
         _ip("-n", name, "link", "set", "lo", "up")
 
-    def _plug(self, number: int, host: Host) -> None:
+    def _connect(self, number: int, host: NetworkNamespace) -> None:
         end = ["peer", "name", "eth0", "netns", host.namespace]
         _ip("-n", self._switch, "link", "add", f"port{number}", "type", "veth", *end)
         _ip("-n", self._switch, "link", "set", f"port{number}", "master", "switch")
@@ -126,55 +127,55 @@ class Hosts(Sequence[Host]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._made.close()
+        self._cleanup.close()
 
     def unplug(self, node: ClusterNode) -> None:
         """Pulls the wire out of the node's host: nothing comes in or goes out, and nobody is told."""
-        _ip("-n", self._switch, "link", "set", f"port{self._number(node)}", "down")
+        _ip("-n", self._switch, "link", "set", f"port{self._port_number(node)}", "down")
 
     def plug(self, node: ClusterNode) -> None:
         """Puts it back."""
-        _ip("-n", self._switch, "link", "set", f"port{self._number(node)}", "up")
+        _ip("-n", self._switch, "link", "set", f"port{self._port_number(node)}", "up")
 
-    def _number(self, node: ClusterNode) -> int:
+    def _port_number(self, node: ClusterNode) -> int:
         return 1 + [host.address for host in self._hosts].index(node.address)
 
 
 def _delete_leftovers() -> None:
     """Deletes the namespaces of processes that were killed before they could."""
     for path in _NAMESPACES.glob("mosaik-*"):
-        ours = _OURS.fullmatch(path.name)
-        if ours is not None and not Path("/proc", ours[1]).exists():
+        match = _NAMESPACE_NAME.fullmatch(path.name)
+        if match is not None and not Path("/proc", match[1]).exists():
             _ip("netns", "delete", path.name)
 
 
 def _ip(*arguments: str) -> None:
-    tool(
+    run_tool(
         "ip",
         *arguments,
-        needs="network namespaces need root, and a kernel (or container) that allows them",
+        hint="network namespaces need root, and a kernel (or container) that allows them",
     )
 
 
-def tool(*command: str, needs: str) -> str:
+def run_tool(*command: str, hint: str) -> str:
     """Runs a program of the system, and answers what it printed.
 
     Raises:
         ConfigError: it failed, hangs or is not there; says what it needs.
     """
     try:
-        done = subprocess.run(  # noqa: S603  # no shell, and ours
+        result = subprocess.run(  # noqa: S603  # no shell, and ours
             command,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
             check=False,
-            timeout=_HANGS_AFTER,
+            timeout=_TOOL_TIMEOUT,
         )
     except FileNotFoundError as error:
-        raise ConfigError(f"there is no command `{command[0]}`; {needs}") from error
+        raise ConfigError(f"there is no command `{command[0]}`; {hint}") from error
     except subprocess.TimeoutExpired as error:
-        raise ConfigError(f"{error}; {needs}") from error
-    if done.returncode != 0:
-        raise ConfigError(f"`{' '.join(command)}` failed: {done.stderr.strip()}; {needs}")
-    return done.stdout
+        raise ConfigError(f"{error}; {hint}") from error
+    if result.returncode != 0:
+        raise ConfigError(f"`{' '.join(command)}` failed: {result.stderr.strip()}; {hint}")
+    return result.stdout

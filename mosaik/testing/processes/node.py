@@ -13,14 +13,14 @@ from typing import Any, Final
 import msgspec
 
 from mosaik.primitives.ids import PeerId
-from mosaik.testing.processes.process import Event, Kill, Process
+from mosaik.testing.processes.process import Process, ProcessEvent, SignalSender
 
-__all__ = ["PATIENCE", "ClusterNode"]
+__all__ = ["DEFAULT_TIMEOUT", "ClusterNode"]
 
 #: How long anything that is awaited may take, in seconds.
-PATIENCE: Final = 30.0
+DEFAULT_TIMEOUT: Final = 30.0
 #: Events that say whether a node takes commands.
-_ABLE: Final = {"online": True, "offline": False}
+_ONLINE_EVENTS: Final = {"online": True, "offline": False}
 
 
 class ClusterNode:
@@ -44,7 +44,7 @@ class ClusterNode:
         python: Sequence[str] = (sys.executable,),
         options: Sequence[str] = (),
         environ: Mapping[str, str] | None = None,
-        kill: Kill = os.kill,
+        kill: SignalSender = os.kill,
         result_type: Any = Any,
     ) -> None:
         self.name: Final = name
@@ -53,9 +53,9 @@ class ClusterNode:
         self.storage: Final = storage
         self.settings: Final = settings
         self._result_type = result_type
-        self._file = directory / f"{name}.toml"
+        self._config_file = directory / f"{name}.toml"
         self._peer: PeerId | None = None
-        command = [*python, "-m", "mosaik", "node", "--config", str(self._file)]
+        command = [*python, "-m", "mosaik", "node", "--config", str(self._config_file)]
         command += ["--events", "--control", "--parent", str(os.getpid()), *options]
         log = directory / f"{name}.log"
         self.process: Final = Process(command, log=log, environ=environ, kill=kill)
@@ -67,14 +67,14 @@ class ClusterNode:
         return self._peer
 
     @property
-    def seen(self) -> int:
+    def event_count(self) -> int:
         """How many events its present run has reported: for `until`, to wait for one that comes after."""
         return len(self.process.events)
 
     @property
-    def running(self) -> bool:
+    def is_running(self) -> bool:
         """Whether its process is there, stopped or not."""
-        return self.process.running
+        return self.process.is_running
 
     async def start(self) -> None:
         """Starts the node and returns once it listens.
@@ -82,9 +82,9 @@ class ClusterNode:
         Raises:
             ProcessEnded: it ended instead; the message has what it said.
         """
-        self._file.write_text(_toml(self.settings))
+        self._config_file.write_text(_to_toml(self.settings))
         await self.process.start()
-        event = await self.process.until("listening", timeout=PATIENCE)
+        event = await self.process.wait_for_event("listening", timeout=DEFAULT_TIMEOUT)
         self._peer = PeerId(event["peer"])
 
     async def kill(self) -> None:
@@ -93,7 +93,7 @@ class ClusterNode:
 
     async def stop(self) -> None:
         """Asks the node to end, and waits for it."""
-        await self.process.stop(PATIENCE)
+        await self.process.stop(DEFAULT_TIMEOUT)
 
     async def restart(self) -> None:
         """Kills the node and starts it again."""
@@ -108,17 +108,21 @@ class ClusterNode:
         """Lets a paused node go on (SIGCONT)."""
         self.process.send_signal(signal.SIGCONT)
 
-    async def until(
-        self, wanted: str | Callable[[Event], bool], *, after: int = 0, timeout: float = PATIENCE
-    ) -> Event:
+    async def wait_for_event(
+        self,
+        match: str | Callable[[ProcessEvent], bool],
+        *,
+        after: int = 0,
+        timeout: float = DEFAULT_TIMEOUT,
+    ) -> ProcessEvent:
         """The first event of its present run that is wanted; see `Process.until`.
 
         Raises:
             ProcessEnded: the node ended, or the time passed, without it.
         """
-        return await self.process.until(wanted, after=after, timeout=timeout)
+        return await self.process.wait_for_event(match, after=after, timeout=timeout)
 
-    async def execute(self, command: Any, *, timeout: float = PATIENCE) -> tuple[int, Any]:
+    async def execute(self, command: Any, *, timeout: float = DEFAULT_TIMEOUT) -> tuple[int, Any]:
         """Executes a command through this node; answers its index and the machine's result.
 
         Raises:
@@ -126,10 +130,12 @@ class ClusterNode:
             msgspec.ValidationError: the result is not of the cluster's ``result_type``.
         """
         value = msgspec.to_builtins(command)
-        answer = await self.process.request("execute", value=value, timeout=timeout)
-        return answer["index"], self._result(answer["result"])
+        reply = await self.process.request("execute", value=value, timeout=timeout)
+        return reply["index"], self._convert_result(reply["result"])
 
-    async def query(self, query: Any, *, strong: bool = True, timeout: float = PATIENCE) -> Any:
+    async def query(
+        self, query: Any, *, strong: bool = True, timeout: float = DEFAULT_TIMEOUT
+    ) -> Any:
         """Asks the state machine through this node.
 
         Raises:
@@ -137,14 +143,14 @@ class ClusterNode:
             msgspec.ValidationError: the answer is not of the cluster's ``result_type``.
         """
         value = msgspec.to_builtins(query)
-        answer = await self.process.request("query", value=value, strong=strong, timeout=timeout)
-        return self._result(answer)
+        reply = await self.process.request("query", value=value, strong=strong, timeout=timeout)
+        return self._convert_result(reply)
 
-    def _result(self, answer: Any) -> Any:
+    def _convert_result(self, reply: Any) -> Any:
         # A node answers in JSON, whose objects have names of text for keys.
-        return msgspec.convert(answer, self._result_type, str_keys=True)
+        return msgspec.convert(reply, self._result_type, str_keys=True)
 
-    async def reaches(self, index: int, *, timeout: float = PATIENCE) -> None:
+    async def wait_applied(self, index: int, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Waits until this node has applied the log up to an index.
 
         Raises:
@@ -155,7 +161,7 @@ class ClusterNode:
     async def longest_stall(self, seconds: float) -> float:
         """Watches the node's event loop; the longest time, in seconds, that it did not turn."""
         stall: float = await self.process.request(
-            "measure_stall", value=seconds, timeout=seconds + PATIENCE
+            "measure_stall", value=seconds, timeout=seconds + DEFAULT_TIMEOUT
         )
         return stall
 
@@ -165,44 +171,51 @@ class ClusterNode:
         return status
 
     @property
-    def online(self) -> bool:
+    def is_online(self) -> bool:
         """Whether it takes commands, by what it reported last."""
         events = reversed(self.process.events)
-        return next((_ABLE[event["event"]] for event in events if event["event"] in _ABLE), False)
+        return next(
+            (
+                _ONLINE_EVENTS[event["event"]]
+                for event in events
+                if event["event"] in _ONLINE_EVENTS
+            ),
+            False,
+        )
 
     @property
-    def term_led(self) -> int | None:
+    def leader_term(self) -> int | None:
         """The term that it leads, online, by what it reported last; None when it does not."""
         events = reversed(self.process.events)
         leader = next((event for event in events if event["event"] == "leader"), None)
-        if leader is None or not leader["is_leader"] or not self.online:
+        if leader is None or not leader["is_leader"] or not self.is_online:
             return None
         term: int = leader["term"]
         return term
 
-    async def serves(self, *, timeout: float = PATIENCE) -> None:
+    async def wait_online(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Returns once its last word is that it takes commands.
 
         Raises:
             ProcessEnded: it ended, or was silent for so many seconds, before that.
         """
-        while not self.online:
-            await self.until(lambda _: True, after=self.seen, timeout=timeout)
+        while not self.is_online:
+            await self.wait_for_event(lambda _: True, after=self.event_count, timeout=timeout)
 
-    async def leads(self, *, timeout: float = PATIENCE) -> None:
+    async def wait_leader(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Returns once its last word is that it leads and takes commands.
 
         Raises:
             ProcessEnded: it ended, or was silent for so many seconds, before that.
         """
-        while self.term_led is None:
-            await self.until(lambda _: True, after=self.seen, timeout=timeout)
+        while self.leader_term is None:
+            await self.wait_for_event(lambda _: True, after=self.event_count, timeout=timeout)
 
     def __repr__(self) -> str:
-        return f"ClusterNode({self.name}, {self.address}, running={self.running})"
+        return f"ClusterNode({self.name}, {self.address}, running={self.is_running})"
 
 
-def _toml(sections: Mapping[str, Mapping[str, Any]]) -> str:
+def _to_toml(sections: Mapping[str, Mapping[str, Any]]) -> str:
     # A JSON string, number or list of strings is one of TOML too.
     lines: list[str] = []
     for section, values in sections.items():

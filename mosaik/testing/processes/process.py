@@ -14,20 +14,20 @@ from typing import Any, Final, TypeGuard
 
 from mosaik.errors import MosaikError
 
-__all__ = ["Event", "Kill", "NotRunning", "Process", "ProcessEnded", "RequestFailed"]
+__all__ = ["NotRunning", "Process", "ProcessEnded", "ProcessEvent", "RequestFailed", "SignalSender"]
 
 #: What a process reports: ``event`` and whatever belongs to it.
-Event = Mapping[str, Any]
+ProcessEvent = Mapping[str, Any]
 #: Sends a signal to a process.
-Kill = Callable[[int, signal.Signals], None]
+SignalSender = Callable[[int, signal.Signals], None]
 
 #: A longer line is no event. An answer may carry a whole state.
 _MAX_LINE: Final = 256 * 1024 * 1024
 #: How much of what a process said last goes into an error.
-_TAIL: Final = 4000
+_LOG_TAIL_BYTES: Final = 4000
 #: Seconds after which a signal that found nobody is sent again, and for how long.
-_AGAIN_AFTER: Final = 0.05
-_REACHED_WITHIN: Final = 30.0
+_SIGNAL_RETRY_INTERVAL: Final = 0.05
+_SIGNAL_TIMEOUT: Final = 30.0
 
 
 class ProcessEnded(MosaikError):
@@ -38,7 +38,7 @@ class NotRunning(ProcessEnded):
     """There was no process to ask: nothing was asked."""
 
 
-def _named(name: str) -> Callable[[Event], bool]:
+def _has_name(name: str) -> Callable[[ProcessEvent], bool]:
     return lambda event: event.get("event") == name
 
 
@@ -70,7 +70,7 @@ class Process:
         *,
         log: Path,
         environ: Mapping[str, str] | None = None,
-        kill: Kill = os.kill,
+        kill: SignalSender = os.kill,
     ) -> None:
         self._command = list(command)
         self._log = log
@@ -78,14 +78,14 @@ class Process:
         self._kill = kill
         self._child: asyncio.subprocess.Process | None = None
         self._reader: asyncio.Task[None] | None = None
-        self._arrived = asyncio.Condition()
-        self._answers: dict[int, asyncio.Future[Any]] = {}
+        self._event_arrived = asyncio.Condition()
+        self._pending: dict[int, asyncio.Future[Any]] = {}
         self._requests = itertools.count(1)
-        self.events: list[Event] = []
+        self.events: list[ProcessEvent] = []
         """What the present run has reported so far."""
 
     @property
-    def running(self) -> bool:
+    def is_running(self) -> bool:
         """Whether there is a process, stopped or not."""
         return self._child is not None and self._child.returncode is None
 
@@ -107,10 +107,10 @@ class Process:
 
     async def start(self) -> None:
         """Starts it anew; what the run before reported is forgotten."""
-        assert not self.running, "the process is running"
+        assert not self.is_running, "the process is running"
         self.events = []
         # Of this event loop; the run before may have had another one.
-        self._arrived = asyncio.Condition()
+        self._event_arrived = asyncio.Condition()
         with self._log.open("ab") as log:
             self._child = await asyncio.create_subprocess_exec(
                 *self._command,
@@ -127,37 +127,37 @@ class Process:
     async def _read(self, child: asyncio.subprocess.Process) -> None:
         assert child.stdout is not None
         while line := await child.stdout.readline():
-            event = _event(line)
+            event = _parse_event(line)
             if event is None:
                 # The application printed something; it belongs to what the process says to people.
-                await asyncio.to_thread(self._note, line)
+                await asyncio.to_thread(self._append_to_log, line)
             elif event["event"] == "response":
-                self._answered(event)
+                self._resolve_request(event)
             else:
-                async with self._arrived:
+                async with self._event_arrived:
                     self.events.append(event)
-                    self._arrived.notify_all()
+                    self._event_arrived.notify_all()
         await child.wait()
-        for waiting in self._answers.values():
-            if not waiting.done():
-                waiting.set_exception(self._unexpected("ended before it answered"))
-        async with self._arrived:
-            self._arrived.notify_all()
+        for future in self._pending.values():
+            if not future.done():
+                future.set_exception(self._make_error("ended before it answered"))
+        async with self._event_arrived:
+            self._event_arrived.notify_all()
 
-    def _note(self, line: bytes) -> None:
+    def _append_to_log(self, line: bytes) -> None:
         with self._log.open("ab") as log:
             log.write(line)
 
-    def _answered(self, event: Event) -> None:
-        waiting = self._answers.get(event["id"])
-        if waiting is None or waiting.done():
+    def _resolve_request(self, event: ProcessEvent) -> None:
+        future = self._pending.get(event["id"])
+        if future is None or future.done():
             return
         if "error" in event:
-            waiting.set_exception(RequestFailed(event["error"]))
+            future.set_exception(RequestFailed(event["error"]))
         else:
-            waiting.set_result(event["result"])
+            future.set_result(event["result"])
 
-    async def request(self, op: str, *, timeout: float = 30.0, **more: Any) -> Any:
+    async def request(self, op: str, *, timeout: float = 30.0, **fields: Any) -> Any:
         """Asks the process for something over its standard input, and awaits the answer.
 
         Raises:
@@ -165,23 +165,23 @@ class Process:
             ProcessEnded: it ended, or the time passed, without an answer.
             ValueError: the request has a number that JSON has not, such as infinity.
         """
-        if self._child is None or self._child.stdin is None or not self.running:
-            raise NotRunning(str(self._unexpected(f"is not there to be asked for {op!r}")))
-        number = next(self._requests)
-        line = json.dumps({"id": number, "op": op, **more}, allow_nan=False)
-        waiting = self._answers[number] = asyncio.get_running_loop().create_future()
+        if self._child is None or self._child.stdin is None or not self.is_running:
+            raise NotRunning(str(self._make_error(f"is not there to be asked for {op!r}")))
+        request_id = next(self._requests)
+        line = json.dumps({"id": request_id, "op": op, **fields}, allow_nan=False)
+        future = self._pending[request_id] = asyncio.get_running_loop().create_future()
         self._child.stdin.write(line.encode() + b"\n")
         try:
             async with asyncio.timeout(timeout):
-                return await waiting
+                return await future
         except TimeoutError as error:
-            raise self._unexpected(f"did not answer {op!r} within {timeout} s") from error
+            raise self._make_error(f"did not answer {op!r} within {timeout} s") from error
         finally:
-            del self._answers[number]
+            del self._pending[request_id]
 
-    async def until(
-        self, wanted: str | Callable[[Event], bool], *, after: int = 0, timeout: float = 30.0
-    ) -> Event:
+    async def wait_for_event(
+        self, match: str | Callable[[ProcessEvent], bool], *, after: int = 0, timeout: float = 30.0
+    ) -> ProcessEvent:
         """The first event that is wanted, of those reported and those to come.
 
         Args:
@@ -192,21 +192,21 @@ class Process:
         Raises:
             ProcessEnded: the process ended, or the time passed, without it.
         """
-        matches = _named(wanted) if isinstance(wanted, str) else wanted
-        what = repr(wanted) if isinstance(wanted, str) else "what was waited for"
-        seen = after
+        matches = _has_name(match) if isinstance(match, str) else match
+        description = repr(match) if isinstance(match, str) else "what was waited for"
+        position = after
         try:
-            async with asyncio.timeout(timeout), self._arrived:
+            async with asyncio.timeout(timeout), self._event_arrived:
                 while True:
-                    for event in self.events[seen:]:
+                    for event in self.events[position:]:
                         if matches(event):
                             return event
-                    seen = max(seen, len(self.events))
-                    if self._reader is None or self._reader.done() or not self.running:
-                        raise self._unexpected(f"ended before {what}")
-                    await self._arrived.wait()
+                    position = max(position, len(self.events))
+                    if self._reader is None or self._reader.done() or not self.is_running:
+                        raise self._make_error(f"ended before {description}")
+                    await self._event_arrived.wait()
         except TimeoutError as error:
-            raise self._unexpected(f"did not report {what} within {timeout} s") from error
+            raise self._make_error(f"did not report {description} within {timeout} s") from error
 
     def send_signal(self, signum: signal.Signals) -> None:
         """Sends it a signal.
@@ -235,7 +235,7 @@ class Process:
                 return await self._end(signal.SIGTERM)
         except TimeoutError as error:
             await self.kill()
-            raise self._unexpected(f"did not stop within {timeout} s") from error
+            raise self._make_error(f"did not stop within {timeout} s") from error
 
     async def wait(self) -> int:
         """Waits until it has ended by itself, and answers its exit status."""
@@ -257,8 +257,8 @@ class Process:
         """Sends a signal until it arrives or the process has ended: what runs elsewhere begins later than
         the command that waits for it."""
         assert self._reader is not None
-        deadline = time.monotonic() + _REACHED_WITHIN
-        while self.running:
+        deadline = time.monotonic() + _SIGNAL_TIMEOUT
+        while self.is_running:
             try:
                 if self._kill is os.kill:
                     return self.send_signal(signum)
@@ -266,21 +266,23 @@ class Process:
                 return await asyncio.to_thread(self._kill, self.pid, signum)
             except ProcessLookupError as error:
                 if time.monotonic() > deadline:
-                    raise self._unexpected(f"cannot be sent {signum.name}: {error}") from error
-            await asyncio.wait([self._reader], timeout=_AGAIN_AFTER)
+                    raise self._make_error(f"cannot be sent {signum.name}: {error}") from error
+            await asyncio.wait([self._reader], timeout=_SIGNAL_RETRY_INTERVAL)
 
-    def _unexpected(self, what: str) -> ProcessEnded:
-        said = (
-            self._log.read_bytes()[-_TAIL:].decode(errors="replace") if self._log.exists() else ""
+    def _make_error(self, description: str) -> ProcessEnded:
+        log_tail = (
+            self._log.read_bytes()[-_LOG_TAIL_BYTES:].decode(errors="replace")
+            if self._log.exists()
+            else ""
         )
         status = self._child.returncode if self._child else None
         return ProcessEnded(
-            f"{' '.join(self._command)}: {what} (exit status {status}); its last events: "
-            f"{self.events[-5:]}; it said:\n{said}"
+            f"{' '.join(self._command)}: {description} (exit status {status}); its last events: "
+            f"{self.events[-5:]}; it said:\n{log_tail}"
         )
 
 
-def _event(line: bytes) -> Event | None:
+def _parse_event(line: bytes) -> ProcessEvent | None:
     """The event that a line reports, or None when it reports none."""
     try:
         # Not msgspec, which knows neither infinity nor half a character.
@@ -290,5 +292,5 @@ def _event(line: bytes) -> Event | None:
     return event if _is_event(event) else None
 
 
-def _is_event(value: object) -> TypeGuard[Event]:
+def _is_event(value: object) -> TypeGuard[ProcessEvent]:
     return isinstance(value, dict) and "event" in value

@@ -39,10 +39,10 @@ class Proxy:
         self._servers: list[asyncio.Server] = []
         self._relays: set[asyncio.Task[None]] = set()
         self._cut: set[tuple[str, str]] = set()
-        self._mended = asyncio.Event()
+        self._healed = asyncio.Event()
 
     @property
-    def running(self) -> bool:
+    def is_running(self) -> bool:
         """Whether it listens."""
         return bool(self._servers)
 
@@ -52,7 +52,7 @@ class Proxy:
         Raises:
             OSError: it cannot; then it listens for none.
         """
-        self._mended = asyncio.Event()  # of this event loop
+        self._healed = asyncio.Event()  # of this event loop
         try:
             for name, (address, _) in self._nodes.items():
                 host, _, port = address.rpartition(":")
@@ -81,12 +81,12 @@ class Proxy:
     def heal(self) -> None:
         """Everything passes again; what was held back is delivered."""
         self._cut.clear()
-        mended, self._mended = self._mended, asyncio.Event()
-        mended.set()
+        healed, self._healed = self._healed, asyncio.Event()
+        healed.set()
 
-    async def _passes(self, source: str, target: str) -> None:
+    async def _wait_until_connected(self, source: str, target: str) -> None:
         while (source, target) in self._cut:
-            await self._mended.wait()
+            await self._healed.wait()
 
     def _accept(
         self, target: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -106,19 +106,19 @@ class Proxy:
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
     ) -> None:
-        there: asyncio.StreamWriter | None = None
+        upstream: asyncio.StreamWriter | None = None
         try:
-            await self._passes(source, target)
-            await self._passes(target, source)
+            await self._wait_until_connected(source, target)
+            await self._wait_until_connected(target, source)
             host, _, port = self._nodes[target][1].rpartition(":")
-            back, there = await asyncio.open_connection(host, int(port))
+            upstream_reader, upstream = await asyncio.open_connection(host, int(port))
             async with asyncio.TaskGroup() as both:
-                both.create_task(self._pump(source, target, reader, there, writer))
-                both.create_task(self._pump(target, source, back, writer, there))
+                both.create_task(self._pump(source, target, reader, upstream, writer))
+                both.create_task(self._pump(target, source, upstream_reader, writer, upstream))
         except OSError:
             pass  # the node does not run: who dialled is told below
         finally:
-            for end in (writer, there):
+            for end in (writer, upstream):
                 if end is not None:
                     end.transport.abort() if end.transport.is_closing() else end.close()
 
@@ -128,27 +128,27 @@ class Proxy:
         target: str,
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
-        answer: asyncio.StreamWriter,
+        source_writer: asyncio.StreamWriter,
     ) -> None:
         """Hands on what the source says. That one side is gone is heard by the other as all else is: not
         before the wire is mended."""
         try:
             while data := await reader.read(_CHUNK):
-                await self._passes(source, target)
-                if not await _sent(writer, data):
-                    await self._passes(target, source)
-                    answer.transport.abort()
+                await self._wait_until_connected(source, target)
+                if not await _try_send(writer, data):
+                    await self._wait_until_connected(target, source)
+                    source_writer.transport.abort()
                     return
         except OSError:  # the source's end broke
-            await self._passes(source, target)
+            await self._wait_until_connected(source, target)
             writer.transport.abort()
             return
-        await self._passes(source, target)
+        await self._wait_until_connected(source, target)
         with suppress(OSError):
             writer.write_eof()
 
 
-async def _sent(writer: asyncio.StreamWriter, data: bytes) -> bool:
+async def _try_send(writer: asyncio.StreamWriter, data: bytes) -> bool:
     """Whether there was somebody to send it to."""
     try:
         writer.write(data)
@@ -170,7 +170,7 @@ class ProxyThread:
         self._loop: asyncio.AbstractEventLoop | None = None
 
     @property
-    def running(self) -> bool:
+    def is_running(self) -> bool:
         """Whether it listens."""
         return self._loop is not None
 
@@ -202,19 +202,19 @@ class ProxyThread:
 
     def cut(self, pairs: Iterable[tuple[str, str]]) -> None:
         """See `Proxy.cut`."""
-        self._do(self._proxy.cut, pairs)
+        self._call_in_loop(self._proxy.cut, pairs)
 
     def heal(self) -> None:
         """See `Proxy.heal`."""
-        self._do(self._proxy.heal)
+        self._call_in_loop(self._proxy.heal)
 
-    def _do(self, action: Callable[..., None], *arguments: Any) -> None:
+    def _call_in_loop(self, action: Callable[..., None], *arguments: Any) -> None:
         """Does it now: what is sent after a wire was cut must not pass."""
 
-        async def do() -> None:
+        async def call() -> None:
             action(*arguments)
 
         if self._loop is None:
             action(*arguments)
         else:
-            asyncio.run_coroutine_threadsafe(do(), self._loop).result()
+            asyncio.run_coroutine_threadsafe(call(), self._loop).result()

@@ -5,31 +5,46 @@ See ``docs/how-to/write-a-store.md`` for how to write a backend and try it.
 
 from __future__ import annotations
 
-from mosaik.testing.storage.backend import PEER, Subject
+from mosaik.testing.storage.backend import PEER, BackendUnderTest
 from mosaik.testing.storage.conformance import StorageConformance
-from mosaik.testing.storage.context import Ground, entries, hard_state, identity
-from mosaik.testing.storage.report_card import Card, Outcome, Result, Verdict, check, try_rule
-from mosaik.testing.storage.rule import Broken, Mark, NotApplicable, NotAttested, Rule, rule, rules
+from mosaik.testing.storage.context import RuleContext, make_entries, make_hard_state, make_identity
+from mosaik.testing.storage.report_card import (
+    GuaranteeVerdict,
+    ReportCard,
+    RuleOutcome,
+    RuleResult,
+    check_backend,
+    run_rule,
+)
+from mosaik.testing.storage.rule import (
+    Guarantee,
+    NotApplicable,
+    NotVerifiable,
+    Rule,
+    RuleViolation,
+    rule,
+    rules,
+)
 
 __all__ = [
     "PEER",
-    "Broken",
-    "Card",
-    "Ground",
-    "Mark",
+    "BackendUnderTest",
+    "Guarantee",
+    "GuaranteeVerdict",
     "NotApplicable",
-    "NotAttested",
-    "Outcome",
-    "Result",
+    "NotVerifiable",
+    "ReportCard",
     "Rule",
+    "RuleContext",
+    "RuleOutcome",
+    "RuleResult",
+    "RuleViolation",
     "StorageConformance",
-    "Subject",
-    "Verdict",
-    "check",
-    "entries",
-    "hard_state",
-    "identity",
+    "check_backend",
+    "make_entries",
+    "make_hard_state",
+    "make_identity",
     "rule",
     "rules",
-    "try_rule",
+    "run_rule",
 ]

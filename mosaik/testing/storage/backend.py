@@ -12,7 +12,7 @@ from typing import Any, Final, Self
 from mosaik.storage import Description, Storage, Store, open_storage
 from mosaik.storage.backends.user.plugin import class_url
 
-__all__ = ["PEER", "Subject", "data_dir"]
+__all__ = ["PEER", "BackendUnderTest", "data_dir"]
 
 #: The node as which the kit opens stores.
 PEER = b"k" * 32
@@ -20,22 +20,22 @@ PEER = b"k" * 32
 _PASSWORD: Final = re.compile(r"(://[^/?:@]*:)[^/?]*@")
 
 
-def data_dir(url: str, place: str | Path) -> str | Path | None:
+def data_dir(url: str, directory: str | Path) -> str | Path | None:
     """The node's data directory: the place, if the URL means a store that lies in it.
 
     What a node notes there of a store on a server is not that store.
     """
-    return place if "://" not in url or str(place) in url else None
+    return directory if "://" not in url or str(directory) in url else None
 
 
-class Subject:
+class BackendUnderTest:
     """A backend, named by the URL of a store in a directory that the kit chooses.
 
-    ``Subject("mine://{place}/store")`` is all that a store in files needs. A store elsewhere, on a server
+    ``Subject("mine://{dir}/store")`` is all that a store in files needs. A store elsewhere, on a server
     say, overrides the hooks.
 
     Args:
-        url: a template; ``{place}`` becomes the absolute path of a directory that exists and is empty,
+        url: a template; ``{dir}`` becomes the absolute path of a directory that exists and is empty,
             ``{name}`` an identifier that no other trial uses. The same place and name give the same data.
     """
 
@@ -43,50 +43,50 @@ class Subject:
         self.template = url
 
     @classmethod
-    def of(cls, store: type[Storage[Any]]) -> Self:
+    def for_class(cls, store: type[Storage[Any]]) -> Self:
         """Returns the subject for a `Storage` class whose constructor takes the path of the store.
 
         The kit's worker processes import the class, so it must be defined at the top level of a module.
         """
-        return cls(class_url(f"{store.__module__}:{store.__qualname__}", "{place}/store"))
+        return cls(class_url(f"{store.__module__}:{store.__qualname__}", "{dir}/store"))
 
-    def url(self, place: Path, query: str = "") -> str:
+    def url(self, directory: Path, query: str = "") -> str:
         """Where the store of this place is, with more options in its query."""
-        name = blake2s(str(place).encode(), digest_size=10).hexdigest()
-        text = self.template.replace("{place}", str(place)).replace("{name}", f"kit{name}")
+        name = blake2s(str(directory).encode(), digest_size=10).hexdigest()
+        text = self.template.replace("{dir}", str(directory)).replace("{name}", f"kit{name}")
         return text + ("&" if "?" in text else "?") * bool(query) + query
 
     @property
-    def shown(self) -> str:
+    def redacted_template(self) -> str:
         """The template, without a password."""
         return _PASSWORD.sub(r"\1***@", self.template)
 
-    def open(self, place: Path, *, peer: bytes = PEER, query: str = "") -> Store:
+    def open(self, directory: Path, *, peer: bytes = PEER, query: str = "") -> Store:
         """Opens the store of this place, making it the first time."""
-        url = self.url(place, query)
-        return open_storage(url, peer=peer, data_dir=data_dir(url, place))
+        url = self.url(directory, query)
+        return open_storage(url, peer=peer, data_dir=data_dir(url, directory))
 
     def describe(self) -> Description:
         """What an opened store says of itself; that is what the kit holds it to."""
         with tempfile.TemporaryDirectory(prefix="mosaik-kit-") as scratch:
-            place = Path(scratch).resolve()
-            store = self.open(place)
+            directory = Path(scratch).resolve()
+            store = self.open(directory)
             try:
                 return store.describe()
             finally:
                 store.close()
-                self.remove(place)
+                self.remove(directory)
 
-    def files(self, place: Path) -> Sequence[Path]:
+    def files(self, directory: Path) -> Sequence[Path]:
         """Every file that the store of this place consists of; none for a store elsewhere."""
-        return sorted(path for path in place.rglob("*") if path.is_file())
+        return sorted(path for path in directory.rglob("*") if path.is_file())
 
-    def corrupt(self, place: Path, seed: int) -> str | None:
+    def corrupt(self, directory: Path, seed: int) -> str | None:
         """Damages one stored entry of a closed store that has no files; answers what was damaged.
 
         None, the default, says that this cannot be done.
         """
-        del place, seed
+        del directory, seed
         return None
 
     def kill_server(self) -> bool:
@@ -96,9 +96,9 @@ class Subject:
         """
         return False
 
-    def remove(self, place: Path) -> None:
+    def remove(self, directory: Path) -> None:
         """Removes what the store of this place keeps outside the place."""
-        del place
+        del directory
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({self.shown!r})"
+        return f"{type(self).__name__}({self.redacted_template!r})"

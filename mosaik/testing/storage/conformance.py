@@ -5,7 +5,7 @@ A backend's author writes::
     from mosaik.testing.storage import StorageConformance, Subject
 
     class TestMine(StorageConformance):
-        subject = Subject("mine://{place}/store")
+        subject = Subject("mine://{dir}/store")
 
 and has a test for every rule, named by its id: ``pytest -k LOG-07``.
 """
@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, ClassVar
 
-from mosaik.testing.storage.backend import Subject
-from mosaik.testing.storage.report_card import Outcome, try_rule
-from mosaik.testing.storage.rule import Mark, Rule, rules
+from mosaik.testing.storage.backend import BackendUnderTest
+from mosaik.testing.storage.report_card import RuleOutcome, run_rule
+from mosaik.testing.storage.rule import Guarantee, Rule, rules
 
 if TYPE_CHECKING:
     import pytest
@@ -34,29 +34,29 @@ class StorageConformance:
         subject: the store.
     """
 
-    subject: ClassVar[Subject]
+    backend: ClassVar[BackendUnderTest]
 
     def pytest_generate_tests(self, metafunc: pytest.Metafunc) -> None:
         """Makes a test of each rule."""
-        claims = self.subject.describe().capabilities
-        claimed = [m for m in Mark if m.capability is None or m.capability in claims]
+        claims = self.backend.describe().capabilities
+        claimed = [m for m in Guarantee if m.capability is None or m.capability in claims]
         if "rule" in metafunc.fixturenames:
-            owed = [each for each in rules() if each.mark in claimed]
-            metafunc.parametrize("rule", owed, ids=[each.id for each in owed])
+            required = [each for each in rules() if each.guarantee in claimed]
+            metafunc.parametrize("rule", required, ids=[each.id for each in required])
         if "unclaimed" in metafunc.fixturenames:
-            others = [mark for mark in Mark if mark not in claimed]
-            metafunc.parametrize("unclaimed", others, ids=[mark.value for mark in others])
+            others = [guarantee for guarantee in Guarantee if guarantee not in claimed]
+            metafunc.parametrize("unclaimed", others, ids=[guarantee.value for guarantee in others])
 
     def test_rule(self, rule: Rule) -> None:
         import pytest
 
-        result = try_rule(rule, self.subject)
-        if result.outcome in {Outcome.NOT_ATTESTED, Outcome.NOT_APPLICABLE}:
+        result = run_rule(rule, self.backend)
+        if result.outcome in {RuleOutcome.NOT_VERIFIED, RuleOutcome.NOT_APPLICABLE}:
             pytest.skip(f"{rule}: {result.outcome}: {result.detail}")
-        assert result.outcome is Outcome.KEPT, f"{rule}\n{result.detail}"
+        assert result.outcome is RuleOutcome.PASSED, f"{rule}\n{result.detail}"
 
-    def test_nothing_is_kept_by_accident(self, unclaimed: Mark) -> None:
-        tried = (try_rule(each, self.subject).outcome for each in rules(unclaimed))
-        assert any(outcome in {Outcome.BROKEN, Outcome.NOT_ATTESTED} for outcome in tried), (
-            f"every rule of {unclaimed} is kept; declare it"
-        )
+    def test_unclaimed_guarantee_is_not_met(self, unclaimed: Guarantee) -> None:
+        outcomes = (run_rule(each, self.backend).outcome for each in rules(unclaimed))
+        assert any(
+            outcome in {RuleOutcome.FAILED, RuleOutcome.NOT_VERIFIED} for outcome in outcomes
+        ), f"every rule of {unclaimed} is kept; declare it"

@@ -16,21 +16,21 @@ import msgspec
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.storage import GroupLog, LogIdentity, Store
-from mosaik.testing.storage.backend import PEER, Subject
+from mosaik.testing.storage.backend import PEER, BackendUnderTest
 
 if TYPE_CHECKING:
-    from mosaik.testing.storage.worker.client import Worker
+    from mosaik.testing.storage.worker.client import WorkerProcess
 
-__all__ = ["Ground", "entries", "hard_state", "identity"]
+__all__ = ["RuleContext", "make_entries", "make_hard_state", "make_identity"]
 
 #: A file system in memory, and the bytes that must be free there for it to be used.
-_MEMORY: Final = Path("/dev/shm")  # noqa: S108
-_ROOM: Final = 1 << 30
+_TMPFS: Final = Path("/dev/shm")  # noqa: S108
+_MIN_FREE_BYTES: Final = 1 << 30
 #: Whether the stores of a subject open there: one that bypasses the kernel's cache may not.
-_opens_in_memory: Final[WeakKeyDictionary[Subject, bool]] = WeakKeyDictionary()
+_opens_on_tmpfs: Final[WeakKeyDictionary[BackendUnderTest, bool]] = WeakKeyDictionary()
 
 
-def identity(name: str = "group", *, peer: bytes = PEER, **parts: str) -> LogIdentity:
+def make_identity(name: str = "group", *, peer: bytes = PEER, **parts: str) -> LogIdentity:
     """The identity of a log; the name stands for group and key."""
     tag = name.encode()
     return LogIdentity(
@@ -38,7 +38,7 @@ def identity(name: str = "group", *, peer: bytes = PEER, **parts: str) -> LogIde
     )
 
 
-def entries(
+def make_entries(
     count: int, after: LogId | None = None, *, term: int = 1, size: int = 16, tag: str = ""
 ) -> list[Entry[Any]]:
     """So many entries that continue a log which ends at ``after``; the same arguments, the same bytes.
@@ -48,31 +48,31 @@ def entries(
         tag: begins each payload, and tells entries of one term and index apart.
     """
     start = after or LogId()
-    made: list[Entry[Any]] = []
+    entries: list[Entry[Any]] = []
     previous = start.checksum
     for index in range(start.index + 1, start.index + count + 1):
         payload = f"{tag}{term}.{index}".encode().ljust(size, b".")
         entry: Entry[Any] = seal(EntryKind.COMMAND, index, term, index, payload, previous)
-        made.append(entry)
+        entries.append(entry)
         previous = entry.checksum
-    return made
+    return entries
 
 
-def hard_state(log: GroupLog[Any], **changes: Any) -> HardState:
+def make_hard_state(log: GroupLog[Any], **changes: Any) -> HardState:
     """The log's hard state with changes."""
     return msgspec.structs.replace(log.hard_state, **changes)
 
 
-def _roomy(path: Path) -> bool:
+def _has_free_space(path: Path) -> bool:
     """Whether a store in this directory will not meet a full disk that nobody planned."""
     try:
         space = os.statvfs(path)
     except OSError:
         return False
-    return os.access(path, os.W_OK) and space.f_bavail * space.f_frsize > _ROOM
+    return os.access(path, os.W_OK) and space.f_bavail * space.f_frsize > _MIN_FREE_BYTES
 
 
-class Ground:
+class RuleContext:
     """Where one rule is tried. A context manager: at its end everything is closed and removed.
 
     Attributes:
@@ -85,87 +85,87 @@ class Ground:
 
     def __init__(
         self,
-        subject: Subject,
+        backend: BackendUnderTest,
         *,
         seed: int = 0,
         thorough: bool = False,
-        under: Path | None = None,
+        parent: Path | None = None,
     ) -> None:
-        self.subject = subject
+        self.backend = backend
         self.seed = seed
         self.thorough = thorough
-        self.disks = 0
-        self._scratch = tempfile.TemporaryDirectory(prefix="mosaik-kit-", dir=under)
-        self.place = Path(self._scratch.name).resolve() / "place"
-        self.place.mkdir(mode=0o700)
-        self._opened: list[Store] = []
+        self.crash_states = 0
+        self._scratch = tempfile.TemporaryDirectory(prefix="mosaik-kit-", dir=parent)
+        self.directory = Path(self._scratch.name).resolve() / "place"
+        self.directory.mkdir(mode=0o700)
+        self._stores: list[Store] = []
         self._stack = contextlib.ExitStack()
         self._stack.callback(self.close)
 
-    def open(self, place: Path | None = None, *, peer: bytes = PEER) -> Store:
+    def open(self, directory: Path | None = None, *, peer: bytes = PEER) -> Store:
         """Opens the store of this trial, or of another place; closed at the end if it is open then."""
-        store = self.subject.open(place or self.place, peer=peer)
-        self._opened.append(store)
+        store = self.backend.open(directory or self.directory, peer=peer)
+        self._stores.append(store)
         return store
 
-    def log(self, name: str = "group") -> GroupLog[Any]:
+    def open_log(self, name: str = "group") -> GroupLog[Any]:
         """Opens the store and a log in it."""
-        return self.open().log(identity(name))
+        return self.open().log(make_identity(name))
 
     def close(self) -> None:
         """Closes every opening of this trial that is open."""
-        while self._opened:
-            self._opened.pop().close()
+        while self._stores:
+            self._stores.pop().close()
 
-    def reopened(self, name: str = "group") -> GroupLog[Any]:
+    def reopen(self, name: str = "group") -> GroupLog[Any]:
         """The same log after its store was closed and opened again."""
         self.close()
-        return self.log(name)
+        return self.open_log(name)
 
-    def another(self, name: str) -> Path:
+    def make_directory(self, name: str) -> Path:
         """One more empty directory of this trial."""
-        path = self.place.parent / name
+        path = self.directory.parent / name
         path.mkdir(mode=0o700)
         return path
 
-    def quick(self, name: str) -> Path:
+    def make_fast_directory(self, name: str) -> Path:
         """One more empty directory, in memory where there is room and the store opens there: for processes
         that die by the dozen, and for which it makes no difference what the kernel keeps the files on. Names
         may recur."""
-        if self.subject not in _opens_in_memory:
-            _opens_in_memory[self.subject] = _roomy(_MEMORY) and self._opens(_MEMORY)
-        return self._scratch_under(_MEMORY if _opens_in_memory[self.subject] else None, name)
+        if self.backend not in _opens_on_tmpfs:
+            _opens_on_tmpfs[self.backend] = _has_free_space(_TMPFS) and self._can_open_under(_TMPFS)
+        return self._make_scratch(_TMPFS if _opens_on_tmpfs[self.backend] else None, name)
 
-    def _scratch_under(self, under: Path | None, name: str) -> Path:
-        scratch = tempfile.TemporaryDirectory(prefix=f"mosaik-{name}-", dir=under)
+    def _make_scratch(self, parent: Path | None, name: str) -> Path:
+        scratch = tempfile.TemporaryDirectory(prefix=f"mosaik-{name}-", dir=parent)
         path = Path(self._stack.enter_context(scratch)).resolve()
-        self._stack.callback(self.subject.remove, path)
+        self._stack.callback(self.backend.remove, path)
         return path
 
-    def _opens(self, under: Path) -> bool:
+    def _can_open_under(self, parent: Path) -> bool:
         """Whether a process can open a new store there."""
-        place = self._scratch_under(under, "try")
-        opener = self.fork()
-        opener.tell("open", self.subject.url(place), str(place))
-        answer = opener.line()
+        directory = self._make_scratch(parent, "try")
+        opener = self.start_worker()
+        opener.send("open", self.backend.url(directory), str(directory))
+        reply = opener.receive()
         opener.close()
-        return answer == "opened"
+        return reply == "opened"
 
-    def fork(self) -> Worker:
+    def start_worker(self) -> WorkerProcess:
         """A process of its own for the store; it is killed at the end."""
         from mosaik.testing.storage.worker.client import (
-            fork,  # which needs what is in this module
+            start_worker,  # which needs what is in this module
         )
 
-        worker = fork(self.subject)
+        worker = start_worker(self.backend)
         self._stack.callback(worker.close)
         return worker
 
-    def filled(self, count: int, *, size: int = 16) -> GroupLog[Any]:
+    def make_filled_log(self, count: int, *, size: int = 16) -> GroupLog[Any]:
         """A log with so many entries, committed ten at a time."""
-        log = self.log()
+        log = self.open_log()
         while log.last_id.index < count:
-            log.append(entries(min(10, count - log.last_id.index), log.last_id, size=size))
+            log.append(make_entries(min(10, count - log.last_id.index), log.last_id, size=size))
         return log
 
     def __enter__(self) -> Self:
@@ -180,9 +180,9 @@ class Ground:
         try:
             self._stack.__exit__(kind, error, trace)
         finally:
-            for place in self._places():
-                self.subject.remove(place)
+            for directory in self._directories():
+                self.backend.remove(directory)
             self._scratch.cleanup()
 
-    def _places(self) -> Sequence[Path]:
-        return [path for path in self.place.parent.iterdir() if path.is_dir()]
+    def _directories(self) -> Sequence[Path]:
+        return [path for path in self.directory.parent.iterdir() if path.is_dir()]

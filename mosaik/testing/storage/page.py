@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 
-from mosaik.testing.storage.rule import Mark, rules
+from mosaik.testing.storage.rule import Guarantee, rules
 
 __all__ = ["page"]
 
@@ -21,13 +21,13 @@ This page is made from the rules themselves:
 """
 
 _MARKS = {
-    Mark.FUNCTIONAL: "Owed by every store, one in memory, too.",
-    Mark.KILL_SAFE: "What was acknowledged outlives the process, and the store knows whose it is.",
-    Mark.POWER_SAFE: "What was acknowledged outlives the machine. Tried by tracing system calls, and by "
+    Guarantee.FUNCTIONAL: "Owed by every store, one in memory, too.",
+    Guarantee.KILL_SAFE: "What was acknowledged outlives the process, and the store knows whose it is.",
+    Guarantee.POWER_SAFE: "What was acknowledged outlives the machine. Tried by tracing system calls, and by "
     "making the disks that a power failure may leave; not attested where there is no `strace`. The store is "
     "written some tens of kilobytes: what it puts off until there is more is covered only if options in its "
     "URL lower that threshold.",
-    Mark.CORRUPTION_DETECTING: "What was acknowledged is read as it was written, or not at all.",
+    Guarantee.CORRUPTION_DETECTING: "What was acknowledged is read as it was written, or not at all.",
 }
 
 
@@ -38,13 +38,13 @@ def page() -> str:
 
 def _lines() -> Iterator[str]:
     yield _HEAD
-    for mark in Mark:
-        yield f"## {mark.capitalize()}\n"
-        yield f"{_MARKS[mark]}\n"
+    for guarantee in Guarantee:
+        yield f"## {guarantee.capitalize()}\n"
+        yield f"{_MARKS[guarantee]}\n"
         yield "| rule | what the store owes |"
         yield "|---|---|"
-        for each in rules(mark):
-            yield f"| `{each.id}` | {each.sentence.replace('|', '&#124;')} |"
+        for each in rules(guarantee):
+            yield f"| `{each.id}` | {each.statement.replace('|', '&#124;')} |"
         yield ""
 
 

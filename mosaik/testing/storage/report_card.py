@@ -9,40 +9,48 @@ from typing import Final
 
 import msgspec
 
-from mosaik.testing.storage.backend import Subject
-from mosaik.testing.storage.context import Ground
-from mosaik.testing.storage.rule import Mark, NotApplicable, NotAttested, Rule, rules
+from mosaik.testing.storage.backend import BackendUnderTest
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.rule import Guarantee, NotApplicable, NotVerifiable, Rule, rules
 
-__all__ = ["NOT_ASKED", "Card", "Outcome", "Result", "Verdict", "check", "try_rule"]
+__all__ = [
+    "NOT_SELECTED",
+    "GuaranteeVerdict",
+    "ReportCard",
+    "RuleOutcome",
+    "RuleResult",
+    "check_backend",
+    "run_rule",
+]
 
 #: The detail of rules that were left out.
-NOT_ASKED: Final = "it was not asked for"
+NOT_SELECTED: Final = "it was not asked for"
 
 
-class Outcome(StrEnum):
+class RuleOutcome(StrEnum):
     """What came of trying a rule."""
 
-    KEPT = "kept"
-    BROKEN = "broken"
-    NOT_ATTESTED = "not attested"
+    PASSED = "passed"
+    FAILED = "failed"
+    NOT_VERIFIED = "not verified"
     NOT_APPLICABLE = "not applicable"
 
 
-class Verdict(StrEnum):
+class GuaranteeVerdict(StrEnum):
     """What came of a mark."""
 
-    EARNED = "earned"
+    VERIFIED = "verified"
     #: Every rule that could be tried was kept; some could not be tried here.
-    NOT_ATTESTED = "not attested"
+    NOT_VERIFIED = "not verified"
     #: It is not declared, and at least one rule is broken: as it says of itself.
     NOT_CLAIMED = "not claimed"
     #: It is declared, or owed by all, and a rule is broken.
-    BROKEN = "broken"
+    FAILED = "failed"
     #: It is not declared, and yet every rule is kept: nobody can rely on that.
-    BY_ACCIDENT = "by accident"
+    CLAIM_MISSING = "claim missing"
 
 
-class Result(msgspec.Struct, frozen=True):
+class RuleResult(msgspec.Struct, frozen=True):
     """One rule, tried.
 
     Attributes:
@@ -52,15 +60,15 @@ class Result(msgspec.Struct, frozen=True):
     """
 
     rule: str
-    sentence: str
-    mark: Mark
-    outcome: Outcome
+    statement: str
+    guarantee: Guarantee
+    outcome: RuleOutcome
     detail: str = ""
     seconds: float = 0.0
-    disks: int = 0
+    crash_states: int = 0
 
 
-class Card(msgspec.Struct, frozen=True):
+class ReportCard(msgspec.Struct, frozen=True):
     """What a store owes, and what it keeps.
 
     Attributes:
@@ -72,59 +80,68 @@ class Card(msgspec.Struct, frozen=True):
 
     url: str
     engine: str
-    claims: frozenset[Mark]
-    results: Sequence[Result]
+    claims: frozenset[Guarantee]
+    results: Sequence[RuleResult]
 
     @property
-    def verdicts(self) -> dict[Mark, Verdict]:
+    def verdicts(self) -> dict[Guarantee, GuaranteeVerdict]:
         """Each mark and what came of it."""
-        return {mark: self._verdict(mark) for mark in Mark}
+        return {guarantee: self._verdict(guarantee) for guarantee in Guarantee}
 
     @property
     def passed(self) -> bool:
         """Nothing that is owed or declared is broken, and nothing is kept by accident."""
-        return not {Verdict.BROKEN, Verdict.BY_ACCIDENT} & set(self.verdicts.values())
+        return not {GuaranteeVerdict.FAILED, GuaranteeVerdict.CLAIM_MISSING} & set(
+            self.verdicts.values()
+        )
 
-    def _verdict(self, mark: Mark) -> Verdict:
-        outcomes = {result.outcome for result in self.results if result.mark is mark}
-        outcomes.discard(Outcome.NOT_APPLICABLE)
-        claimed = mark is Mark.FUNCTIONAL or mark in self.claims
-        if Outcome.BROKEN in outcomes:
-            return Verdict.BROKEN if claimed else Verdict.NOT_CLAIMED
-        if Outcome.NOT_ATTESTED in outcomes or not outcomes:
-            return Verdict.NOT_ATTESTED
-        return Verdict.EARNED if claimed else Verdict.BY_ACCIDENT
+    def _verdict(self, guarantee: Guarantee) -> GuaranteeVerdict:
+        outcomes = {result.outcome for result in self.results if result.guarantee is guarantee}
+        outcomes.discard(RuleOutcome.NOT_APPLICABLE)
+        claimed = guarantee is Guarantee.FUNCTIONAL or guarantee in self.claims
+        if RuleOutcome.FAILED in outcomes:
+            return GuaranteeVerdict.FAILED if claimed else GuaranteeVerdict.NOT_CLAIMED
+        if RuleOutcome.NOT_VERIFIED in outcomes or not outcomes:
+            return GuaranteeVerdict.NOT_VERIFIED
+        return GuaranteeVerdict.VERIFIED if claimed else GuaranteeVerdict.CLAIM_MISSING
 
 
-def try_rule(each: Rule, subject: Subject, *, seed: int = 0, thorough: bool = False) -> Result:
+def run_rule(
+    each: Rule, backend: BackendUnderTest, *, seed: int = 0, thorough: bool = False
+) -> RuleResult:
     """Tries one rule on a store of its own; see `check`."""
     started = time.monotonic()
-    outcome, detail, disks = Outcome.KEPT, "", 0
+    outcome, detail, crash_states = RuleOutcome.PASSED, "", 0
     try:
-        with Ground(subject, seed=seed, thorough=thorough) as ground:
+        with RuleContext(backend, seed=seed, thorough=thorough) as context:
             try:
-                each.check(ground)
+                each.check(context)
             finally:
-                disks = ground.disks
-    except NotApplicable as why:
-        outcome, detail = Outcome.NOT_APPLICABLE, str(why)
-    except NotAttested as why:
-        outcome, detail = Outcome.NOT_ATTESTED, str(why)
+                crash_states = context.crash_states
+    except NotApplicable as reason:
+        outcome, detail = RuleOutcome.NOT_APPLICABLE, str(reason)
+    except NotVerifiable as reason:
+        outcome, detail = RuleOutcome.NOT_VERIFIED, str(reason)
     except Exception as error:  # noqa: BLE001  # whatever a backend raises is its answer
         notes: list[str] = getattr(error, "__notes__", [])  # where Hypothesis shows the steps
-        outcome, detail = Outcome.BROKEN, "\n".join([f"{type(error).__name__}: {error}", *notes])
+        outcome, detail = (
+            RuleOutcome.FAILED,
+            "\n".join([f"{type(error).__name__}: {error}", *notes]),
+        )
     seconds = time.monotonic() - started
-    return Result(each.id, each.sentence, each.mark, outcome, detail, round(seconds, 3), disks)
+    return RuleResult(
+        each.id, each.statement, each.guarantee, outcome, detail, round(seconds, 3), crash_states
+    )
 
 
-def check(
-    subject: Subject,
+def check_backend(
+    backend: BackendUnderTest,
     *,
     seed: int = 0,
     thorough: bool = False,
     only: Sequence[Rule] | None = None,
     progress: Callable[[], None] | None = None,
-) -> Card:
+) -> ReportCard:
     """Tries every rule and fills in the card.
 
     Args:
@@ -133,15 +150,19 @@ def check(
         only: these; then the card says of the others that they are not attested.
         progress: is called after each rule.
     """
-    results: list[Result] = []
+    results: list[RuleResult] = []
     for each in rules():
         if only is not None and each not in only:
-            skipped = Outcome.NOT_ATTESTED
-            results.append(Result(each.id, each.sentence, each.mark, skipped, NOT_ASKED))
+            skipped = RuleOutcome.NOT_VERIFIED
+            results.append(
+                RuleResult(each.id, each.statement, each.guarantee, skipped, NOT_SELECTED)
+            )
             continue
-        results.append(try_rule(each, subject, seed=seed, thorough=thorough))
+        results.append(run_rule(each, backend, seed=seed, thorough=thorough))
         if progress is not None:
             progress()
-    description = subject.describe()
-    claims = frozenset(mark for mark in Mark if mark.capability in description.capabilities)
-    return Card(subject.shown, description.engine, claims, results)
+    description = backend.describe()
+    claims = frozenset(
+        guarantee for guarantee in Guarantee if guarantee.capability in description.capabilities
+    )
+    return ReportCard(backend.redacted_template, description.engine, claims, results)

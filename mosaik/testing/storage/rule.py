@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from mosaik.storage.contract import Capability
 
 if TYPE_CHECKING:
-    from mosaik.testing.storage.context import Ground
+    from mosaik.testing.storage.context import RuleContext
 
-__all__ = ["Broken", "Mark", "NotApplicable", "NotAttested", "Rule", "rule", "rules"]
+__all__ = ["Guarantee", "NotApplicable", "NotVerifiable", "Rule", "RuleViolation", "rule", "rules"]
 
 
-class Mark(StrEnum):
+class Guarantee(StrEnum):
     """What a store that passes all rules of one kind has earned."""
 
     FUNCTIONAL = "functional"
@@ -31,18 +31,18 @@ class Mark(StrEnum):
     @property
     def capability(self) -> Capability | None:
         """What a backend declares for it; nothing for `FUNCTIONAL`, which is owed by all."""
-        return None if self is Mark.FUNCTIONAL else Capability(self.value)
+        return None if self is Guarantee.FUNCTIONAL else Capability(self.value)
 
 
-class Broken(AssertionError):
+class RuleViolation(AssertionError):
     """The store breaks a rule; the message says how."""
 
 
-class NotAttested(Exception):
+class NotVerifiable(Exception):
     """The rule cannot be tried on this machine, or on this kind of store; the message says why."""
 
 
-class NotApplicable(NotAttested):
+class NotApplicable(NotVerifiable):
     """The rule is about something that this kind of store has not got, such as a server or an option.
 
     It stands in no mark's way, where `NotAttested` leaves the mark open.
@@ -61,12 +61,12 @@ class Rule(NamedTuple):
     """
 
     id: str
-    sentence: str
-    mark: Mark
-    check: Callable[[Ground], None]
+    statement: str
+    guarantee: Guarantee
+    check: Callable[[RuleContext], None]
 
     def __str__(self) -> str:
-        return f"{self.id} · {self.sentence}"
+        return f"{self.id} · {self.statement}"
 
 
 _ID: Final = re.compile(r"[A-Z]+-\d\d")
@@ -74,8 +74,8 @@ _rules: Final[dict[str, Rule]] = {}
 
 
 def rule(
-    id_: str, sentence: str, mark: Mark = Mark.FUNCTIONAL
-) -> Callable[[Callable[[Ground], None]], Callable[[Ground], None]]:
+    id_: str, statement: str, guarantee: Guarantee = Guarantee.FUNCTIONAL
+) -> Callable[[Callable[[RuleContext], None]], Callable[[RuleContext], None]]:
     """Adds a function to the list.
 
     Raises:
@@ -84,15 +84,15 @@ def rule(
     if not _ID.fullmatch(id_) or id_ in _rules:
         raise ValueError(f"{id_!r} is not a new rule id of the form LOG-07")
 
-    def register(check: Callable[[Ground], None]) -> Callable[[Ground], None]:
-        _rules[id_] = Rule(id_, sentence, mark, check)
+    def register(check: Callable[[RuleContext], None]) -> Callable[[RuleContext], None]:
+        _rules[id_] = Rule(id_, statement, guarantee, check)
         return check
 
     return register
 
 
-def rules(mark: Mark | None = None) -> Sequence[Rule]:
+def rules(guarantee: Guarantee | None = None) -> Sequence[Rule]:
     """All rules, or those of one mark; first what every store owes, then by mark and id."""
     import_module("mosaik.testing.storage.rulebook")  # they register themselves
-    chosen = [each for each in _rules.values() if mark is None or each.mark is mark]
-    return sorted(chosen, key=lambda each: (list(Mark).index(each.mark), each.id))
+    chosen = [each for each in _rules.values() if guarantee is None or each.guarantee is guarantee]
+    return sorted(chosen, key=lambda each: (list(Guarantee).index(each.guarantee), each.id))

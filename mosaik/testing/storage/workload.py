@@ -21,31 +21,31 @@ from mosaik.primitives.entry import Entry, join_sealed, unseal
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.membership import Replica
 from mosaik.storage import GroupLog, Store
-from mosaik.testing.storage.context import entries, identity
+from mosaik.testing.storage.context import make_entries, make_identity
 
 __all__ = [
-    "GROWN",
-    "LOGS",
-    "Contradiction",
-    "History",
+    "GROWTH_STEPS",
+    "LOG_NAMES",
+    "BatchSpec",
+    "InconsistentLog",
     "LogView",
-    "Part",
-    "Reading",
-    "State",
+    "Observation",
     "Step",
-    "decode_part",
-    "encode_part",
+    "Workload",
+    "WorkloadState",
+    "decode_spec",
+    "encode_spec",
     "fingerprint",
-    "look",
-    "read",
+    "observe",
+    "read_view",
 ]
 
 #: The logs of a history, by name.
-LOGS: Final = ("a", "b")
+LOG_NAMES: Final = ("a", "b")
 #: Steps of a long history that append.
-GROWN: Final = 32
+GROWTH_STEPS: Final = 32
 #: Entries that pruning leaves at most.
-_KEPT: Final = 12
+_ENTRIES_AFTER_PRUNE: Final = 12
 _ALL: Final = 1 << 62
 
 
@@ -71,10 +71,10 @@ class LogView(NamedTuple):
 
 
 #: What all logs show.
-State = tuple[LogView, ...]
+WorkloadState = tuple[LogView, ...]
 
 
-class Part(NamedTuple):
+class BatchSpec(NamedTuple):
     """One log's part of a step: a batch, without what only the opened log knows."""
 
     vote: bytes = b""
@@ -98,38 +98,39 @@ class Part(NamedTuple):
             prune_to=self.prune_to,
         )
 
-    def applied(self, view: LogView) -> LogView:
+    def apply_to(self, view: LogView) -> LogView:
         """The log afterwards."""
-        term, vote, anchor, held = view
+        term, vote, last_pruned, entries = view
         if self.vote:
             term, vote = term + 1, self.vote
         if self.reset_to is not None:
-            anchor, held = self.reset_to, ()
+            last_pruned, entries = self.reset_to, ()
         if self.truncate_from is not None:
-            held = tuple(entry for entry in held if entry.index < self.truncate_from)
-        held += self.entries
+            entries = tuple(entry for entry in entries if entry.index < self.truncate_from)
+        entries += self.entries
         if self.prune_to is not None:
-            anchor = LogView(
-                last_pruned=anchor, entries=tuple(e for e in held if e.index <= self.prune_to)
+            last_pruned = LogView(
+                last_pruned=last_pruned,
+                entries=tuple(e for e in entries if e.index <= self.prune_to),
             ).tail
-            held = tuple(entry for entry in held if entry.index > self.prune_to)
-        return LogView(term, vote, anchor, held)
+            entries = tuple(entry for entry in entries if entry.index > self.prune_to)
+        return LogView(term, vote, last_pruned, entries)
 
 
-def encode_part(part: Part) -> str:
+def encode_spec(spec: BatchSpec) -> str:
     """A part as text, for another process."""
-    sealed = [entry.sealed for entry in part.entries]
-    return msgspec.json.encode(part._replace(entries=())._asdict() | {"entries": sealed}).decode()
+    sealed = [entry.sealed for entry in spec.entries]
+    return msgspec.json.encode(spec._replace(entries=())._asdict() | {"entries": sealed}).decode()
 
 
-def decode_part(text: str) -> Part:
+def decode_spec(text: str) -> BatchSpec:
     """What `encode_part` made a text of."""
-    wire = msgspec.json.decode(text, type=_WirePart)
+    wire = msgspec.json.decode(text, type=_WireSpec)
     run = tuple(unseal(sealed) for sealed in wire.entries)
-    return Part(wire.vote, wire.reset_to, wire.truncate_from, run, wire.prune_to)
+    return BatchSpec(wire.vote, wire.reset_to, wire.truncate_from, run, wire.prune_to)
 
 
-class _WirePart(msgspec.Struct, frozen=True):
+class _WireSpec(msgspec.Struct, frozen=True):
     vote: bytes
     reset_to: LogId | None
     truncate_from: int | None
@@ -146,10 +147,10 @@ def fingerprint(view: LogView) -> str:
 
 
 #: One commit: a part for each log that takes part in it.
-Step = Mapping[int, Part]
+Step = Mapping[int, BatchSpec]
 
 
-class History:
+class Workload:
     """The steps of a seed, computed as they are asked for.
 
     Args:
@@ -158,24 +159,25 @@ class History:
 
     def __init__(self, seed: int | str) -> None:
         self._rng = random.Random(seed)
-        self._kinds = _LONG if str(seed).startswith("long") else _KINDS
+        self._kinds = _LONG_STEPS if str(seed).startswith("long") else _STEP_CYCLE
         self.seed = seed
         self._steps: list[Step] = [{}]
-        self._states: list[State] = [tuple(LogView() for _ in LOGS)]
+        self._states: list[WorkloadState] = [tuple(LogView() for _ in LOG_NAMES)]
 
     def step(self, number: int) -> Step:
         """What step ``number`` writes."""
         self.state(number)
         return self._steps[number]
 
-    def state(self, number: int) -> State:
+    def state(self, number: int) -> WorkloadState:
         """What the logs hold after step ``number``."""
         while len(self._states) <= number:
             kind = self._kinds[(len(self._states) - 1) % len(self._kinds)]
             before = self._states[-1]
-            step = {at: make(self, before[at]) for at, make in kind.items()}
+            step = {position: make(self, before[position]) for position, make in kind.items()}
             after = [
-                view if at not in step else step[at].applied(view) for at, view in enumerate(before)
+                view if position not in step else step[position].apply_to(view)
+                for position, view in enumerate(before)
             ]
             self._steps.append(step)
             self._states.append(tuple(after))
@@ -184,86 +186,90 @@ class History:
     def commit(self, store: Store, logs: list[GroupLog[Any]], number: int) -> None:
         """Writes step ``number``; the logs must be as the step before left them."""
         step = self.step(number)
-        store.commit([(logs[at], part.batch(logs[at])) for at, part in step.items()])
+        store.commit(
+            [(logs[position], spec.batch(logs[position])) for position, spec in step.items()]
+        )
 
     # -- what the kinds are made of ------------------------------------------------------------------
 
-    def _run(self, after: LogView, *, count: int = 0, size: int = 60) -> tuple[Entry[Any], ...]:
+    def _make_entries(
+        self, after: LogView, *, count: int = 0, size: int = 60
+    ) -> tuple[Entry[Any], ...]:
         tag = f"{self.seed}:{len(self._states)}:"
         count = count or self._rng.randint(1, 5)
-        return tuple(entries(count, after.tail, term=max(1, after.term), size=size, tag=tag))
+        return tuple(make_entries(count, after.tail, term=max(1, after.term), size=size, tag=tag))
 
     def _candidate(self) -> bytes:
         return f"{self._rng.randrange(10_000):04}".encode() * 8
 
-    def append(self, view: LogView) -> Part:
-        return Part(entries=self._run(view))
+    def append(self, view: LogView) -> BatchSpec:
+        return BatchSpec(entries=self._make_entries(view))
 
-    def append_much(self, view: LogView) -> Part:
-        return Part(entries=self._run(view, size=6_000))
+    def append_large(self, view: LogView) -> BatchSpec:
+        return BatchSpec(entries=self._make_entries(view, size=6_000))
 
-    def append_many(self, view: LogView) -> Part:
-        return Part(entries=self._run(view, count=40))
+    def append_many(self, view: LogView) -> BatchSpec:
+        return BatchSpec(entries=self._make_entries(view, count=40))
 
-    def vote(self, _view: LogView) -> Part:
-        return Part(vote=self._candidate())
+    def vote(self, _view: LogView) -> BatchSpec:
+        return BatchSpec(vote=self._candidate())
 
-    def vote_and_append(self, view: LogView) -> Part:
-        vote = Part(vote=self._candidate())
-        return vote._replace(entries=self._run(vote.applied(view)))
+    def vote_and_append(self, view: LogView) -> BatchSpec:
+        vote = BatchSpec(vote=self._candidate())
+        return vote._replace(entries=self._make_entries(vote.apply_to(view)))
 
-    def cut(self, view: LogView) -> Part:
+    def truncate(self, view: LogView) -> BatchSpec:
         first = view.last_pruned.index + 1
-        return Part(
+        return BatchSpec(
             truncate_from=self._rng.randint(max(first, view.tail.index - 3), view.tail.index)
         )
 
-    def reset(self, _view: LogView) -> Part:
-        return Part(reset_to=LogId())
+    def reset(self, _view: LogView) -> BatchSpec:
+        return BatchSpec(reset_to=LogId())
 
-    def replace(self, view: LogView) -> Part:
+    def replace(self, view: LogView) -> BatchSpec:
         """Another leader's entries take the place of the last ones, and its term comes with them."""
-        part = self.cut(view)._replace(vote=self._candidate())
-        return part._replace(entries=self._run(part.applied(view)))
+        spec = self.truncate(view)._replace(vote=self._candidate())
+        return spec._replace(entries=self._make_entries(spec.apply_to(view)))
 
-    def prune(self, view: LogView) -> Part:
+    def prune(self, view: LogView) -> BatchSpec:
         first = (
             view.last_pruned.index + 1
         )  # goes always, as a step that changes nothing writes nothing
-        return Part(prune_to=max(first, view.tail.index - _KEPT))
+        return BatchSpec(prune_to=max(first, view.tail.index - _ENTRIES_AFTER_PRUNE))
 
 
-_A, _B = range(len(LOGS))
-_KINDS: Final[tuple[Mapping[int, Callable[[History, LogView], Part]], ...]] = (
-    {_A: History.append},
-    {_A: History.vote},
-    {_A: History.append, _B: History.append},
-    {_A: History.append},
-    {_A: History.replace},
-    {_A: History.append, _B: History.vote_and_append},
-    {_A: History.cut},
-    {_B: History.append_much},
-    {_A: History.append, _B: History.replace},
-    {_A: History.prune},
-    {_A: History.vote_and_append, _B: History.prune},
-    {_A: History.append},
+_A, _B = range(len(LOG_NAMES))
+_STEP_CYCLE: Final[tuple[Mapping[int, Callable[[Workload, LogView], BatchSpec]], ...]] = (
+    {_A: Workload.append},
+    {_A: Workload.vote},
+    {_A: Workload.append, _B: Workload.append},
+    {_A: Workload.append},
+    {_A: Workload.replace},
+    {_A: Workload.append, _B: Workload.vote_and_append},
+    {_A: Workload.truncate},
+    {_B: Workload.append_large},
+    {_A: Workload.append, _B: Workload.replace},
+    {_A: Workload.prune},
+    {_A: Workload.vote_and_append, _B: Workload.prune},
+    {_A: Workload.append},
 )
 
-_GROWING: Final[tuple[Mapping[int, Callable[[History, LogView], Part]], ...]] = (
-    {_A: History.append_many},
-    {_A: History.vote_and_append, _B: History.append},
-    {_A: History.append_many},
-    {_A: History.append_many, _B: History.append_many},
+_GROWTH_CYCLE: Final[tuple[Mapping[int, Callable[[Workload, LogView], BatchSpec]], ...]] = (
+    {_A: Workload.append_many},
+    {_A: Workload.vote_and_append, _B: Workload.append},
+    {_A: Workload.append_many},
+    {_A: Workload.append_many, _B: Workload.append_many},
 )
-_LONG: Final = (
-    *(GROWN // len(_GROWING) * _GROWING),
-    {_A: History.vote},
-    {_A: History.cut},
-    {_A: History.reset},
+_LONG_STEPS: Final = (
+    *(GROWTH_STEPS // len(_GROWTH_CYCLE) * _GROWTH_CYCLE),
+    {_A: Workload.vote},
+    {_A: Workload.truncate},
+    {_A: Workload.reset},
 )
 
 
-class Reading(msgspec.Struct, frozen=True):
+class Observation(msgspec.Struct, frozen=True):
     """What somebody found who opened the store and read everything.
 
     Attributes:
@@ -279,91 +285,115 @@ class Reading(msgspec.Struct, frozen=True):
 
     outcome: str
     step: int = -1
-    served: int = -1
+    complete_step: int = -1
     detail: str = ""
-    stores: tuple[str, ...] = ()
-    each: tuple[int, ...] = ()
+    store_ids: tuple[str, ...] = ()
+    log_steps: tuple[int, ...] = ()
 
     def __str__(self) -> str:
         where = f" of step {self.step}" if self.step >= 0 else ""
         return f"{self.outcome}{where}" + (f": {self.detail}" if self.detail else "")
 
 
-class Contradiction(Exception):
+class InconsistentLog(Exception):
     """A log tells two things about itself."""
 
 
-def read(open_: Callable[[], Store], history: History, limit: int) -> Reading:
+def observe(open_: Callable[[], Store], workload: Workload, limit: int) -> Observation:
     """Opens the store and tells which step's state it holds, up to ``limit``."""
     try:
         store = open_()
-        logs = [store.log(identity(name)) for name in LOGS]
-        views = tuple(look(log) for log in logs)
+        logs = [store.log(make_identity(name)) for name in LOG_NAMES]
+        views = tuple(read_view(log) for log in logs)
     except StorageError as error:
-        return Reading("refused", detail=f"{type(error).__name__}: {error}")
-    except Contradiction as error:
-        return Reading("different", detail=str(error))
+        return Observation("refused", detail=f"{type(error).__name__}: {error}")
+    except InconsistentLog as error:
+        return Observation("different", detail=str(error))
     except Exception as error:  # noqa: BLE001  # whatever a store raises is its answer
-        return Reading("untyped", detail=f"{type(error).__name__}: {error}")
-    stores = tuple(log.hard_state.store.hex() for log in logs)
-    found = _last(history, limit, lambda state: all(map(_fits, logs, views, state)))
+        return Observation("untyped", detail=f"{type(error).__name__}: {error}")
+    store_ids = tuple(log.hard_state.store.hex() for log in logs)
+    step = _last_matching_step(
+        workload, limit, lambda state: all(map(_matches, logs, views, state))
+    )
 
-    def alone(at: int) -> int:
-        return _last(history, limit, lambda state: _fits(logs[at], views[at], state[at]))
+    def last_step_of_log(position: int) -> int:
+        return _last_matching_step(
+            workload,
+            limit,
+            lambda state: _matches(logs[position], views[position], state[position]),
+        )
 
-    each = tuple(map(alone, range(len(logs))))
+    log_steps = tuple(map(last_step_of_log, range(len(logs))))
     suspects = [
-        f"{name}: {log.suspect}" for name, log in zip(LOGS, logs, strict=True) if log.suspect
+        f"{name}: {log.suspect}" for name, log in zip(LOG_NAMES, logs, strict=True) if log.suspect
     ]
-    if found < 0:
-        held = [f"{name}: {view}" for name, view in zip(LOGS, views, strict=True)]
-        return Reading("different", detail="; ".join([*held, *suspects]), stores=stores, each=each)
-    served = _last(history, found, lambda state: all(map(_serves, views, state)))
+    if step < 0:
+        entries = [f"{name}: {view}" for name, view in zip(LOG_NAMES, views, strict=True)]
+        return Observation(
+            "different",
+            detail="; ".join([*entries, *suspects]),
+            store_ids=store_ids,
+            log_steps=log_steps,
+        )
+    complete_step = _last_matching_step(
+        workload, step, lambda state: all(map(_contains, views, state))
+    )
     outcome = "suspect" if suspects else "state"
-    return Reading(outcome, found, served, "; ".join(suspects), stores, each)
+    return Observation(outcome, step, complete_step, "; ".join(suspects), store_ids, log_steps)
 
 
-def _last(history: History, limit: int, fits: Callable[[State], bool]) -> int:
+def _last_matching_step(
+    workload: Workload, limit: int, matches: Callable[[WorkloadState], bool]
+) -> int:
     """The last step up to ``limit`` whose state fits; -1 without one."""
-    return next((at for at in range(limit, -1, -1) if fits(history.state(at))), -1)
+    return next(
+        (position for position in range(limit, -1, -1) if matches(workload.state(position))), -1
+    )
 
 
-def _serves(view: LogView, right: LogView) -> bool:
+def _contains(view: LogView, expected: LogView) -> bool:
     """Whether all of a state is there, and perhaps more entries."""
-    return view._replace(entries=view.entries[: len(right.entries)]) == right
+    return view._replace(entries=view.entries[: len(expected.entries)]) == expected
 
 
-def _fits(log: GroupLog[Any], view: LogView, right: LogView) -> bool:
+def _matches(log: GroupLog[Any], view: LogView, expected: LogView) -> bool:
     """Whether a log holds just that, but for an end that it suspects."""
     if log.suspect is None:
-        return view == right
-    kept = right._replace(entries=right.entries[: len(view.entries)])
+        return view == expected
+    kept = expected._replace(entries=expected.entries[: len(view.entries)])
     follows = log.suspect.start == view.tail.index + 1
-    return view == kept and follows and log.suspect.end >= right.tail.index
+    return view == kept and follows and log.suspect.end >= expected.tail.index
 
 
-def look(log: GroupLog[Any]) -> LogView:
+def read_view(log: GroupLog[Any]) -> LogView:
     """Reads a log in every way there is.
 
     Raises:
         Contradiction: one way tells something else than another.
         CorruptEntry: an entry is damaged.
     """
-    anchor, tail, hard = log.last_pruned, log.last_id, log.hard_state
-    held = tuple(log.get_range(0, _ALL))
-    view = LogView(hard.term, hard.voted_for.peer if hard.voted_for else b"", anchor, held)
-    if [entry.index for entry in held] != list(range(anchor.index + 1, tail.index + 1)):
-        raise Contradiction(
-            f"a log from {anchor.index} to {tail.index} gives {[entry.index for entry in held]}"
+    last_pruned, tail, hard_state = log.last_pruned, log.last_id, log.hard_state
+    entries = tuple(log.get_range(0, _ALL))
+    view = LogView(
+        hard_state.term,
+        hard_state.voted_for.peer if hard_state.voted_for else b"",
+        last_pruned,
+        entries,
+    )
+    if [entry.index for entry in entries] != list(range(last_pruned.index + 1, tail.index + 1)):
+        raise InconsistentLog(
+            f"a log from {last_pruned.index} to {tail.index} gives {[entry.index for entry in entries]}"
         )
     if view.tail != tail or log.last() != tail.cursor or log.available().end != tail.index:
-        raise Contradiction(f"tail {tail}, last {log.last()}, {log.available()}, entries to {view}")
-    for entry in held:
+        raise InconsistentLog(
+            f"tail {tail}, last {log.last()}, {log.available()}, entries to {view}"
+        )
+    for entry in entries:
         if log.term_at(entry.index) != entry.term:
-            raise Contradiction(
+            raise InconsistentLog(
                 f"entry {entry.index} has term {entry.term}, and term_at says {log.term_at(entry.index)}"
             )
-    for entry in held[:1] + held[-1:]:
+    for entry in entries[:1] + entries[-1:]:
         if log.get(entry.index) != entry:
-            raise Contradiction(f"get({entry.index}) is not what get_range gives")
+            raise InconsistentLog(f"get({entry.index}) is not what get_range gives")
     return view

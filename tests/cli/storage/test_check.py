@@ -14,17 +14,17 @@ from mosaik.errors import ConfigError
 def test_a_card_says_which_marks_are_earned(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", "check", "memory", "--only", "GROUP", "--only", "READ-06"]) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert lines[0] == "memory://{place}/store · memory"
+    assert lines[0] == "memory://{dir}/store · memory"
     assert lines[2].split() == [
         "functional",
         "not",
-        "attested",
+        "verified",
         "3",
-        "kept,",
+        "passed,",
         *lines[2].split()[5:],
     ]
-    assert lines[3].startswith("kill-safe             not claimed   2 broken")
-    assert "broken: READ-06 · What was written late" in "\n".join(lines)
+    assert lines[3].startswith("kill-safe             not claimed   2 failed")
+    assert "failed: READ-06 · What was written late" in "\n".join(lines)
     assert "not asked" not in "\n".join(lines)
 
 
@@ -32,25 +32,25 @@ def test_a_card_can_be_read_by_machines(capsys: pytest.CaptureFixture[str]) -> N
     assert main(["storage", "check", "memory", "--only", "LOG-01", "--json"]) == 0
     card = json.loads(capsys.readouterr().out)
     assert card["passed"] is True
-    assert card["verdicts"]["power-safe"] == "not attested"
-    tried = [each for each in card["results"] if each["outcome"] != "not attested"]
-    assert [(each["rule"], each["outcome"]) for each in tried] == [("LOG-01", "kept")]
+    assert card["verdicts"]["power-safe"] == "not verified"
+    tried = [each for each in card["results"] if each["outcome"] != "not verified"]
+    assert [(each["rule"], each["outcome"]) for each in tried] == [("LOG-01", "passed")]
 
 
 def test_a_broken_promise_ends_with_status_one(capsys: pytest.CaptureFixture[str]) -> None:
     """A disk that is always full keeps no rule that appends."""
-    url = "faulty+memory://{place}?fail_write_at=1"
+    url = "faulty+memory://{dir}?fail_write_at=1"
     assert main(["storage", "check", url, "--only", "LOG-02"]) == 1
     out = capsys.readouterr().out
-    assert "functional            broken" in out
-    assert "broken: LOG-02 · Appended entries" in out
+    assert "functional            failed" in out
+    assert "failed: LOG-02 · Appended entries" in out
 
 
 @pytest.mark.parametrize(
     ("url", "template"),
     [
-        ("lmdb", "lmdb://{place}/store"),
-        ("sqlite://{place}/raft.db?sync=os", "sqlite://{place}/raft.db?sync=os"),
+        ("lmdb", "lmdb://{dir}/store"),
+        ("sqlite://{dir}/raft.db?sync=os", "sqlite://{dir}/raft.db?sync=os"),
         ("postgresql://host/db?store={name}", "postgresql://host/db?store={name}"),
     ],
 )
@@ -60,7 +60,7 @@ def test_a_template_names_stores_that_nobody_has(url: str, template: str) -> Non
 
 @pytest.mark.parametrize("url", ["sqlite:///var/lib/raft.db", "postgresql://host/db"])
 def test_the_url_of_a_store_is_refused(url: str) -> None:
-    with pytest.raises(ConfigError, match=r"must not name one: write \{place\}"):
+    with pytest.raises(ConfigError, match=r"must not name one: write \{dir\}"):
         template_of(url)
 
 

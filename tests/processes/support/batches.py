@@ -75,7 +75,7 @@ async def give_batches(settings: Settings, log: Path) -> Outcome:
     process = Process([sys.executable, "-m", __name__, text], log=log)
     await process.start()
     try:
-        event = await process.until("done")
+        event = await process.wait_for_event("done")
         return msgspec.convert(event["outcome"], Outcome)
     finally:
         await process.kill()

@@ -89,7 +89,7 @@ class Kills:
                 await self._kill_one()
                 if self.kills < kills and self._moments.random() < AGAIN:
                     await self._kill_at_its_start()
-                await self._victim.until("online")
+                await self._victim.wait_for_event("online")
             self._enough.set()
 
     async def _kill_at_its_start(self) -> None:
@@ -167,7 +167,7 @@ async def run(storage: str, kills: int, seed: int, directory: Path) -> dict[str,
             be. Vacuous: too little happened to show anything.
     """
     async with Cluster(directory, storage=storage, consensus=FAST) as cluster:
-        await cluster.online()
+        await cluster.wait_online()
         killing = Kills(cluster, seed)
         await killing.run(kills)
         recorder = killing.recorder
@@ -178,9 +178,9 @@ async def run(storage: str, kills: int, seed: int, directory: Path) -> dict[str,
         await asyncio.gather(*map(_kill, cluster.nodes))
         await cluster.start()  # cold: what they hold is what their disks hold
         for node in cluster.nodes:
-            await node.reaches(last)
+            await node.wait_applied(last)
         await _reads_all(recorder, cluster.nodes)
-    assert_nothing_lost(recorder.acknowledged, await cluster.logs(MACHINE.command_type))
+    assert_nothing_lost(recorder.acknowledged, await cluster.read_logs(MACHINE.command_type))
     operations = recorder.history.operations()
     assert_linearizable_and_stale_read_caught(operations)
     return {

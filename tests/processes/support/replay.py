@@ -86,7 +86,7 @@ async def prepare(node: ClusterNode, length: int, *, blocking: str = "") -> None
     Args:
         blocking: a key that the command in the middle puts a value under.
     """
-    await node.until("online")
+    await node.wait_for_event("online")
     await node.execute(Map.Insert("key-0", "value"))
     await node.stop()
     insertions = [_encoded(f"key-{number}") for number in range(KEYS)]
@@ -106,7 +106,7 @@ async def replay(node: ClusterNode, length: int) -> Replay:
     """Starts a prepared node and waits until it has applied its log."""
     began = time.monotonic()
     await node.start()
-    await node.reaches(length, timeout=30 + length / 50_000)
+    await node.wait_applied(length, timeout=30 + length / 50_000)
     seconds = time.monotonic() - began
     stalls = await stalls_of(node)
     assert await node.query(Map.Size()) >= KEYS, "everything was applied"

@@ -14,7 +14,7 @@ __all__ = ["ALWAYS_COMPACTING", "PACKAGE", "URL", "install", "installed"]
 
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = ROOT / "examples" / "mosaik-storage-file"
-URL = "file://{place}/store.log"
+URL = "file://{dir}/store.log"
 #: The same, with a new file for every commit.
 ALWAYS_COMPACTING = f"{URL}?compact_at=1&compact_above=0"
 

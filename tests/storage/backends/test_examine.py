@@ -9,7 +9,7 @@ import pytest
 
 from mosaik.errors import CorruptEntry, StorageLocked
 from mosaik.storage import examine_storage, open_storage
-from mosaik.testing.storage import PEER, entries, identity
+from mosaik.testing.storage import PEER, make_entries, make_identity
 
 pytestmark = pytest.mark.skipif(not find_spec("lmdb"), reason="lmdb is not installed")
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.skipif(not find_spec("lmdb"), reason="lmdb is not insta
 def made(path: Path) -> str:
     url = f"lmdb://{path}/store"
     with_entries = open_storage(url, peer=PEER)
-    with_entries.log(identity()).append(entries(20, size=500))
+    with_entries.log(make_identity()).append(make_entries(20, size=500))
     with_entries.close()
     return url
 
@@ -65,7 +65,7 @@ def test_a_file_that_was_never_finished_is_made_anew(tmp_path: Path) -> None:
     data.write_bytes(bytes(512))
     (data.parent / "mosaik.lock").touch()  # whose it is, is there before that
     store = open_storage(made(tmp_path), peer=PEER)
-    assert store.log(identity()).last_id.index == 20
+    assert store.log(make_identity()).last_id.index == 20
     store.close()
 
 

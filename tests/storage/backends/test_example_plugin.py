@@ -13,16 +13,19 @@ import pytest
 from mosaik.machines import Counter
 from mosaik.network import Network
 from mosaik.storage import Capability, list_backends, open_storage
-from mosaik.testing.storage import Mark, Outcome, Rule, Subject, rules, try_rule
+from mosaik.testing.storage import BackendUnderTest, Guarantee, Rule, RuleOutcome, rules, run_rule
 from tests.groups.runtime.log.test_durable import join
 from tests.storage.backends import example_plugin
 from tests.storage.support import PEER, entries, identity
 
 RULES = rules()
 #: What a new file for every commit makes harder.
-HARDER = rules(Mark.POWER_SAFE)
+HARDER = rules(Guarantee.POWER_SAFE)
 #: One for all rules, since each subject has a process started that forks for it.
-STORE, ANEW = Subject(example_plugin.URL), Subject(example_plugin.ALWAYS_COMPACTING)
+STORE, ANEW = (
+    BackendUnderTest(example_plugin.URL),
+    BackendUnderTest(example_plugin.ALWAYS_COMPACTING),
+)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -39,11 +42,11 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         del sys.modules[name]
 
 
-def require_kept(rule: Rule, subject: Subject) -> None:
-    result = try_rule(rule, subject)
-    if result.outcome is Outcome.NOT_ATTESTED:
+def require_kept(rule: Rule, subject: BackendUnderTest) -> None:
+    result = run_rule(rule, subject)
+    if result.outcome is RuleOutcome.NOT_VERIFIED:
         pytest.skip(result.detail)
-    assert result.outcome in {Outcome.KEPT, Outcome.NOT_APPLICABLE}, result.detail
+    assert result.outcome in {RuleOutcome.PASSED, RuleOutcome.NOT_APPLICABLE}, result.detail
 
 
 @pytest.mark.parametrize("rule", RULES, ids=[rule.id for rule in RULES])

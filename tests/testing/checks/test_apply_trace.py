@@ -13,7 +13,7 @@ from mosaik.machines import Counter, Map
 from mosaik.machines.machine import ApplyContext
 from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.agreement import first_difference
-from mosaik.testing.checks.apply_trace import read_changed, read_trails, trailed
+from mosaik.testing.checks.apply_trace import read_query_mutations, read_traces, trace_machine
 
 
 def context(index: int) -> ApplyContext:
@@ -23,23 +23,27 @@ def context(index: int) -> ApplyContext:
 def test_a_trail_is_written_for_each_command_and_begins_again_with_the_machine(
     tmp_path: Path,
 ) -> None:
-    trail = trailed(Counter(), tmp_path)
-    assert read_trails(tmp_path) == []
-    assert trail.apply(Counter.Increment(5), context(3)) == 5
-    assert trail.apply_batch(
+    trace = trace_machine(Counter(), tmp_path)
+    assert read_traces(tmp_path) == []
+    assert trace.apply(Counter.Increment(5), context(3)) == 5
+    assert trace.apply_batch(
         [(Counter.Increment(1), context(4)), (Counter.Increment(1), context(6))]
     ) == [6, 7]
-    assert trail.query(Counter.Value()) == 7
-    (steps,) = read_trails(tmp_path)
-    assert list(steps) == [3, 4, 6]
-    assert steps[4].answer == "6"
-    assert "Increment" in steps[4].command
-    assert [list(step.state or ()) for step in steps.values()] == [["_value"]] * 3
-    assert [step.state["_value"].shown for step in steps.values() if step.state] == ["5", "6", "7"]
-    trail.reset()
-    assert trail.apply(Counter.Increment(5), context(3)) == 5
-    assert read_trails(tmp_path) == [steps, {3: steps[3]}]
-    trail.reset()
+    assert trace.query(Counter.Value()) == 7
+    (records,) = read_traces(tmp_path)
+    assert list(records) == [3, 4, 6]
+    assert records[4].result == "6"
+    assert "Increment" in records[4].command
+    assert [list(record.state or ()) for record in records.values()] == [["_value"]] * 3
+    assert [record.state["_value"].text for record in records.values() if record.state] == [
+        "5",
+        "6",
+        "7",
+    ]
+    trace.reset()
+    assert trace.apply(Counter.Increment(5), context(3)) == 5
+    assert read_traces(tmp_path) == [records, {3: records[3]}]
+    trace.reset()
 
 
 class Batched(Counter):
@@ -48,11 +52,11 @@ class Batched(Counter):
 
 
 def test_a_batch_that_the_machine_applies_at_once_stays_one(tmp_path: Path) -> None:
-    trail = trailed(Batched(), tmp_path)
-    trail.apply_batch([(Counter.Increment(1), context(1)), (Counter.Increment(1), context(2))])
-    (steps,) = read_trails(tmp_path)
-    assert [step.state is not None for step in steps.values()] == [False, True]
-    trail.reset()
+    trace = trace_machine(Batched(), tmp_path)
+    trace.apply_batch([(Counter.Increment(1), context(1)), (Counter.Increment(1), context(2))])
+    (records,) = read_traces(tmp_path)
+    assert [record.state is not None for record in records.values()] == [False, True]
+    trace.reset()
 
 
 class Refusing(Map[str, int]):
@@ -75,12 +79,12 @@ def test_what_a_machine_raises_is_in_its_trail_and_parts_it_from_the_others(
     found: dict[str, Any] = {}
     for name, each in (("node-1", machine(str, int)), ("node-2", Map(str, int))):
         (tmp_path / name).mkdir()
-        trail = trailed(each, tmp_path / name)
-        assert type(trail).__name__ == type(each).__name__, "an error names the application's class"
+        trace = trace_machine(each, tmp_path / name)
+        assert type(trace).__name__ == type(each).__name__, "an error names the application's class"
         with contextlib.suppress(KeyError):
-            trail.apply_batch(commands)
-        (found[name],) = read_trails(tmp_path / name)
-        trail.reset()
+            trace.apply_batch(commands)
+        (found[name],) = read_traces(tmp_path / name)
+        trace.reset()
     difference = first_difference(found)
     assert difference is not None
     assert difference.index == index
@@ -98,24 +102,24 @@ class Careless(Counter):
 
 
 def test_a_question_that_changes_the_machine_is_named(tmp_path: Path) -> None:
-    trail = trailed(Careless(), tmp_path)
-    trail.apply(Counter.Increment(1), context(1))
+    trace = trace_machine(Careless(), tmp_path)
+    trace.apply(Counter.Increment(1), context(1))
     with pytest.raises(ValueError, match=r"query\(\) changed seen when it was asked _Value"):
-        trail.query(Counter.Value())
-    trail.reset()
+        trace.query(Counter.Value())
+    trace.reset()
 
 
 def test_a_question_that_changes_the_machine_is_kept_for_who_compares(tmp_path: Path) -> None:
     """Whoever asked may go on after any error."""
-    assert read_changed(tmp_path) == []
-    trail = trailed(Careless(), tmp_path)
-    trail.apply(Counter.Increment(1), context(3))
+    assert read_query_mutations(tmp_path) == []
+    trace = trace_machine(Careless(), tmp_path)
+    trace.apply(Counter.Increment(1), context(3))
     with pytest.raises(ValueError, match="only apply"):
-        trail.query(Counter.Value())
-    (changed,) = read_changed(tmp_path)
-    assert (changed.index, changed.parts) == (3, ("seen",))
-    assert changed.said == "query() changed seen when it was asked _Value(); only apply() may"
-    trail.reset()
+        trace.query(Counter.Value())
+    (mutation,) = read_query_mutations(tmp_path)
+    assert (mutation.index, mutation.parts) == (3, ("seen",))
+    assert mutation.message == "query() changed seen when it was asked _Value(); only apply() may"
+    trace.reset()
 
 
 class Asking(Careless):
@@ -125,13 +129,13 @@ class Asking(Careless):
 
 
 def test_a_question_that_changes_the_machine_and_raises_is_named_too(tmp_path: Path) -> None:
-    trail = trailed(Asking(), tmp_path)
+    trace = trace_machine(Asking(), tmp_path)
     with pytest.raises(ValueError, match="changed seen"):
-        trail.query(Counter.Value())
-    trail.apply(Counter.Increment(1), context(1))
+        trace.query(Counter.Value())
+    trace.apply(Counter.Increment(1), context(1))
     with pytest.raises(LookupError):
-        trail.query(Counter.Value())
-    trail.reset()
+        trace.query(Counter.Value())
+    trace.reset()
 
 
 class Emptying(Map[str, list[int]]):
@@ -146,10 +150,10 @@ class EmptyingBatches(Emptying):
 
 @pytest.mark.parametrize("machine", [Emptying, EmptyingBatches])
 def test_a_command_is_shown_as_it_was_given(tmp_path: Path, machine: type[Emptying]) -> None:
-    trail = trailed(machine(str, list[int]), tmp_path)
-    trail.apply_batch([(Map.Insert("a", [1, 2]), context(1))])
-    assert read_trails(tmp_path)[0][1].command == "_Insert(key='a', value=[1, 2])"
-    trail.reset()
+    trace = trace_machine(machine(str, list[int]), tmp_path)
+    trace.apply_batch([(Map.Insert("a", [1, 2]), context(1))])
+    assert read_traces(tmp_path)[0][1].command == "_Insert(key='a', value=[1, 2])"
+    trace.reset()
 
 
 class Unshown:
@@ -160,48 +164,48 @@ class Unshown:
 def test_a_state_that_cannot_be_shown_is_no_reason_to_fail(tmp_path: Path) -> None:
     machine = Counter()
     vars(machine).update(odd=Unshown(), long=list(range(1000)))
-    trail = trailed(machine, tmp_path)
-    trail.apply(Counter.Increment(5), context(3))
-    (step,) = read_trails(tmp_path)[0].values()
-    assert step.state is not None
-    assert step.state["odd"].shown == "<Unshown>"
-    assert step.state["long"].shown.endswith("…")
-    trail.reset()
+    trace = trace_machine(machine, tmp_path)
+    trace.apply(Counter.Increment(5), context(3))
+    (record,) = read_traces(tmp_path)[0].values()
+    assert record.state is not None
+    assert record.state["odd"].text == "<Unshown>"
+    assert record.state["long"].text.endswith("…")
+    trace.reset()
 
 
-def trails(tmp_path: Path, *machines: Any) -> dict[str, dict[int, Any]]:
+def traces(tmp_path: Path, *machines: Any) -> dict[str, dict[int, Any]]:
     found: dict[str, dict[int, Any]] = {}
     for number, machine in enumerate(machines):
         directory = tmp_path / str(number)
         directory.mkdir()
-        trail = trailed(machine, directory)
+        trace = trace_machine(machine, directory)
         for index in range(1, 6):
-            trail.apply(Map.Insert(f"key-{index}", index), context(index))
-        (found[f"node-{number}"],) = read_trails(directory)
-        trail.reset()
+            trace.apply(Map.Insert(f"key-{index}", index), context(index))
+        (found[f"node-{number}"],) = read_traces(directory)
+        trace.reset()
     return found
 
 
 class Forgetful(Map[str, int]):
     def apply(self, command: Any, context: ApplyContext) -> Any:
-        answer = super().apply(command, context)
+        result = super().apply(command, context)
         if context.cursor.index == 3:
             self._items.clear()
-        return answer
+        return result
 
 
 class Wrong(Map[str, int]):
     def apply(self, command: Any, context: ApplyContext) -> Any:
-        answer = super().apply(command, context)
-        return answer if context.cursor.index != 4 else "wrong"
+        result = super().apply(command, context)
+        return result if context.cursor.index != 4 else "wrong"
 
 
 def test_machines_that_agree_have_no_difference(tmp_path: Path) -> None:
-    assert first_difference(trails(tmp_path, Map(str, int), Map(str, int))) is None
+    assert first_difference(traces(tmp_path, Map(str, int), Map(str, int))) is None
 
 
 def test_the_first_state_that_differs_is_named(tmp_path: Path) -> None:
-    found = first_difference(trails(tmp_path, Map(str, int), Forgetful(str, int)))
+    found = first_difference(traces(tmp_path, Map(str, int), Forgetful(str, int)))
     assert found is not None
     assert found.index == 3
     assert "the replicas part at entry 3, _Insert(key='key-3', value=3)" in str(found)
@@ -212,7 +216,7 @@ def test_the_first_state_that_differs_is_named(tmp_path: Path) -> None:
 
 
 def test_a_command_that_one_replica_never_applied_is_named(tmp_path: Path) -> None:
-    found = trails(tmp_path, Map(str, int), Map(str, int))
+    found = traces(tmp_path, Map(str, int), Map(str, int))
     last = found["node-1"].pop(5)
     assert first_difference(found) is None, "it may come to that one yet"
     difference = first_difference(found, {"node-1": 5})
@@ -236,19 +240,19 @@ class Early(Map[str, int]):
 
 class Late(Early):
     def apply(self, command: Any, context: ApplyContext) -> Any:
-        answer = super().apply(command, context)
+        result = super().apply(command, context)
         self._items["bonus"] = 1
-        return answer
+        return result
 
 
 def test_a_long_state_is_shown_from_where_it_differs(tmp_path: Path) -> None:
-    found = str(first_difference(trails(tmp_path, Early(str, int), Late(str, int))))
+    found = str(first_difference(traces(tmp_path, Early(str, int), Late(str, int))))
     assert "_items = …'key-1': 1}\n" in found
     assert "_items = …'key-1': 1, 'bonus': 1}\n" in found
 
 
 def test_the_first_answer_that_differs_is_named(tmp_path: Path) -> None:
-    found = first_difference(trails(tmp_path, Map(str, int), Map(str, int), Wrong(str, int)))
+    found = first_difference(traces(tmp_path, Map(str, int), Map(str, int), Wrong(str, int)))
     assert found is not None
     assert found.index == 4
     assert "node-2 answered 'wrong'" in str(found)
@@ -267,14 +271,14 @@ def test_where_within_a_batch_they_parted_is_not_claimed_to_be_known(tmp_path: P
     for number, machine in enumerate((ForgetfulBatches(str, int), Map(str, int))):
         directory = tmp_path / str(number)
         directory.mkdir()
-        trail = trailed(machine, directory)
+        trace = trace_machine(machine, directory)
         for first in (1, 2):
             indices = range(first, 3 * first - 1)
-            trail.apply_batch([(Map.Insert(f"{i}", i), context(i)) for i in indices])
-        (found[f"node-{number}"],) = read_trails(directory)
-        trail.reset()
+            trace.apply_batch([(Map.Insert(f"{i}", i), context(i)) for i in indices])
+        (found[f"node-{number}"],) = read_traces(directory)
+        trace.reset()
     # One at a time, the second one knows more; what they parted at is seen when the first one knows it too.
-    assert [step.state is not None for step in found["node-0"].values()] == [
+    assert [record.state is not None for record in found["node-0"].values()] == [
         *(True, False, False, True)
     ]
     difference = first_difference(found)
@@ -284,6 +288,6 @@ def test_where_within_a_batch_they_parted_is_not_claimed_to_be_known(tmp_path: P
 
 
 def test_one_that_is_behind_does_not_differ(tmp_path: Path) -> None:
-    both = trails(tmp_path, Map(str, int), Map(str, int))
+    both = traces(tmp_path, Map(str, int), Map(str, int))
     del both["node-1"][5]
     assert first_difference(both) is None

@@ -18,7 +18,7 @@ import msgspec
 import pytest
 
 from mosaik.machines import Counter
-from mosaik.testing.checks.digest import digest_of, digested, parts_of
+from mosaik.testing.checks.digest import digest_of, digest_with_opaque, parts_of
 
 
 class Point(msgspec.Struct):
@@ -131,7 +131,7 @@ def test_the_order_of_a_set_does_not_count() -> None:
         "words = {str(n) for n in range(50)}\n"
         "print(digest_of([words, Tagged(words)]), list(words)[:9])"
     )
-    said = [
+    message = [
         subprocess.run(
             [sys.executable, "-c", program],
             env={"PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join(sys.path)},
@@ -141,8 +141,8 @@ def test_the_order_of_a_set_does_not_count() -> None:
         ).stdout.split(maxsplit=1)
         for seed in ("1", "2")
     ]
-    assert said[0][1] != said[1][1], "the sets are in different orders"
-    assert said[0][0] == said[1][0]
+    assert message[0][1] != message[1][1], "the sets are in different orders"
+    assert message[0][0] == message[1][0]
 
 
 def test_what_refers_to_each_other_is_visited_once() -> None:
@@ -193,9 +193,9 @@ def test_a_set_of_objects_that_know_their_owner_is_refused_by_name() -> None:
     bank: dict[str, Any] = {}
     bank["accounts"] = {Account(bank), Account(bank)}
     name = "tests.testing.checks.test_digest.Account"
-    assert digested(bank) == ("", (f"set of {name} that know each other or their owner",))
+    assert digest_with_opaque(bank) == ("", (f"set of {name} that know each other or their owner",))
     bank["accounts"] = {Account(bank)}
-    assert digested(bank)[1] == (), "one has no order"
+    assert digest_with_opaque(bank)[1] == (), "one has no order"
 
 
 class Keeper(Counter):
@@ -243,5 +243,5 @@ def test_the_parts_of_a_machine_are_its_attributes_or_what_its_class_says() -> N
 
 def test_what_cannot_be_looked_into_is_named() -> None:
     with contextlib.closing(sqlite3.connect(":memory:")) as database:
-        assert digested([Lock(), RLock(), Event(), msgspec.json.Encoder()])[1] == ()
-        assert digested({"state": (database,)})[1] == ("sqlite3.Connection",)
+        assert digest_with_opaque([Lock(), RLock(), Event(), msgspec.json.Encoder()])[1] == ()
+        assert digest_with_opaque({"state": (database,)})[1] == ("sqlite3.Connection",)

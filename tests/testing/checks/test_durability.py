@@ -10,11 +10,11 @@ import pytest
 from mosaik.machines import Map
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal, unseal
-from mosaik.testing import Acknowledged, AcknowledgedLost, assert_nothing_lost
+from mosaik.testing import AcknowledgedCommand, AcknowledgedCommandLost, assert_nothing_lost
 
 CODEC = Codec[Any](Map(str, int).command_type)
 COMMANDS = [Map.Insert(f"key-{number}", number) for number in range(1, 6)]
-TOLD = [Acknowledged(index, command) for index, command in enumerate(COMMANDS, 1)]
+TOLD = [AcknowledgedCommand(index, command) for index, command in enumerate(COMMANDS, 1)]
 
 
 def log_of(*commands: object) -> list[Entry[Any]]:
@@ -43,9 +43,9 @@ def test_what_is_not_equal_to_itself_is_there_all_the_same() -> None:
     codec = Codec[Any](Move)
     sealed = seal(EntryKind.COMMAND, 1, 1, 0, codec.encode(Move(float("nan"))), 0).sealed
     log = {"one": [unseal(sealed, decode=codec.decode)]}
-    assert_nothing_lost([Acknowledged(1, Move(float("nan")))], log)
-    with pytest.raises(AcknowledgedLost):
-        assert_nothing_lost([Acknowledged(1, Move(1.0))], log)
+    assert_nothing_lost([AcknowledgedCommand(1, Move(float("nan")))], log)
+    with pytest.raises(AcknowledgedCommandLost):
+        assert_nothing_lost([AcknowledgedCommand(1, Move(1.0))], log)
 
 
 class Loose(msgspec.Struct):
@@ -61,11 +61,11 @@ def test_what_is_decoded_as_another_type_or_in_another_order_is_there_all_the_sa
         seal(EntryKind.COMMAND, 1, 1, 0, codec.encode(command), 0).sealed, decode=codec.decode
     )
     assert list(entry.command.numbers) != list(command.numbers)
-    assert_nothing_lost([Acknowledged(1, command)], {"one": [entry]})
+    assert_nothing_lost([AcknowledgedCommand(1, command)], {"one": [entry]})
 
 
 def test_a_missing_one_is_named_with_its_replica() -> None:
-    with pytest.raises(AcknowledgedLost) as error:
+    with pytest.raises(AcknowledgedCommandLost) as error:
         assert_nothing_lost(TOLD, {"one": log_of(*COMMANDS), "two": log_of(*COMMANDS[:4])})
     assert "two lacks 1 of 5 acknowledged commands" in str(error.value)
     assert "5: " in str(error.value)
@@ -74,23 +74,23 @@ def test_a_missing_one_is_named_with_its_replica() -> None:
 
 def test_a_changed_one_is_named_with_what_is_there() -> None:
     other = Map.Insert("another", 9)
-    changed = log_of(COMMANDS[0], other, *COMMANDS[2:])
-    with pytest.raises(AcknowledgedLost) as error:
-        assert_nothing_lost(TOLD, {"one": changed})
+    mutation = log_of(COMMANDS[0], other, *COMMANDS[2:])
+    with pytest.raises(AcknowledgedCommandLost) as error:
+        assert_nothing_lost(TOLD, {"one": mutation})
     assert f"2: {COMMANDS[1]}; found: {other}" in str(error.value)
 
 
 def test_an_index_that_was_told_twice_is_an_error() -> None:
-    twice = [*TOLD, Acknowledged(2, Map.Insert("another", 9))]
-    with pytest.raises(AcknowledgedLost, match="two callers were told index 2"):
+    twice = [*TOLD, AcknowledgedCommand(2, Map.Insert("another", 9))]
+    with pytest.raises(AcknowledgedCommandLost, match="two callers were told index 2"):
         assert_nothing_lost(twice, {"one": log_of(*COMMANDS)})
 
 
 def test_logs_that_part_are_an_error_although_nobody_was_told() -> None:
     one = log_of(*COMMANDS, Map.Insert("x", 1), COMMANDS[0])
     two = log_of(*COMMANDS, Map.Insert("y", 2), COMMANDS[0])
-    told = [*TOLD, Acknowledged(7, COMMANDS[0])]
-    with pytest.raises(AcknowledgedLost, match="one and two part at entry 6"):
+    told = [*TOLD, AcknowledgedCommand(7, COMMANDS[0])]
+    with pytest.raises(AcknowledgedCommandLost, match="one and two part at entry 6"):
         assert_nothing_lost(told, {"one": one, "two": two})
 
 

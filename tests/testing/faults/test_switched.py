@@ -13,7 +13,7 @@ from mosaik.errors import ConfigError, StorageFull, StoragePoisoned
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, open_storage
 from mosaik.testing.faults import switched as wrapper
-from mosaik.testing.faults.wrapper import Batches, WrappedEnvironment
+from mosaik.testing.faults.wrapper import Batches, WrappedStore
 from mosaik.testing.processes.fault_injection import NodeDisk
 from tests.storage.support import PEER, entries, identity
 
@@ -51,14 +51,14 @@ def test_so_many_syncs_fail_as_were_told_to_and_no_more(opened: Open, disk: Node
     for number in range(1, 4):
         with pytest.raises(StoragePoisoned, match="the sync fails, as ordered"):
             append(opened())
-        assert disk.failed == number
+        assert disk.failed_syncs == number
     log = opened()
     append(log)
     assert log.last().index == 5, "what was written is there, though nobody was told so"
     disk.fail_sync()
     with pytest.raises(StoragePoisoned):
         append(log)
-    assert disk.failed == 4
+    assert disk.failed_syncs == 4
 
 
 def test_a_healed_disk_forgets_what_it_was_told(opened: Open, disk: NodeDisk) -> None:
@@ -67,33 +67,33 @@ def test_a_healed_disk_forgets_what_it_was_told(opened: Open, disk: NodeDisk) ->
     disk.fill()
     disk.heal()
     append(log)
-    assert disk.failed == 0
+    assert disk.failed_syncs == 0
 
 
 def test_a_disk_does_all_that_it_was_told(opened: Open, disk: NodeDisk) -> None:
     log = opened()
     disk.fill()
     disk.fail_sync()
-    disk.slow(0.0)
+    disk.slow_down(0.0)
     with pytest.raises(StorageFull):
         append(log)
-    assert disk.failed == 0
+    assert disk.failed_syncs == 0
     log.write(WriteBatch())  # has no bytes that would have to find room
 
 
 def test_what_is_told_while_a_sync_fails_is_not_undone(
     opened: Open, disk: NodeDisk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write = WrappedEnvironment.write
+    write = WrappedStore.write
 
-    def interrupted(self: WrappedEnvironment, batches: Batches) -> None:
+    def interrupted(self: WrappedStore, batches: Batches) -> None:
         write(self, batches)
         disk.fill()
 
     append(log := opened())
     disk.fail_sync()
     with monkeypatch.context() as patched:
-        patched.setattr(WrappedEnvironment, "write", interrupted)
+        patched.setattr(WrappedStore, "write", interrupted)
         with pytest.raises(StoragePoisoned):
             append(log)
     with pytest.raises(StorageFull):

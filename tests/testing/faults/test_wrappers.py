@@ -34,15 +34,22 @@ from mosaik.storage import GroupLog, Store, Writer, list_backends, open_storage
 from mosaik.storage.plugin import WrapperPlugin
 from mosaik.storage.store.pool import SharedStore
 from mosaik.testing.faults import (
-    Difference,
-    FaultyEnvironment,
-    TeeEnvironment,
-    WrappedEnvironment,
-    WrappedStorage,
+    FaultyStore,
+    StoresDiffer,
+    TeeStore,
+    WrappedLog,
+    WrappedStore,
     faulty,
 )
-from mosaik.testing.storage import Outcome, Rule, Subject, hard_state, rules, try_rule
-from mosaik.testing.storage.rule import Mark
+from mosaik.testing.storage import (
+    BackendUnderTest,
+    Rule,
+    RuleOutcome,
+    make_hard_state,
+    rules,
+    run_rule,
+)
+from mosaik.testing.storage.rule import Guarantee
 from tests.groups.fakes import KEY, World, fast
 from tests.groups.runtime.log.test_durable import join
 from tests.groups.test_group import close_all, settle
@@ -180,7 +187,7 @@ def test_a_full_disk_stays_full_until_it_is_closed(opened: Opener) -> None:
     held = log.get_range(1, 100)
     assert 0 < sum(len(entry.sealed) for entry in held) <= 1024
     with pytest.raises(StorageFull):
-        log.write(WriteBatch(hard_state=hard_state(log, term=9)))
+        log.write(WriteBatch(hard_state=make_hard_state(log, term=9)))
     assert store.poisoned is None
     store.close()
     log = opened(url).log(identity())
@@ -196,7 +203,7 @@ TEE = "tee+lmdb://{0}/a?second=sqlite%3A//{0}/b.db"
 def test_two_equal_stores_answer_as_one(opened: Opener) -> None:
     store = opened(TEE)
     log = store.log(identity())
-    log.write(WriteBatch(hard_state=hard_state(log, term=1), entries=entries(5)))
+    log.write(WriteBatch(hard_state=make_hard_state(log, term=1), entries=entries(5)))
     log.truncate(4)
     log.prune_prefix(1)
     with pytest.raises(InvalidBatch):
@@ -218,7 +225,7 @@ def test_a_store_that_was_changed_on_its_own_is_noticed_at_opening(opened: Opene
     alone.close()
     store = opened(TEE)
     with pytest.raises(
-        Difference, match=r"differ in log \w+ at index 4: last_id gives .*3.* and .*4"
+        StoresDiffer, match=r"differ in log \w+ at index 4: last_id gives .*3.* and .*4"
     ):
         store.log(identity())
     with pytest.raises(StoragePoisoned):
@@ -227,7 +234,7 @@ def test_a_store_that_was_changed_on_its_own_is_noticed_at_opening(opened: Opene
         opened(url).close()
 
 
-class Lying(WrappedEnvironment):
+class Lying(WrappedStore):
     """Planted: the fifth entry is not what was written, and the sixth is refused."""
 
     def __init__(self, inner: Store) -> None:
@@ -242,7 +249,7 @@ class Lying(WrappedEnvironment):
         super().write(batches)
 
 
-class LyingLog(WrappedStorage[Any]):
+class LyingLog(WrappedLog[Any]):
     def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[Any]]:
         found = super().get_range(first, last, limit=limit)
         other = entries(5, size=17)[4]
@@ -250,23 +257,21 @@ class LyingLog(WrappedStorage[Any]):
 
 
 @pytest.fixture
-def lied_to() -> Iterator[TeeEnvironment]:
-    store = TeeEnvironment(
-        open_storage("memory", peer=PEER), Lying(open_storage("memory", peer=PEER))
-    )
+def lied_to() -> Iterator[TeeStore]:
+    store = TeeStore(open_storage("memory", peer=PEER), Lying(open_storage("memory", peer=PEER)))
     with store:
         yield store
 
 
-def test_an_answer_that_differs_is_named_with_both(lied_to: TeeEnvironment) -> None:
+def test_an_answer_that_differs_is_named_with_both(lied_to: TeeStore) -> None:
     log = lied_to.log(identity())
     log.append(entries(5))
     assert len(log.get_range(1, 4)) == 4
-    with pytest.raises(Difference) as caught:
+    with pytest.raises(StoresDiffer) as caught:
         log.get_range(2, 5)
     found = caught.value
     assert (found.log, found.index) == (identity().group, 5)
-    assert found.question == "get_range(2, 5, limit=None)"
+    assert found.operation == "get_range(2, 5, limit=None)"
     assert found.first == entries(5)[1:]
     assert isinstance(found.second, list)
     assert lied_to.poisoned is found
@@ -274,10 +279,10 @@ def test_an_answer_that_differs_is_named_with_both(lied_to: TeeEnvironment) -> N
         log.get(1)
 
 
-def test_a_batch_that_only_one_takes_is_named_with_both(lied_to: TeeEnvironment) -> None:
+def test_a_batch_that_only_one_takes_is_named_with_both(lied_to: TeeStore) -> None:
     log = lied_to.log(identity())
     log.append(entries(5))
-    with pytest.raises(Difference, match=r"commit\(\) gives None .* and StorageFull\('no room"):
+    with pytest.raises(StoresDiffer, match=r"commit\(\) gives None .* and StorageFull\('no room"):
         append(log)
 
 
@@ -371,7 +376,7 @@ def test_two_openings_share_the_wrapper_and_what_it_wraps(opened: Opener) -> Non
     url = "faulty+sqlite://{}/a.db?fail_sync_at=3"
     one, other, direct = opened(url), opened(url), opened("sqlite://{}/a.db")
     assert one.shared is other.shared
-    assert isinstance(one.shared, FaultyEnvironment)
+    assert isinstance(one.shared, FaultyStore)
     inner = one.shared.inner
     assert isinstance(inner, SharedStore)
     assert inner.shared is direct.shared
@@ -418,21 +423,21 @@ def test_wrappers_are_listed_as_such(capsys: pytest.CaptureFixture[str]) -> None
     assert "wraps" not in lines["sqlite"]
 
 
-FUNCTIONAL = rules(Mark.FUNCTIONAL)
-WRAPPED = Subject("slow+faulty+full+lmdb://{place}/a?delay=0&after=1GiB")
-TEED = Subject("tee+lmdb://{place}/a?second=sqlite%3A//{place}/b.db")
+FUNCTIONAL = rules(Guarantee.FUNCTIONAL)
+WRAPPED = BackendUnderTest("slow+faulty+full+lmdb://{dir}/a?delay=0&after=1GiB")
+TEED = BackendUnderTest("tee+lmdb://{dir}/a?second=sqlite%3A//{dir}/b.db")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", FUNCTIONAL, ids=[rule.id for rule in FUNCTIONAL])
 @pytest.mark.parametrize("subject", [WRAPPED, TEED], ids=["wrapped", "tee"])
-def test_a_wrapped_store_keeps_the_contract(rule: Rule, subject: Subject) -> None:
-    result = try_rule(rule, subject)
+def test_a_wrapped_store_keeps_the_contract(rule: Rule, subject: BackendUnderTest) -> None:
+    result = run_rule(rule, subject)
     if (rule.id, subject) == ("ERR-08", TEED):
         # Of the two only one has a map that can be full: that is a difference.
-        assert "Difference: two stores differ" in result.detail
+        assert "StoresDiffer: two stores differ" in result.detail
         return
-    assert result.outcome in {Outcome.KEPT, Outcome.NOT_APPLICABLE}, result.detail
+    assert result.outcome in {RuleOutcome.PASSED, RuleOutcome.NOT_APPLICABLE}, result.detail
 
 
 # -- in a group --------------------------------------------------------------------------------------

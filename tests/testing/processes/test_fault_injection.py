@@ -53,11 +53,11 @@ def made(directory: Path, **options: Any) -> Cluster:
 
 async def require_all_there(cluster: Cluster, recorder: Recorder) -> None:
     for node in cluster.nodes:
-        await node.reaches(recorder.acknowledged[-1].index)
+        await node.wait_applied(recorder.acknowledged[-1].index)
     assert await assert_replicas_agree(cluster) >= len(recorder.acknowledged)
     assert await assert_replicas_agree(cluster.nodes[:2]) >= len(recorder.acknowledged)
     await cluster.kill()
-    assert_nothing_lost(recorder.acknowledged, await cluster.logs(COMMANDS))
+    assert_nothing_lost(recorder.acknowledged, await cluster.read_logs(COMMANDS))
 
 
 async def led_by_another(cluster: Cluster, others: Sequence[ClusterNode]) -> ClusterNode:
@@ -69,21 +69,21 @@ async def led_by_another(cluster: Cluster, others: Sequence[ClusterNode]) -> Clu
 async def test_a_leader_that_is_cut_off_acknowledges_nothing(tmp_path: Path) -> None:
     recorder = Recorder()
     async with made(tmp_path) as cluster:
-        await cluster.online()
+        await cluster.wait_online()
         leader = await cluster.leader()
         others = [node for node in cluster.nodes if node is not leader]
         await recorder.execute(leader, Map.Insert("a", "before"))
-        seen = leader.seen
+        seen = leader.event_count
         cluster.partition([leader], others)
         doomed = asyncio.ensure_future(recorder.execute(leader, Map.Insert("a", "lost?")))
         successor = await led_by_another(cluster, others)
         await recorder.execute(successor, Map.Insert("a", "after"))
-        await leader.until("offline", after=seen)
+        await leader.wait_for_event("offline", after=seen)
         with pytest.raises(RequestFailed) as error:
             await doomed
         assert error.value.kind == "OutcomeUnknown"
         cluster.heal()
-        await leader.until("online", after=seen)
+        await leader.wait_for_event("online", after=seen)
         assert await recorder.query(leader, Map.Get("a")) == "after"
         await require_all_there(cluster, recorder)
 
@@ -93,7 +93,7 @@ async def test_what_one_node_says_to_another_may_be_cut_alone(tmp_path: Path) ->
     """A follower that hears the leader and is not heard does not count; the third one does."""
     recorder = Recorder()
     async with made(tmp_path) as cluster:
-        await cluster.online()
+        await cluster.wait_online()
         leader = await cluster.leader()
         follower, third = [node for node in cluster.nodes if node is not leader]
         cluster.cut(follower, leader)
@@ -105,7 +105,7 @@ async def test_what_one_node_says_to_another_may_be_cut_alone(tmp_path: Path) ->
         cluster.heal()
         await third.start()
         await cluster.leader()
-        await cluster.online()
+        await cluster.wait_online()
         await recorder.execute(third, Map.Insert("a", "3"))
         await require_all_there(cluster, recorder)
 
@@ -113,15 +113,15 @@ async def test_what_one_node_says_to_another_may_be_cut_alone(tmp_path: Path) ->
 async def test_a_sync_that_fails_takes_nothing_with_it(tmp_path: Path) -> None:
     recorder = Recorder()
     async with made(tmp_path) as cluster:
-        await cluster.online()
+        await cluster.wait_online()
         for node in cluster.nodes:
             await recorder.execute(node, Map.Insert(node.name, "before"))
-            seen = node.seen
+            seen = node.event_count
             cluster.disk(node).fail_sync()
             with contextlib.suppress(RequestFailed):
                 await recorder.execute(node, Map.Insert(node.name, "during"))
-            await node.until("offline", after=seen)
-            await node.until("online", after=seen)
+            await node.wait_for_event("offline", after=seen)
+            await node.wait_for_event("online", after=seen)
             await recorder.execute(node, Map.Insert(node.name, "after"))
         await require_all_there(cluster, recorder)
 
@@ -139,14 +139,14 @@ async def test_a_disk_that_keeps_failing_ends_the_node_which_goes_on_from_it(
         with pytest.raises((RequestFailed, ProcessEnded)):
             await recorder.execute(node, Map.Insert("a", "during"))
         assert await node.process.wait() == 1
-        assert cluster.disk(node).failed == 3
+        assert cluster.disk(node).failed_syncs == 3
         await node.start()
         await cluster.leader()
         await recorder.execute(node, Map.Insert("a", "after"))
         with pytest.raises(ValueError, match="no two nodes"):
             await assert_replicas_agree(cluster)
         await cluster.kill()
-        assert_nothing_lost(recorder.acknowledged, await cluster.logs(COMMANDS))
+        assert_nothing_lost(recorder.acknowledged, await cluster.read_logs(COMMANDS))
 
 
 @pytest.mark.slow
@@ -160,14 +160,14 @@ async def test_a_full_disk_refuses_and_goes_on_when_there_is_room(tmp_path: Path
         with pytest.raises(RequestFailed):
             await recorder.execute(node, Map.Insert("a", "2"))
         cluster.disk(node).heal()
-        await node.until("online")
+        await node.wait_for_event("online")
         while True:
             with contextlib.suppress(RequestFailed):
                 await recorder.execute(node, Map.Insert("a", "3"))
                 break
-        await node.reaches(recorder.acknowledged[-1].index)
+        await node.wait_applied(recorder.acknowledged[-1].index)
         await cluster.kill()
-        assert_nothing_lost(recorder.acknowledged, await cluster.logs(COMMANDS))
+        assert_nothing_lost(recorder.acknowledged, await cluster.read_logs(COMMANDS))
 
 
 @pytest.mark.slow
@@ -175,7 +175,7 @@ async def test_a_slow_disk_is_slow(tmp_path: Path) -> None:
     async with made(tmp_path, nodes=1) as cluster:
         (node,) = cluster.nodes
         await cluster.leader()
-        cluster.disk(node).slow(0.3)
+        cluster.disk(node).slow_down(0.3)
         began = asyncio.get_running_loop().time()
         await node.execute(Map.Insert("a", "1"))
         assert asyncio.get_running_loop().time() - began >= 0.3
@@ -206,7 +206,7 @@ async def test_replicas_part_by_the_order_of_a_set_whatever_the_environment_says
     )
     async with made(tmp_path, nodes=3, machine="shuffled:Shuffled", path=[tmp_path]) as cluster:
         leader = await cluster.leader()
-        await cluster.online()
+        await cluster.wait_online()
         await leader.execute(Counter.Increment(1))
         assert await assert_replicas_agree(cluster) == 1
         index, _ = await leader.execute(Counter.Increment(7))
@@ -233,7 +233,7 @@ async def test_a_machine_that_raises_on_one_node_alone_is_told_from_the_others(
         "        return super().apply(command, context)\n"
     )
     async with made(tmp_path, machine="partial:Partial", path=[tmp_path]) as cluster:
-        await cluster.online()
+        await cluster.wait_online()
         one, two, _ = cluster.nodes
         index, _ = await one.execute(Counter.Increment(7))
         with pytest.raises(ReplicasDiffer, match=r"node-2 raised LookupError\('seven'\)") as error:
@@ -308,10 +308,10 @@ async def test_a_question_that_changed_a_machine_fails_who_went_on(tmp_path: Pat
 
     async def ask_all() -> None:
         async with made(tmp_path, **options) as cluster:
-            await cluster.online()
+            await cluster.wait_online()
             index, _ = await cluster.nodes[0].execute(Counter.Increment(7))
             for node in cluster.nodes:
-                await node.reaches(index)
+                await node.wait_applied(index)
                 with contextlib.suppress(RequestFailed):  # as clients do that go on
                     await node.query(Counter.Value())
             await cluster.nodes[0].execute(Counter.Increment(7))
@@ -372,18 +372,18 @@ async def test_what_the_application_prints_and_starts_is_in_nobodys_way(tmp_path
 @pytest.mark.slow
 async def test_a_test_that_keeps_its_event_loop_busy_cuts_no_wire(tmp_path: Path) -> None:
     async with made(tmp_path) as cluster:
-        await cluster.online()
-        seen = [node.seen for node in cluster.nodes]
+        await cluster.wait_online()
+        seen = [node.event_count for node in cluster.nodes]
         time.sleep(2)  # as a client does that does not await
         index, _ = await cluster.nodes[0].execute(Map.Insert("a", "1"))
         for node in cluster.nodes:
-            await node.reaches(index)
-        assert [node.seen for node in cluster.nodes] == seen, "nobody was cut off"
+            await node.wait_applied(index)
+        assert [node.event_count for node in cluster.nodes] == seen, "nobody was cut off"
 
 
 async def test_a_cluster_that_was_not_started_says_so(tmp_path: Path) -> None:
     cluster = made(tmp_path)
-    for waiting in (cluster.leader(), cluster.online()):
+    for waiting in (cluster.leader(), cluster.wait_online()):
         with pytest.raises(NotRunning, match="start the cluster by `async with cluster:`"):
             await waiting
 
@@ -413,7 +413,7 @@ def test_a_disk_that_cannot_do_what_it_is_told_refuses(tmp_path: Path) -> None:
             cluster.disk(node)
     (node,) = (cluster := made(tmp_path / "sqlite", nodes=1)).nodes
     with pytest.raises(ConfigError, match="0 to 60 s longer, not 90"):
-        cluster.disk(node).slow(90)
+        cluster.disk(node).slow_down(90)
 
 
 def test_a_cluster_without_instruments_says_what_to_do(tmp_path: Path) -> None:
@@ -429,6 +429,6 @@ async def test_a_system_without_the_addresses_is_told_the_cure(
     def elsewhere(number: int) -> str:
         return f"192.0.2.{number}"
 
-    monkeypatch.setattr(instruments_module, "source_of", elsewhere)
+    monkeypatch.setattr(instruments_module, "source_address", elsewhere)
     with pytest.raises(ConfigError, match=r"needs the address 192\.0\.2\.1.*on Linux"):
         await made(tmp_path).start()

@@ -48,12 +48,12 @@ async def test_an_event_is_awaited_whether_it_came_before_or_comes_after(make: M
         "say(event='one'); sys.stdin.readline(); say(event='two', n=2); sys.stdin.readline()"
     )
     await process.start()
-    assert (await process.until("one"))["event"] == "one"
-    assert (await process.until("one"))["event"] == "one"
-    assert process.running
+    assert (await process.wait_for_event("one"))["event"] == "one"
+    assert (await process.wait_for_event("one"))["event"] == "one"
+    assert process.is_running
     with pytest.raises(ProcessEnded, match="did not answer"):
         await process.request("anything", timeout=0.2)
-    assert (await process.until(lambda event: event.get("n") == 2))["event"] == "two"
+    assert (await process.wait_for_event(lambda event: event.get("n") == 2))["event"] == "two"
     assert len(process.events) == 2
 
 
@@ -61,28 +61,28 @@ async def test_a_process_that_ends_fails_the_wait_with_what_it_said(make: Make) 
     process = make("sys.exit('it hurts')")
     await process.start()
     with pytest.raises(ProcessEnded, match=r"(?s)ended before 'one' \(exit status 1\).*it hurts"):
-        await process.until("one")
+        await process.wait_for_event("one")
     with pytest.raises(ProcessEnded, match="ended before what was waited for"):
-        await process.until(lambda _: False)
+        await process.wait_for_event(lambda _: False)
 
 
 async def test_a_silent_process_fails_the_wait(make: Make) -> None:
     process = make("say(event='here'); sys.stdin.readline()")
     await process.start()
-    await process.until("here")
+    await process.wait_for_event("here")
     with pytest.raises(ProcessEnded, match="did not report 'never' within"):
-        await process.until("never", timeout=0.2)
+        await process.wait_for_event("never", timeout=0.2)
 
 
 async def test_kill_leaves_nothing(make: Make) -> None:
     process = make("say(event='here'); sys.stdin.readline()")
     await process.start()
-    await process.until("here")
+    await process.wait_for_event("here")
     pid = process.pid
     await process.kill()
     await process.kill()
     assert gone(pid)
-    assert not process.running
+    assert not process.is_running
 
 
 async def test_stop_reaches_a_frozen_process(make: Make) -> None:
@@ -90,7 +90,7 @@ async def test_stop_reaches_a_frozen_process(make: Make) -> None:
         "signal.signal(15, lambda *_: sys.exit(7)); say(event='here'); sys.stdin.readline()"
     )
     await process.start()
-    await process.until("here")
+    await process.wait_for_event("here")
     process.send_signal(signal.SIGSTOP)
     assert await process.stop() == 7
 
@@ -101,19 +101,19 @@ async def test_a_process_that_ignores_the_request_to_stop_is_killed_and_named(ma
         "signal.signal(15, signal.SIG_IGN); say(event='here'); sys.stdin.readline(); time.sleep(60)"
     )
     await process.start()
-    await process.until("here")
+    await process.wait_for_event("here")
     with pytest.raises(ProcessEnded, match="did not stop"):
         await process.stop(timeout=0.2)
-    assert not process.running
+    assert not process.is_running
 
 
 async def test_a_restart_forgets_the_events_of_the_run_before(make: Make) -> None:
     process = make("import os; say(event='here', pid=os.getpid()); sys.stdin.readline()")
     await process.start()
-    before = await process.until("here")
+    before = await process.wait_for_event("here")
     await process.kill()
     await process.start()
-    assert (await process.until("here"))["pid"] != before["pid"]
+    assert (await process.wait_for_event("here"))["pid"] != before["pid"]
 
 
 async def test_requests_are_answered_in_any_order(make: Make) -> None:
@@ -146,7 +146,7 @@ async def test_an_answer_may_be_what_json_has_not(make: Make) -> None:
 async def test_a_request_to_a_process_that_dies_fails(make: Make) -> None:
     process = make("say(event='here'); sys.stdin.readline(); sys.exit(3)")
     await process.start()
-    await process.until("here")
+    await process.wait_for_event("here")
     with pytest.raises(ProcessEnded, match="ended before it answered"):
         await process.request("anything")
 
@@ -157,13 +157,13 @@ async def test_a_node_serves_if_that_is_its_last_word(make: Make, tmp_path: Path
     words = "say(event='online'); say(event='offline'); sys.stdin.readline(); say(event='online')"
     vars(node)["process"] = make(f"{words}; sys.stdin.readline()")
     await node.process.start()
-    await node.until("offline")
-    assert not node.online
-    serves = asyncio.create_task(node.serves())
+    await node.wait_for_event("offline")
+    assert not node.is_online
+    serves = asyncio.create_task(node.wait_online())
     with pytest.raises(ProcessEnded, match="did not answer"):
         await node.process.request("anything", timeout=0.2)
     await serves
-    assert node.online
+    assert node.is_online
 
 
 def test_ports_are_free_and_differ() -> None:
@@ -175,7 +175,7 @@ def test_ports_are_free_and_differ() -> None:
 async def test_what_the_application_prints_is_no_event(make: Make, tmp_path: Path) -> None:
     process = make("print('hello'); print(5); say(event='here'); sys.stdin.readline()")
     await process.start()
-    await process.until("here")
+    await process.wait_for_event("here")
     assert [event["event"] for event in process.events] == ["here"]
     assert (tmp_path / "log").read_text() == "hello\n5\n"
 
@@ -186,7 +186,7 @@ async def test_a_process_that_no_signal_reaches_is_not_waited_for_for_ever(
     def unreachable(pid: int, signum: signal.Signals) -> None:
         raise ProcessLookupError("its host is away")
 
-    monkeypatch.setattr("mosaik.testing.processes.process._REACHED_WITHIN", 0.1)
+    monkeypatch.setattr("mosaik.testing.processes.process._SIGNAL_TIMEOUT", 0.1)
     process = Process(["cat"], log=tmp_path / "log", kill=unreachable)
     await process.start()
     with pytest.raises(ProcessEnded, match="cannot be sent SIGKILL: its host is away"):

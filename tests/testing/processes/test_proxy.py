@@ -121,18 +121,18 @@ async def test_that_one_is_gone_is_not_heard_through_a_cut_wire(
     wires: Wires, dialler: bool, speaks: bool
 ) -> None:
     a, b = await wires.connected()
-    dies, incarnations = (a, b) if dialler else (b, a)
+    dies, survivor = (a, b) if dialler else (b, a)
     wires.proxy.cut(BOTH)
     connection: socket.socket = dies[1].get_extra_info("socket")
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
     dies[1].transport.abort()
     if speaks:
-        incarnations[1].write(b"are you there?")
-    await hears_nothing(incarnations)
+        survivor[1].write(b"are you there?")
+    await hears_nothing(survivor)
     wires.proxy.heal()
     async with asyncio.timeout(5):
         with contextlib.suppress(ConnectionResetError):
-            assert await incarnations[0].read() == b""
+            assert await survivor[0].read() == b""
 
 
 async def test_who_dials_a_node_that_does_not_run_is_told(wires: Wires) -> None:
@@ -149,7 +149,7 @@ async def test_a_proxy_that_cannot_listen_for_one_listens_for_none() -> None:
         proxy = Proxy(nodes, {})
         with pytest.raises(OSError, match="address already in use"):
             await proxy.start()
-        assert not proxy.running
+        assert not proxy.is_running
     socket.create_server(("127.0.0.1", free)).close()
 
 
@@ -158,7 +158,7 @@ async def test_a_wire_that_passes_everything_is_noticed(
 ) -> None:
     async def passes(*_: object) -> None: ...
 
-    monkeypatch.setattr(proxy_module.Proxy, "_passes", passes)
+    monkeypatch.setattr(proxy_module.Proxy, "_wait_until_connected", passes)
     a, b = await wires.connected()
     wires.proxy.cut(BOTH)
     a[1].write(b"!")

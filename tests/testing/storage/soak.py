@@ -9,21 +9,36 @@ from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import chain, islice
 
-from mosaik.testing.storage import Subject
-from mosaik.testing.storage.context import Ground
-from mosaik.testing.storage.harness.corruption import HEAD, Corruption, Image, Outcome, sites, store
-from mosaik.testing.storage.harness.disk import Tree
-from mosaik.testing.storage.rulebook.corruption import try_one
-from mosaik.testing.storage.rulebook.model import try_sequences
-from mosaik.testing.storage.rulebook.power import survives, survives_holes
+from mosaik.testing.storage import BackendUnderTest
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.harness.corruption import (
+    HEADER_BYTES,
+    CorruptionOutcome,
+    FileCorruption,
+    StoreImage,
+    build_images,
+    random_corruptions,
+)
+from mosaik.testing.storage.harness.disk import FileTree
+from mosaik.testing.storage.rulebook.corruption import check_corruption
+from mosaik.testing.storage.rulebook.model import check_sequences
+from mosaik.testing.storage.rulebook.power import power_loss, power_loss_with_holes
 from tests.storage.backends import example_plugin
 
-__all__ = ["DAMAGE_ROUNDS", "MODEL_ROUNDS", "POWER_ROUNDS", "SUBJECTS", "damage", "model", "power"]
+__all__ = [
+    "CORRUPTION_ROUNDS",
+    "MODEL_ROUNDS",
+    "POWER_ROUNDS",
+    "SUBJECTS",
+    "corruption",
+    "model",
+    "power",
+]
 
 SUBJECTS: Mapping[str, str] = {
-    "sqlite": "sqlite://{place}/store.db",
-    "lmdb": "lmdb://{place}/store",
-    "rocksdb": "rocksdb://{place}/store",
+    "sqlite": "sqlite://{dir}/store.db",
+    "lmdb": "lmdb://{dir}/store",
+    "rocksdb": "rocksdb://{dir}/store",
     "file": example_plugin.URL,
 }
 #: Histories that are recorded.
@@ -32,7 +47,7 @@ POWER_ROUNDS = 20
 MODEL_ROUNDS = 50
 _SEQUENCES, _STEPS = 40, 50
 #: Rounds into which the bytes are dealt.
-DAMAGE_ROUNDS = 40
+CORRUPTION_ROUNDS = 40
 #: Bytes drawn at random in all rounds together, from all of a store's bytes.
 _RANDOM = 2_000
 #: Bytes at a file's end that hold a footer.
@@ -40,25 +55,25 @@ _FOOT = 64
 
 
 @contextmanager
-def _ground(backend: str, number: int) -> Generator[Ground]:
+def _context(backend: str, number: int) -> Generator[RuleContext]:
     """The ground of a round. The foreign package is installed for one round only, and so is what the kit
     keeps for a subject: processes that have imported it."""
     with (
         example_plugin.installed(),
-        Ground(Subject(SUBJECTS[backend]), seed=number, thorough=True) as ground,
+        RuleContext(BackendUnderTest(SUBJECTS[backend]), seed=number, thorough=True) as context,
     ):
-        yield ground
+        yield context
 
 
 def power(backend: str) -> Callable[[int], Mapping[str, int]]:
     """Rounds that record a history and try every disk that a power failure may leave of it."""
 
     def lose(number: int) -> Mapping[str, int]:
-        with _ground(backend, number) as ground:
-            survives(ground)
-            whole = ground.disks
-            survives_holes(ground)
-        return {"crashes": whole, "with holes": ground.disks - whole}
+        with _context(backend, number) as context:
+            power_loss(context)
+            whole = context.crash_states
+            power_loss_with_holes(context)
+        return {"crashes": whole, "with holes": context.crash_states - whole}
 
     return lose
 
@@ -67,56 +82,65 @@ def model(backend: str) -> Callable[[int], Mapping[str, int]]:
     """Rounds that hold long sequences of batches, openings and kills against plain lists."""
 
     def compare(number: int) -> Mapping[str, int]:
-        with _ground(backend, number) as ground:
-            try_sequences(ground, survives=True, examples=_SEQUENCES, steps=_STEPS)
+        with _context(backend, number) as context:
+            check_sequences(context, with_restarts=True, examples=_SEQUENCES, steps=_STEPS)
         return {"sequences": _SEQUENCES}
 
     return compare
 
 
-def damage(backend: str) -> Callable[[int], Mapping[str, int]]:
+def corruption(backend: str) -> Callable[[int], Mapping[str, int]]:
     """Rounds that damage every byte of headers, footers, meta pages and the last batch, and others at
     random."""
 
-    def rot(number: int) -> Mapping[str, int]:
-        outcomes: Counter[Outcome] = Counter()
-        with _ground(backend, number) as ground:
-            stored, rng = store(ground), random.Random(number)
-            none: Tree = {}
-            for image, tried in ((stored.killed, none), (stored.closed, stored.killed.tree)):
-                every = islice(_every_byte(image, tried, rng), number, None, DAMAGE_ROUNDS)
-                count = _RANDOM // 2 // DAMAGE_ROUNDS
-                some = chain(islice(_anywhere(image, rng), count), islice(sites(image, rng), count))
+    def corrupt(number: int) -> Mapping[str, int]:
+        outcomes: Counter[CorruptionOutcome] = Counter()
+        with _context(backend, number) as context:
+            images, rng = build_images(context), random.Random(number)
+            none: FileTree = {}
+            for image, tried in ((images.killed, none), (images.closed, images.killed.tree)):
+                every = islice(_every_byte(image, tried, rng), number, None, CORRUPTION_ROUNDS)
+                count = _RANDOM // 2 // CORRUPTION_ROUNDS
+                some = chain(
+                    islice(_anywhere(image, rng), count),
+                    islice(random_corruptions(image, rng), count),
+                )
                 for each in chain(every, some):
-                    outcomes[try_one(ground, stored.place, image, each)] += 1
-            for each in islice(_last_batch(stored.unmarked, rng), number, None, DAMAGE_ROUNDS):
-                outcomes[try_one(ground, stored.place, stored.unmarked, each)] += 1
+                    outcomes[check_corruption(context, images.directory, image, each)] += 1
+            for each in islice(
+                _last_batch(images.unwatermarked, rng), number, None, CORRUPTION_ROUNDS
+            ):
+                outcomes[
+                    check_corruption(context, images.directory, images.unwatermarked, each)
+                ] += 1
         return {str(outcome): count for outcome, count in outcomes.items()}
 
-    return rot
+    return corrupt
 
 
-def _every_byte(image: Image, tried: Tree, rng: random.Random) -> Iterator[Corruption]:
+def _every_byte(image: StoreImage, tried: FileTree, rng: random.Random) -> Iterator[FileCorruption]:
     for path, content in image.contents.items():
         if tried.get(path) == content:
             continue
-        head = min(HEAD, len(content))
+        head = min(HEADER_BYTES, len(content))
         for at in chain(range(head), range(max(head, len(content) - _FOOT), len(content))):
-            yield Corruption(path, at, "flip", rng.randrange(8))
+            yield FileCorruption(path, at, "flip", rng.randrange(8))
     if image.name == "killed":
         yield from _last_batch(image, rng)
 
 
-def _anywhere(image: Image, rng: random.Random) -> Iterator[Corruption]:
+def _anywhere(image: StoreImage, rng: random.Random) -> Iterator[FileCorruption]:
     """One bit of all that there are, over and over."""
     paths = list(image.contents)
     sizes = [len(image.contents[path]) for path in paths]
     while True:
         (path,) = rng.choices(paths, sizes)
-        yield Corruption(path, rng.randrange(len(image.contents[path])), "flip", rng.randrange(8))
+        yield FileCorruption(
+            path, rng.randrange(len(image.contents[path])), "flip", rng.randrange(8)
+        )
 
 
-def _last_batch(image: Image, rng: random.Random) -> Iterator[Corruption]:
+def _last_batch(image: StoreImage, rng: random.Random) -> Iterator[FileCorruption]:
     for path in image.contents:
-        for at in image.fresh(path):
-            yield Corruption(path, at, "flip", rng.randrange(8))
+        for at in image.changed_offsets(path):
+            yield FileCorruption(path, at, "flip", rng.randrange(8))

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from mosaik.testing.storage import StorageConformance, Subject
+from mosaik.testing.storage import BackendUnderTest, StorageConformance
 
 
 class TestMemory(StorageConformance):
-    subject = Subject("memory://")
+    backend = BackendUnderTest("memory://")
 
 
 class TestSqlite(StorageConformance):
-    subject = Subject("sqlite://{place}/store.db")
+    backend = BackendUnderTest("sqlite://{dir}/store.db")
 
 
 class TestLmdb(StorageConformance):
-    subject = Subject("lmdb://{place}/store")
+    backend = BackendUnderTest("lmdb://{dir}/store")
 
 
 class TestRocksdb(StorageConformance):
-    subject = Subject("rocksdb://{place}/store")
+    backend = BackendUnderTest("rocksdb://{dir}/store")

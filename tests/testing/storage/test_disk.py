@@ -8,13 +8,25 @@ from pathlib import Path
 import pytest
 
 from mosaik.cli import main
-from mosaik.testing.storage.context import Ground
-from mosaik.testing.storage.harness.crash_states import crashes, extremes, prefixes, sample
-from mosaik.testing.storage.harness.disk import SECTOR, Disk, Lasting, Moment, Node, Tree
-from mosaik.testing.storage.harness.replay import Replay
-from mosaik.testing.storage.harness.strace import Call, Opened
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.harness.crash_states import (
+    crash_states,
+    extreme_states,
+    prefix_states,
+    sample_states,
+)
+from mosaik.testing.storage.harness.disk import (
+    SECTOR,
+    CrashPoint,
+    DiskModel,
+    FileTree,
+    Inode,
+    SyncState,
+)
+from mosaik.testing.storage.harness.replay import SyscallReplay
+from mosaik.testing.storage.harness.strace import Descriptor, Syscall
 from mosaik.testing.storage.rulebook import power
-from mosaik.testing.storage.workload import Reading
+from mosaik.testing.storage.workload import Observation
 
 
 class Clock:
@@ -32,23 +44,23 @@ class Machine:
     """A disk and somebody who uses it."""
 
     def __init__(self) -> None:
-        self.disk = Disk()
+        self.disk = DiskModel()
         self.clock = Clock()
 
     @property
-    def root(self) -> Node:
+    def root(self) -> Inode:
         return self.disk.nodes[0]
 
-    def make(self, path: str, *, directory: bool = False) -> Node:
+    def make(self, path: str, *, directory: bool = False) -> Inode:
         return self.disk.make(path, f"make {path}", self.clock.tick(), directory=directory)
 
-    def write(self, node: Node, at: int, data: bytes) -> int:
+    def write(self, node: Inode, at: int, data: bytes) -> int:
         return self.disk.write(node, at, data, f"write {at}", self.clock.tick()).number
 
-    def sync(self, *nodes: Node, lasting: Lasting = Lasting.DURABLE) -> None:
-        self.disk.sync(nodes, self.clock.tick(), lasting)
+    def sync(self, *nodes: Inode, state: SyncState = SyncState.DURABLE) -> None:
+        self.disk.sync(nodes, self.clock.tick(), state)
 
-    def file(self, path: str, content: bytes) -> Node:
+    def file(self, path: str, content: bytes) -> Inode:
         """One that is on the disk."""
         node = self.make(path)
         self.write(node, 0, content)
@@ -61,22 +73,22 @@ def machine() -> Machine:
     return Machine()
 
 
-def trees(moment: Moment, *, holes: bool = False) -> list[Tree]:
-    return [crash.tree for crash in crashes([moment], random.Random(1), holes=holes)]
+def trees(point: CrashPoint, *, holes: bool = False) -> list[FileTree]:
+    return [crash.tree for crash in crash_states([point], random.Random(1), holes=holes)]
 
 
 def test_a_file_is_absent_until_its_directory_is_synced(machine: Machine) -> None:
     node = machine.make("a")
     machine.write(node, 0, b"x")
     machine.sync(node)
-    unsynced = machine.disk.note("")
+    unsynced = machine.disk.add_crash_point("")
     assert {} in trees(unsynced)
     assert {"a": b"x"} in trees(unsynced)
-    assert not unsynced.certain("a")
+    assert not unsynced.is_durable_path("a")
     machine.sync(machine.root)
-    synced = machine.disk.note("")
+    synced = machine.disk.add_crash_point("")
     assert trees(synced) == [{"a": b"x"}]
-    assert synced.certain("a")
+    assert synced.is_durable_path("a")
 
 
 def test_what_a_directory_names_may_be_lost_with_its_own_name(machine: Machine) -> None:
@@ -84,14 +96,14 @@ def test_what_a_directory_names_may_be_lost_with_its_own_name(machine: Machine) 
     node = machine.make("d/a")
     machine.write(node, 0, b"x")
     machine.sync(node, directory)
-    assert trees(machine.disk.note("")) == [{}, {"d": None, "d/a": b"x"}]
+    assert trees(machine.disk.add_crash_point("")) == [{}, {"d": None, "d/a": b"x"}]
 
 
 def test_every_subset_of_a_few_writes_may_be_there(machine: Machine) -> None:
     node = machine.file("a", b"....")
     for at in range(3):
         machine.write(node, at, b"x")
-    found = {tree["a"] for tree in trees(machine.disk.note(""))}
+    found = {tree["a"] for tree in trees(machine.disk.add_crash_point(""))}
     every = {bytes(b"x"[0] if n >> at & 1 else b"."[0] for at in range(3)) + b"." for n in range(8)}
     assert found == every
 
@@ -101,14 +113,14 @@ def test_a_sync_covers_what_had_returned_before_it_began(machine: Machine) -> No
     machine.write(node, 0, b"x")
     began = machine.clock.tick()
     machine.write(node, 1, b"y")
-    machine.disk.sync([node], began, Lasting.DURABLE)
-    assert {tree["a"] for tree in trees(machine.disk.note(""))} == {b"x.", b"xy"}
+    machine.disk.sync([node], began, SyncState.DURABLE)
+    assert {tree["a"] for tree in trees(machine.disk.add_crash_point(""))} == {b"x.", b"xy"}
 
 
 def test_names_change_in_order(machine: Machine) -> None:
     machine.make("a")
     machine.make("b")
-    assert trees(machine.disk.note("")) == [{}, {"a": b""}, {"a": b"", "b": b""}]
+    assert trees(machine.disk.add_crash_point("")) == [{}, {"a": b""}, {"a": b"", "b": b""}]
 
 
 def test_a_rename_that_is_not_synced_may_not_have_happened(machine: Machine) -> None:
@@ -117,9 +129,9 @@ def test_a_rename_that_is_not_synced_may_not_have_happened(machine: Machine) -> 
     machine.write(fresh, 0, b"2")
     machine.sync(fresh, machine.root)
     machine.disk.name([("new", None), ("old", fresh.number)], "rename", machine.clock.tick())
-    moment = machine.disk.note("")
-    assert trees(moment) == [{"old": b"1", "new": b"2"}, {"old": b"2"}]
-    assert not moment.certain("old")
+    point = machine.disk.add_crash_point("")
+    assert trees(point) == [{"old": b"1", "new": b"2"}, {"old": b"2"}]
+    assert not point.is_durable_path("old")
 
 
 def test_a_rename_to_another_directory_is_in_both_or_in_neither(machine: Machine) -> None:
@@ -127,84 +139,92 @@ def test_a_rename_to_another_directory_is_in_both_or_in_neither(machine: Machine
     node = machine.file("a", b"x")
     machine.sync(directory)
     machine.disk.name([("a", None), ("d/a", node.number)], "rename", machine.clock.tick())
-    assert trees(machine.disk.note("")) == [{"d": None, "a": b"x"}, {"d": None, "d/a": b"x"}]
+    assert trees(machine.disk.add_crash_point("")) == [
+        {"d": None, "a": b"x"},
+        {"d": None, "d/a": b"x"},
+    ]
     machine.sync(directory)
-    assert trees(machine.disk.note("")) == [{"d": None, "d/a": b"x"}]
+    assert trees(machine.disk.add_crash_point("")) == [{"d": None, "d/a": b"x"}]
 
 
 def test_a_file_may_have_a_second_name() -> None:
     """As a store gives one to what must outlive the first."""
 
-    def call(name: str, *paths: str) -> Call:
+    def call(name: str, *paths: str) -> Syscall:
         text = ", ".join(
             '"' + "".join(f"\\x{byte:02x}" for byte in path.encode()) + '"' for path in paths
         )
-        opened = Opened(3, paths[0], deleted=False) if name == "open" else None
-        return Call(1, name, text, 0, opened, injected=False, began=0, ended=0)
+        opened = Descriptor(3, paths[0], deleted=False) if name == "open" else None
+        return Syscall(1, name, text, 0, opened, injected=False, began=0, ended=0)
 
     made, linked, removed = (
         call("open", "/s/a"),
         call("link", "/s/a", "/s/b"),
         call("unlink", "/s/a"),
     )
-    replay = Replay(Path("/s")).process([made, linked, removed])
-    assert trees(replay.disk.note("")) == [{}, {"a": b""}, {"a": b"", "b": b""}, {"b": b""}]
+    replay = SyscallReplay(Path("/s")).add_process([made, linked, removed])
+    assert trees(replay.disk.add_crash_point("")) == [
+        {},
+        {"a": b""},
+        {"a": b"", "b": b""},
+        {"b": b""},
+    ]
 
 
 def test_a_file_grows_from_its_front_unless_there_may_be_holes(machine: Machine) -> None:
     node = machine.file("a", b"1")
     machine.write(node, 1, b"2")
     machine.write(node, 2, b"3")
-    moment = machine.disk.note("")
-    assert {tree["a"] for tree in trees(moment)} == {b"1", b"12", b"123"}
+    point = machine.disk.add_crash_point("")
+    assert {tree["a"] for tree in trees(point)} == {b"1", b"12", b"123"}
     written = {b"1", b"12", b"123", b"1\0003"}
     lengthened = {b"1\0", b"1\0\0", b"12\0"}
-    assert {tree["a"] for tree in trees(moment, holes=True)} == written | lengthened
+    assert {tree["a"] for tree in trees(point, holes=True)} == written | lengthened
 
 
 def test_with_holes_a_torn_write_leaves_all_of_its_length(machine: Machine) -> None:
     node = machine.file("a", b"")
     number = machine.write(node, 0, b"x" * 2 * SECTOR)
-    moment = machine.disk.note("")
+    point = machine.disk.add_crash_point("")
     torn = {number: {0}}
-    assert moment.tree({number}, torn)["a"] == b"x" * SECTOR
-    assert moment.tree({number}, torn, holes=True)["a"] == b"x" * SECTOR + bytes(SECTOR)
+    assert point.tree({number}, torn)["a"] == b"x" * SECTOR
+    assert point.tree({number}, torn, holes=True)["a"] == b"x" * SECTOR + bytes(SECTOR)
 
 
 def test_nothing_is_there_after_a_cut_that_is_not(machine: Machine) -> None:
     node = machine.file("a", b"123")
     machine.disk.resize(node, 0, "cut", machine.clock.tick())
     machine.write(node, 0, b"4")
-    assert {tree["a"] for tree in trees(machine.disk.note(""))} == {b"123", b"", b"4"}
+    assert {tree["a"] for tree in trees(machine.disk.add_crash_point(""))} == {b"123", b"", b"4"}
 
 
 def test_no_later_sync_makes_good_for_one_that_failed(machine: Machine) -> None:
     node = machine.file("a", b"..")
     machine.write(node, 0, b"x")
-    machine.sync(node, lasting=Lasting.DOUBTFUL)
+    machine.sync(node, state=SyncState.DOUBTFUL)
     machine.sync(node)
-    assert {tree["a"] for tree in trees(machine.disk.note(""))} == {b"..", b"x."}
+    assert {tree["a"] for tree in trees(machine.disk.add_crash_point(""))} == {b"..", b"x."}
     machine.write(node, 0, b"x")
     machine.sync(node)
-    assert {tree["a"] for tree in trees(machine.disk.note(""))} == {b"x."}
+    assert {tree["a"] for tree in trees(machine.disk.add_crash_point(""))} == {b"x."}
 
 
 def test_a_later_sync_of_a_directory_makes_good_for_one_that_failed(machine: Machine) -> None:
     machine.file("old", b"1")
     machine.disk.name([("old", None)], "unlink", machine.clock.tick())
-    machine.sync(machine.root, lasting=Lasting.DOUBTFUL)
-    assert trees(machine.disk.note("")) == [{"old": b"1"}, {}]
+    machine.sync(machine.root, state=SyncState.DOUBTFUL)
+    assert trees(machine.disk.add_crash_point("")) == [{"old": b"1"}, {}]
     machine.sync(machine.root)
-    assert trees(machine.disk.note("")) == [{}]
+    assert trees(machine.disk.add_crash_point("")) == [{}]
 
 
 def test_a_write_is_torn_at_the_sectors_of_its_file(machine: Machine) -> None:
     node = machine.file("a", bytes(3 * SECTOR))
     number = machine.write(node, 500, b"x" * 600)
-    moment = machine.disk.note("")
-    (change,) = moment.open
+    point = machine.disk.add_crash_point("")
+    (change,) = point.unsynced
     assert change.sectors == [(0, 12), (12, 524), (524, 600)]
-    found = moment.tree({number}, {number: {1}})["a"]
+    found = point.tree({number}, {number: {1}})["a"]
     assert found == bytes(SECTOR) + b"x" * SECTOR + bytes(SECTOR)
 
 
@@ -213,25 +233,25 @@ def test_what_is_never_synced_is_told_from_what_is(machine: Machine) -> None:
     machine.sync(machine.root)
     machine.write(notes, 0, b"?")
     machine.write(node, 1, b"2")
-    moment = machine.disk.note("")
-    assert [change.nodes for change in moment.open] == [(node.number,)]
-    assert [change.nodes for change in moment.careless] == [(notes.number,)]
+    point = machine.disk.add_crash_point("")
+    assert [change.nodes for change in point.unsynced] == [(node.number,)]
+    assert [change.nodes for change in point.never_synced] == [(notes.number,)]
 
 
 def test_extremes_are_the_least_and_the_most(machine: Machine) -> None:
     node = machine.file("a", b"")
     for at in range(20):
         machine.write(node, at, b"x")
-    moment = machine.disk.note("")
-    assert [crash.tree["a"] for crash in extremes([moment])] == [b"", b"x" * 20]
+    point = machine.disk.add_crash_point("")
+    assert [crash.tree["a"] for crash in extreme_states([point])] == [b"", b"x" * 20]
 
 
 def test_every_prefix_of_many_writes_is_there_once(machine: Machine) -> None:
     node = machine.file("a", b"." * 20)
     for at in range(20):
         machine.write(node, at, b"x")
-        machine.disk.note("")
-    found = [crash.tree["a"] for crash in prefixes(machine.disk.moments)]
+        machine.disk.add_crash_point("")
+    found = [crash.tree["a"] for crash in prefix_states(machine.disk.points)]
     assert found == [(b"x" * count).ljust(20, b".") for count in range(21)]
 
 
@@ -239,33 +259,33 @@ def test_a_prefix_is_held_against_all_that_was_acknowledged(machine: Machine) ->
     node = machine.file("a", b".")
     machine.write(node, 0, b"x")
     machine.sync(node)
-    machine.disk.note("an answer")
+    machine.disk.add_crash_point("an answer")
     machine.disk.acknowledged = 1
-    last = machine.disk.note("more")
-    assert [crash.moment for crash in prefixes(machine.disk.moments)] == [last]
+    last = machine.disk.add_crash_point("more")
+    assert [crash.point for crash in prefix_states(machine.disk.points)] == [last]
 
 
 def test_a_sample_takes_of_every_moment(machine: Machine) -> None:
     node = machine.file("a", b"." * 10)
-    moments: list[Moment] = []
+    points: list[CrashPoint] = []
     for at in range(10):
         machine.write(node, at, b"x")
-        moments.append(machine.disk.note(""))
+        points.append(machine.disk.add_crash_point(""))
     rng = random.Random(1)
-    chosen = sample(crashes(moments, rng), 20, rng)
-    assert [sum(crash.moment is moment for crash in chosen) for moment in moments] == [2] * 10
+    chosen = sample_states(crash_states(points, rng), 20, rng)
+    assert [sum(crash.point is point for crash in chosen) for point in points] == [2] * 10
 
 
 class Unharmed:
     """Reads a store that loses nothing, whatever its disk holds."""
 
     def __init__(self, *_: object) -> None:
-        self.reading = Reading("state", served=0)
+        self.reading = Observation("state", complete_step=0)
 
-    def found(self, _: Tree) -> Reading:
+    def observe(self, _: FileTree) -> Observation:
         return self.reading
 
-    def found_again(self) -> Reading:
+    def observe_after_kill(self) -> Observation:
         return self.reading
 
     def close(self) -> None:
@@ -278,17 +298,17 @@ def test_every_disk_is_tried_when_that_is_asked_for(
     node = machine.file("a", b"." * 8)
     for at in range(8):
         machine.write(node, at, b"x")
-        machine.disk.note("")
-    moments = machine.disk.moments
-    least = len(prefixes(moments))
-    every = least + len(list(crashes(moments, random.Random(0))))
+        machine.disk.add_crash_point("")
+    points = machine.disk.points
+    minimum = len(prefix_states(points))
+    every = minimum + len(list(crash_states(points, random.Random(0))))
 
-    def recorded(_: Ground) -> power.Recording:
+    def recorded(_: RuleContext) -> power.Recording:
         return power.Recording(Path(), (), machine.disk, ())
 
     monkeypatch.setattr(power, "record", recorded)
-    monkeypatch.setattr(power, "Survey", Unharmed)
-    for options, tried in ((), least + 120), (("--thorough",), every):
+    monkeypatch.setattr(power, "Reopener", Unharmed)
+    for options, tried in ((), minimum + 120), (("--thorough",), every):
         assert main(["storage", "check", "memory", "--only", "POWER-03", *options]) == 0
         assert f"; {tried} disks tried that a power" in capsys.readouterr().out
-    assert every > least + 120
+    assert every > minimum + 120

@@ -12,11 +12,20 @@ import pytest
 from hypothesis import Phase, stateful
 from hypothesis import settings as Settings
 
-from mosaik.testing.storage import Mark, Outcome, Result, Subject, Verdict, check, rules, try_rule
+from mosaik.testing.storage import (
+    BackendUnderTest,
+    Guarantee,
+    GuaranteeVerdict,
+    RuleOutcome,
+    RuleResult,
+    check_backend,
+    rules,
+    run_rule,
+)
 from mosaik.testing.storage.harness import strace
-from mosaik.testing.storage.harness.strace import needs_tracer
-from mosaik.testing.storage.rule import NotAttested
-from mosaik.testing.storage.worker.client import _servers, fork
+from mosaik.testing.storage.harness.strace import require_strace
+from mosaik.testing.storage.rule import NotVerifiable
+from mosaik.testing.storage.worker.client import _servers, start_worker
 
 MUTANTS = Path(__file__).parent / "mutants"
 SOUND = "journal"
@@ -136,17 +145,17 @@ def unshrunk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stateful, "run_state_machine_as_test", first)
 
 
-class Server(Subject):
+class Server(BackendUnderTest):
     """Stores that a server holds, in a directory that the kit knows nothing of.
 
     Args:
         killable: the kit is told how to kill it.
     """
 
-    def __init__(self, scheme: str, place: Path, *, killable: bool = True) -> None:
-        super().__init__(f"{scheme}://{place}/{{name}}")
+    def __init__(self, scheme: str, directory: Path, *, killable: bool = True) -> None:
+        super().__init__(f"{scheme}://{directory}/{{name}}")
         share_forks(self, scheme)
-        self.starts = place / "starts"
+        self.starts = directory / "starts"
         self.starts.touch()
         self.killable = killable
 
@@ -157,38 +166,38 @@ class Server(Subject):
         return self.killable
 
 
-def share_forks(store: Subject, scheme: str) -> None:
+def share_forks(store: BackendUnderTest, scheme: str) -> None:
     """Has the process that forks for the sound store fork for this one, too: to start another for each
     mutant takes longer than to catch it, and they are all of one package."""
-    fork(subject(SOUND)).close()
-    server = _servers[store] = _servers[subject(SOUND)]
-    server.ask("import", scheme)
+    start_worker(backend(SOUND)).close()
+    server = _servers[store] = _servers[backend(SOUND)]
+    server.request("import", scheme)
 
 
 @cache
-def subject(scheme: str) -> Subject:
-    store = Subject(f"{scheme}://{{place}}/store")
+def backend(scheme: str) -> BackendUnderTest:
+    store = BackendUnderTest(f"{scheme}://{{dir}}/store")
     if scheme != SOUND:
         share_forks(store, scheme)
     return store
 
 
-def tried(scheme: str, id_: str, seed: int = 0) -> Result:
+def tried(scheme: str, id_: str, seed: int = 0) -> RuleResult:
     each = next(rule for rule in rules() if rule.id == id_)
-    return try_rule(each, subject(scheme), seed=seed)
+    return run_rule(each, backend(scheme), seed=seed)
 
 
 def requires(id_: str) -> None:
     """Skips what cannot be tried without a tracer."""
     if id_.startswith(("POWER", "BATCH-05", "ERR-0", "KILL-03")):
         try:
-            needs_tracer()
-        except NotAttested as why:
-            pytest.skip(str(why))
+            require_strace()
+        except NotVerifiable as reason:
+            pytest.skip(str(reason))
 
 
-def caught(result: Result, says: str) -> bool:
-    return result.outcome is Outcome.BROKEN and says in result.detail
+def caught(result: RuleResult, says: str) -> bool:
+    return result.outcome is RuleOutcome.FAILED and says in result.detail
 
 
 @pytest.mark.slow_variants
@@ -223,7 +232,7 @@ def test_other_rules_catch_it_too(mutant: str, id_: str, says: str) -> None:
 def test_the_sound_store_is_not(id_: str) -> None:
     requires(id_)
     result = tried(SOUND, id_)
-    assert result.outcome is Outcome.KEPT, result.detail
+    assert result.outcome is RuleOutcome.PASSED, result.detail
 
 
 @pytest.mark.slow
@@ -233,49 +242,49 @@ def test_another_way_to_be_sound_is_none_to_be_broken(way: str, id_: str) -> Non
     if way == "writes-at-once" and not hasattr(os, "RWF_DSYNC"):
         pytest.skip("this Python was built for older systems, and cannot write so")
     result = tried(f"{SOUND}-{way}", id_)
-    assert result.outcome is Outcome.KEPT, result.detail
+    assert result.outcome is RuleOutcome.PASSED, result.detail
 
 
-def killed(subject: Subject) -> Result:
+def killed(backend: BackendUnderTest) -> RuleResult:
     [each] = [rule for rule in rules() if rule.id == KILLED_SERVER]
-    return try_rule(each, subject)
+    return run_rule(each, backend)
 
 
 def test_a_server_that_forgets_when_it_is_killed_is_caught(tmp_path: Path) -> None:
     result = killed(Server("served-acks-early", tmp_path))
-    assert result.outcome is Outcome.BROKEN
+    assert result.outcome is RuleOutcome.FAILED
     assert "the server was killed after step" in result.detail
 
 
 def test_a_sound_server_may_be_killed(tmp_path: Path) -> None:
     result = killed(Server("served", tmp_path))
-    assert result.outcome is Outcome.KEPT, result.detail
+    assert result.outcome is RuleOutcome.PASSED, result.detail
 
 
 def test_a_server_that_was_never_killed_is_not_attested(tmp_path: Path) -> None:
     store = Server("served", tmp_path, killable=False)
-    assert killed(store).outcome is Outcome.NOT_ATTESTED
+    assert killed(store).outcome is RuleOutcome.NOT_VERIFIED
     [rule] = [rule for rule in rules() if rule.id == KILLED_SERVER]
-    card = check(store, only=[rule])
-    assert card.verdicts[Mark.KILL_SAFE] is Verdict.NOT_ATTESTED
+    card = check_backend(store, only=[rule])
+    assert card.verdicts[Guarantee.KILL_SAFE] is GuaranteeVerdict.NOT_VERIFIED
 
 
 def test_a_store_in_files_has_no_server() -> None:
-    assert killed(subject(SOUND)).outcome is Outcome.NOT_APPLICABLE
+    assert killed(backend(SOUND)).outcome is RuleOutcome.NOT_APPLICABLE
 
 
 @pytest.mark.parametrize("id_", ["POWER-01", "POWER-03", "KILL-03", "ERR-02"])
 def test_what_cannot_be_seen_is_not_attested(id_: str) -> None:
     requires("POWER")
     result = tried(f"{SOUND}-maps", id_)
-    assert (result.outcome, "mapping" in result.detail) == (Outcome.NOT_ATTESTED, True), (
+    assert (result.outcome, "mapping" in result.detail) == (RuleOutcome.NOT_VERIFIED, True), (
         result.detail
     )
 
 
 @pytest.fixture
 def no_tracer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(strace, "_missing", lambda: "strace is not installed")
+    monkeypatch.setattr(strace, "_unavailable_reason", lambda: "strace is not installed")
 
 
 @pytest.mark.slow
@@ -288,13 +297,15 @@ def test_without_a_tracer_half_a_commit_is_met_by_chance() -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("no_tracer")
 def test_without_a_tracer_a_store_can_still_be_kill_safe() -> None:
-    card = check(subject(SOUND), only=rules(Mark.KILL_SAFE))
-    assert card.verdicts[Mark.KILL_SAFE] is Verdict.EARNED
-    assert tried(SOUND, "BATCH-05").outcome is Outcome.NOT_APPLICABLE  # and stands in no mark's way
+    card = check_backend(backend(SOUND), only=rules(Guarantee.KILL_SAFE))
+    assert card.verdicts[Guarantee.KILL_SAFE] is GuaranteeVerdict.VERIFIED
+    assert (
+        tried(SOUND, "BATCH-05").outcome is RuleOutcome.NOT_APPLICABLE
+    )  # and stands in no mark's way
 
 
 @pytest.mark.usefixtures("no_tracer")
 def test_without_a_tracer_nothing_about_power_is_attested() -> None:
-    power = [rule for rule in rules(Mark.POWER_SAFE) if rule.id.startswith("POWER")]
+    power = [rule for rule in rules(Guarantee.POWER_SAFE) if rule.id.startswith("POWER")]
     assert len(power) >= 4
-    assert {try_rule(rule, subject(SOUND)).outcome for rule in power} == {Outcome.NOT_ATTESTED}
+    assert {run_rule(rule, backend(SOUND)).outcome for rule in power} == {RuleOutcome.NOT_VERIFIED}

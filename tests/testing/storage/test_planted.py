@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import pytest
 
-from mosaik.testing.storage import Mark, Outcome, Rule, Subject, rules, try_rule
+from mosaik.testing.storage import BackendUnderTest, Guarantee, Rule, RuleOutcome, rules, run_rule
 from tests.storage.stores import require
 from tests.testing.storage.planted import BUGS, Bug
 from tests.testing.storage.test_mutants import CAUGHT_BY, CAUGHT_TOO, KILLED_SERVER
 
 #: What all stores owe is tried where it takes no time, and the rest where it takes little.
-MEMORY = Subject("memory://{name}")
-LMDB = Subject("lmdb://{place}/store")
+MEMORY = BackendUnderTest("memory://{name}")
+LMDB = BackendUnderTest("lmdb://{dir}/store")
 RULES = {rule.id: rule for rule in rules()}
 #: What only a server can do wrong is tried where there is one.
 SERVERS = {"CORR-04"}
 
 
-def subject(rule: Rule) -> Subject:
-    if rule.mark is Mark.FUNCTIONAL and rule.id != "ERR-08":  # which is about maps
+def backend(rule: Rule) -> BackendUnderTest:
+    if rule.guarantee is Guarantee.FUNCTIONAL and rule.id != "ERR-08":  # which is about maps
         return MEMORY
     require("lmdb")
     return LMDB
@@ -28,18 +28,18 @@ def subject(rule: Rule) -> Subject:
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 def test_the_bug_is_found(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
     rule = RULES[bug.rule]
-    store = subject(rule)
+    store = backend(rule)
     bug.plant(monkeypatch)
-    result = try_rule(rule, store)
-    assert result.outcome is Outcome.BROKEN
+    result = run_rule(rule, store)
+    assert result.outcome is RuleOutcome.FAILED
     assert bug.says in result.detail
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("id_", sorted({bug.rule for bug in BUGS}))
 def test_without_a_bug_none_is_found(id_: str) -> None:
-    result = try_rule(RULES[id_], subject(RULES[id_]))
-    assert result.outcome is Outcome.KEPT, result.detail
+    result = run_rule(RULES[id_], backend(RULES[id_]))
+    assert result.outcome is RuleOutcome.PASSED, result.detail
 
 
 def test_no_rule_finds_nothing() -> None:

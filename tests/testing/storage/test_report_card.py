@@ -5,97 +5,105 @@ from __future__ import annotations
 import pytest
 
 from mosaik.testing.storage import (
-    Card,
-    Mark,
-    Outcome,
-    Result,
+    BackendUnderTest,
+    Guarantee,
+    ReportCard,
     Rule,
+    RuleOutcome,
+    RuleResult,
     StorageConformance,
-    Subject,
     conformance,
 )
-from mosaik.testing.storage.report_card import Verdict
+from mosaik.testing.storage.report_card import GuaranteeVerdict
 
-KEPT, BROKEN = Outcome.KEPT, Outcome.BROKEN
-OPEN, NONE = Outcome.NOT_ATTESTED, Outcome.NOT_APPLICABLE
+PASSED, FAILED = RuleOutcome.PASSED, RuleOutcome.FAILED
+OPEN, NONE = RuleOutcome.NOT_VERIFIED, RuleOutcome.NOT_APPLICABLE
 
 
-def card(mark: Mark, *outcomes: Outcome, claims: frozenset[Mark] = frozenset()) -> Card:
+def card(
+    guarantee: Guarantee, *outcomes: RuleOutcome, claims: frozenset[Guarantee] = frozenset()
+) -> ReportCard:
     results = [
-        Result(f"LOG-{at:02}", "A sentence.", mark, each) for at, each in enumerate(outcomes)
+        RuleResult(f"LOG-{at:02}", "A sentence.", guarantee, each)
+        for at, each in enumerate(outcomes)
     ]
-    return Card("memory", "memory", claims, results)
+    return ReportCard("memory", "memory", claims, results)
 
 
 @pytest.mark.parametrize(
     ("outcomes", "claimed", "unclaimed"),
     [
-        ((KEPT, KEPT), Verdict.EARNED, Verdict.BY_ACCIDENT),
-        ((KEPT, NONE), Verdict.EARNED, Verdict.BY_ACCIDENT),
-        ((KEPT, BROKEN), Verdict.BROKEN, Verdict.NOT_CLAIMED),
-        ((OPEN, BROKEN), Verdict.BROKEN, Verdict.NOT_CLAIMED),
-        ((KEPT, OPEN), Verdict.NOT_ATTESTED, Verdict.NOT_ATTESTED),
-        ((NONE,), Verdict.NOT_ATTESTED, Verdict.NOT_ATTESTED),
-        ((), Verdict.NOT_ATTESTED, Verdict.NOT_ATTESTED),
+        ((PASSED, PASSED), GuaranteeVerdict.VERIFIED, GuaranteeVerdict.CLAIM_MISSING),
+        ((PASSED, NONE), GuaranteeVerdict.VERIFIED, GuaranteeVerdict.CLAIM_MISSING),
+        ((PASSED, FAILED), GuaranteeVerdict.FAILED, GuaranteeVerdict.NOT_CLAIMED),
+        ((OPEN, FAILED), GuaranteeVerdict.FAILED, GuaranteeVerdict.NOT_CLAIMED),
+        ((PASSED, OPEN), GuaranteeVerdict.NOT_VERIFIED, GuaranteeVerdict.NOT_VERIFIED),
+        ((NONE,), GuaranteeVerdict.NOT_VERIFIED, GuaranteeVerdict.NOT_VERIFIED),
+        ((), GuaranteeVerdict.NOT_VERIFIED, GuaranteeVerdict.NOT_VERIFIED),
     ],
 )
 def test_a_mark_is_earned_claimed_and_kept(
-    outcomes: tuple[Outcome, ...], claimed: Verdict, unclaimed: Verdict
+    outcomes: tuple[RuleOutcome, ...], claimed: GuaranteeVerdict, unclaimed: GuaranteeVerdict
 ) -> None:
-    mark = Mark.KILL_SAFE
-    assert card(mark, *outcomes, claims=frozenset({mark})).verdicts[mark] is claimed
-    assert card(mark, *outcomes).verdicts[mark] is unclaimed
+    guarantee = Guarantee.KILL_SAFE
+    assert card(guarantee, *outcomes, claims=frozenset({guarantee})).verdicts[guarantee] is claimed
+    assert card(guarantee, *outcomes).verdicts[guarantee] is unclaimed
 
 
 def test_what_all_owe_needs_no_claim() -> None:
-    assert card(Mark.FUNCTIONAL, KEPT).verdicts[Mark.FUNCTIONAL] is Verdict.EARNED
-    assert not card(Mark.FUNCTIONAL, BROKEN).passed
+    assert (
+        card(Guarantee.FUNCTIONAL, PASSED).verdicts[Guarantee.FUNCTIONAL]
+        is GuaranteeVerdict.VERIFIED
+    )
+    assert not card(Guarantee.FUNCTIONAL, FAILED).passed
 
 
 @pytest.mark.parametrize(
     ("outcome", "claimed", "passes"),
     [
-        (KEPT, True, True),
-        (KEPT, False, False),
-        (BROKEN, True, False),
-        (BROKEN, False, True),
+        (PASSED, True, True),
+        (PASSED, False, False),
+        (FAILED, True, False),
+        (FAILED, False, True),
         (OPEN, True, True),
     ],
 )
-def test_a_card_passes_that_is_as_it_says(outcome: Outcome, claimed: bool, passes: bool) -> None:
-    mark = Mark.POWER_SAFE
-    claims = frozenset({mark} if claimed else ())
-    assert card(mark, outcome, claims=claims).passed is passes
+def test_a_card_passes_that_is_as_it_says(
+    outcome: RuleOutcome, claimed: bool, passes: bool
+) -> None:
+    guarantee = Guarantee.POWER_SAFE
+    claims = frozenset({guarantee} if claimed else ())
+    assert card(guarantee, outcome, claims=claims).passed is passes
 
 
 class Memory(StorageConformance):
-    subject = Subject("memory://")
+    backend = BackendUnderTest("memory://")
 
 
-@pytest.mark.parametrize(("outcome", "fails"), [(KEPT, True), (BROKEN, False), (OPEN, False)])
+@pytest.mark.parametrize(("outcome", "fails"), [(PASSED, True), (FAILED, False), (OPEN, False)])
 def test_what_is_kept_by_accident_fails_the_class(
-    outcome: Outcome, fails: bool, monkeypatch: pytest.MonkeyPatch
+    outcome: RuleOutcome, fails: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def tried(rule: Rule, _: Subject) -> Result:
-        return Result(rule.id, rule.sentence, rule.mark, outcome)
+    def outcomes(rule: Rule, _: BackendUnderTest) -> RuleResult:
+        return RuleResult(rule.id, rule.statement, rule.guarantee, outcome)
 
-    monkeypatch.setattr(conformance, "try_rule", tried)
+    monkeypatch.setattr(conformance, "run_rule", outcomes)
     if fails:
         with pytest.raises(AssertionError, match="every rule of power-safe is kept; declare it"):
-            Memory().test_nothing_is_kept_by_accident(Mark.POWER_SAFE)
+            Memory().test_unclaimed_guarantee_is_not_met(Guarantee.POWER_SAFE)
     else:
-        Memory().test_nothing_is_kept_by_accident(Mark.POWER_SAFE)
+        Memory().test_unclaimed_guarantee_is_not_met(Guarantee.POWER_SAFE)
 
 
 @pytest.mark.parametrize(
     ("template", "shown"),
     [
-        ("sqlite://{place}/store.db", "sqlite://{place}/store.db"),
+        ("sqlite://{dir}/store.db", "sqlite://{dir}/store.db"),
         ("postgresql://u:p@h/db?store={name}", "postgresql://u:***@h/db?store={name}"),
         ("postgresql://u:p@:w@h:1/db", "postgresql://u:***@h:1/db"),
         ("postgresql://u@h:5432/a:b@c", "postgresql://u@h:5432/a:b@c"),
     ],
 )
 def test_passwords_are_not_shown(template: str, shown: str) -> None:
-    assert Subject(template).shown == shown
-    assert shown in repr(Subject(template))
+    assert BackendUnderTest(template).redacted_template == shown
+    assert shown in repr(BackendUnderTest(template))

@@ -10,40 +10,40 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from mosaik.testing.storage.context import Ground
-from mosaik.testing.storage.harness.crash_states import lay_out
-from mosaik.testing.storage.harness.disk import SECTOR, Tree
-from mosaik.testing.storage.harness.reopen import Survey, files
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.harness.crash_states import write_tree
+from mosaik.testing.storage.harness.disk import SECTOR, FileTree
+from mosaik.testing.storage.harness.reopen import Reopener, read_tree
 from mosaik.testing.storage.rule import NotApplicable
-from mosaik.testing.storage.worker.client import Ended, Silent
-from mosaik.testing.storage.workload import GROWN, Reading
+from mosaik.testing.storage.worker.client import WorkerDied, WorkerTimeout
+from mosaik.testing.storage.workload import GROWTH_STEPS, Observation
 
 __all__ = [
-    "HEAD",
-    "LAST",
+    "HEADER_BYTES",
+    "LAST_STEP",
     "SEED",
-    "Corruption",
-    "Image",
-    "Outcome",
-    "Stored",
-    "sites",
-    "store",
-    "try_damage",
+    "CorruptionOutcome",
+    "FileCorruption",
+    "StoreImage",
+    "StoreImages",
+    "build_images",
+    "classify_corruption",
+    "random_corruptions",
 ]
 
 #: The history that is stored: about a thousand entries.
 SEED: Final = "long 0"
 #: The last of its steps that appends.
-LAST: Final = GROWN
+LAST_STEP: Final = GROWTH_STEPS
 #: Bytes at a file's beginning that hold headers and meta pages.
-HEAD: Final = 8192
+HEADER_BYTES: Final = 8192
 
 
-class Outcome(StrEnum):
+class CorruptionOutcome(StrEnum):
     """What became of damage."""
 
     DETECTED = "detected"
-    ABSENT = "absent"
+    HARMLESS = "harmless"
     SUSPECT = "suspect"
     #: The damaged batch, or its part in one log, is not there, as if it had never been written.
     DROPPED = "dropped"
@@ -53,7 +53,7 @@ class Outcome(StrEnum):
     MISSED = "missed"
 
 
-class Image(NamedTuple):
+class StoreImage(NamedTuple):
     """A store's files.
 
     Attributes:
@@ -66,24 +66,24 @@ class Image(NamedTuple):
     """
 
     name: str
-    tree: Tree
-    before: Tree
+    tree: FileTree
+    before: FileTree
     last: int
-    marked: bool
-    stores: tuple[str, ...]
+    is_watermarked: bool
+    store_ids: tuple[str, ...]
 
     @property
     def contents(self) -> Mapping[str, bytes]:
         """The files that are not empty."""
         return {path: content for path, content in self.tree.items() if content}
 
-    def fresh(self, path: str) -> list[int]:
+    def changed_offsets(self, path: str) -> list[int]:
         """The bytes of a file that the last batch changed."""
         old, new = self.before.get(path) or b"", self.tree[path] or b""
         return [at for at in range(len(new)) if old[at : at + 1] != new[at : at + 1]]
 
 
-class Corruption(NamedTuple):
+class FileCorruption(NamedTuple):
     """What is done to one file.
 
     Attributes:
@@ -96,7 +96,7 @@ class Corruption(NamedTuple):
     kind: str
     amount: int = 0
 
-    def applied(self, tree: Tree) -> Tree:
+    def apply_to(self, tree: FileTree) -> FileTree:
         """The files afterwards."""
         content = bytearray(tree[self.path] or b"")
         if self.kind == "flip":
@@ -117,7 +117,7 @@ class Corruption(NamedTuple):
         return f"{self.path}, {how[self.kind]} at byte {self.at}"
 
 
-class Stored(NamedTuple):
+class StoreImages(NamedTuple):
     """A store in the states in which damage may meet it.
 
     Attributes:
@@ -127,107 +127,117 @@ class Stored(NamedTuple):
         ends: killed when all was acknowledged and the last batch was a lone vote, a truncation or a reset.
     """
 
-    place: Path
-    killed: Image
-    unmarked: Image
-    closed: Image
-    ends: Sequence[Image]
+    directory: Path
+    killed: StoreImage
+    unwatermarked: StoreImage
+    closed: StoreImage
+    metadata_only: Sequence[StoreImage]
 
 
-def store(ground: Ground) -> Stored:
+def build_images(context: RuleContext) -> StoreImages:
     """Writes the history, part of it in an earlier opening.
 
     Raises:
         NotApplicable: the store keeps no files here.
     """
-    place = ground.quick("damage")
-    url = ground.subject.url(place)
-    worker = ground.fork()
-    worker.do("open", url, str(place))
-    if not ground.subject.files(place):
+    directory = context.make_fast_directory("damage")
+    url = context.backend.url(directory)
+    worker = context.start_worker()
+    worker.call("open", url, str(directory))
+    if not context.backend.files(directory):
         raise NotApplicable("the store keeps no files here")
-    worker.run(SEED, 1, LAST // 2)
-    worker.do("close")
-    worker.do("open", url, str(place))
-    worker.run(SEED, LAST // 2 + 1, LAST - LAST // 2 - 2)
-    before = files(place)
-    worker.run(SEED, LAST - 1, 1)
-    worker.do("idle")
-    killed = files(place)
-    worker.run(SEED, LAST, 1)
-    unmarked = files(place)
-    stores = worker.read(SEED, LAST, url, place).stores
-    worker.do("close")
-    closed = files(place)
-    worker.do("open", url, str(place))
-    ends: list[Image] = []
-    for step, what in enumerate(("vote", "truncation", "reset"), LAST + 1):
-        before_it = files(place)
+    worker.run(SEED, 1, LAST_STEP // 2)
+    worker.call("close")
+    worker.call("open", url, str(directory))
+    worker.run(SEED, LAST_STEP // 2 + 1, LAST_STEP - LAST_STEP // 2 - 2)
+    before = read_tree(directory)
+    worker.run(SEED, LAST_STEP - 1, 1)
+    worker.call("idle")
+    killed = read_tree(directory)
+    worker.run(SEED, LAST_STEP, 1)
+    unwatermarked = read_tree(directory)
+    store_ids = worker.read(SEED, LAST_STEP, url, directory).store_ids
+    worker.call("close")
+    closed = read_tree(directory)
+    worker.call("open", url, str(directory))
+    metadata_only: list[StoreImage] = []
+    for step, what in enumerate(("vote", "truncation", "reset"), LAST_STEP + 1):
+        previous = read_tree(directory)
         worker.run(SEED, step, 1)
-        worker.do("idle")
-        ends.append(Image(f"killed after a {what}", files(place), before_it, step, True, stores))
-    worker.do("close")
-    return Stored(
-        place,
-        Image("killed", killed, before, LAST - 1, True, stores),
-        Image("killed after one more batch", unmarked, killed, LAST, False, stores),
-        Image("closed", closed, killed, LAST, True, stores),
-        ends,
+        worker.call("idle")
+        metadata_only.append(
+            StoreImage(
+                f"killed after a {what}", read_tree(directory), previous, step, True, store_ids
+            )
+        )
+    worker.call("close")
+    return StoreImages(
+        directory,
+        StoreImage("killed", killed, before, LAST_STEP - 1, True, store_ids),
+        StoreImage(
+            "killed after one more batch", unwatermarked, killed, LAST_STEP, False, store_ids
+        ),
+        StoreImage("closed", closed, killed, LAST_STEP, True, store_ids),
+        metadata_only,
     )
 
 
-def sites(image: Image, rng: random.Random) -> Iterator[Corruption]:
+def random_corruptions(image: StoreImage, rng: random.Random) -> Iterator[FileCorruption]:
     """Damage without end: in turn at the beginning of a file, in the last batch, and anywhere; of every
     file that there is as often as of any other."""
     contents = image.contents
-    fresh = {path: found for path in contents if (found := image.fresh(path))}
+    changed = {path: found for path in contents if (found := image.changed_offsets(path))}
     while True:
         for path, content in contents.items():
-            yield _damage(path, rng.randrange(min(HEAD, len(content))), rng)
-            if path in fresh:
-                yield _damage(path, rng.choice(fresh[path]), rng)
-            yield _damage(path, rng.randrange(len(content)), rng)
+            yield _random_corruption(path, rng.randrange(min(HEADER_BYTES, len(content))), rng)
+            if path in changed:
+                yield _random_corruption(path, rng.choice(changed[path]), rng)
+            yield _random_corruption(path, rng.randrange(len(content)), rng)
 
 
-def _damage(path: str, at: int, rng: random.Random) -> Corruption:
+def _random_corruption(path: str, at: int, rng: random.Random) -> FileCorruption:
     kind = rng.choice(["flip", "flip", "flip", "zero", "cut"])
-    return Corruption(
+    return FileCorruption(
         path, at, kind, rng.randrange(8) if kind == "flip" else rng.randint(1, SECTOR)
     )
 
 
-def try_damage(ground: Ground, place: Path, image: Image, tree: Tree) -> tuple[Outcome, Reading]:
+def classify_corruption(
+    context: RuleContext, directory: Path, image: StoreImage, tree: FileTree
+) -> tuple[CorruptionOutcome, Observation]:
     """What the store makes of these files, which were its image, in a process of its own."""
-    found = Survey(ground, place, SEED, image.last, alone=True).found(tree)
+    found = Reopener(context, directory, SEED, image.last, isolated=True).observe(tree)
     if found.outcome == "refused":
-        return Outcome.DETECTED, found
+        return CorruptionOutcome.DETECTED, found
     if found.outcome in {"crashed", "hung"}:
-        named = _verified(ground, place, tree)
-        outcome = Outcome.CRASHED if named.startswith("refused") else Outcome.MISSED
-        detail = f"{found.detail}; and verifying it in another process: {named}"
+        verdict = _verify(context, directory, tree)
+        outcome = (
+            CorruptionOutcome.CRASHED if verdict.startswith("refused") else CorruptionOutcome.MISSED
+        )
+        detail = f"{found.detail}; and verifying it in another process: {verdict}"
         return outcome, msgspec.structs.replace(found, detail=detail)
-    if found.stores and found.stores != image.stores:
-        return Outcome.MISSED, found
+    if found.store_ids and found.store_ids != image.store_ids:
+        return CorruptionOutcome.MISSED, found
     if found.outcome == "state" and found.step == image.last:
-        return Outcome.ABSENT, found
+        return CorruptionOutcome.HARMLESS, found
     if found.outcome == "suspect" and found.step == image.last:
         # What was acknowledged long ago is served, and only what would lie behind it suspected.
-        right = found.served == image.last or not image.marked
-        return Outcome.SUSPECT if right else Outcome.MISSED, found
-    if not image.marked and min(found.each, default=-1) >= image.last - 1:
+        right = found.complete_step == image.last or not image.is_watermarked
+        return CorruptionOutcome.SUSPECT if right else CorruptionOutcome.MISSED, found
+    if not image.is_watermarked and min(found.log_steps, default=-1) >= image.last - 1:
         # Each log may have lost its own part of the batch, of which no mark has been made yet.
-        return Outcome.DROPPED, found
-    return Outcome.MISSED, found
+        return CorruptionOutcome.DROPPED, found
+    return CorruptionOutcome.MISSED, found
 
 
-def _verified(ground: Ground, place: Path, tree: Tree) -> str:
+def _verify(context: RuleContext, directory: Path, tree: FileTree) -> str:
     """What a process says that verifies the store."""
-    lay_out(tree, place)
-    worker = ground.fork()
-    worker.tell("verify", ground.subject.url(place), str(place))
+    write_tree(tree, directory)
+    worker = context.start_worker()
+    worker.send("verify", context.backend.url(directory), str(directory))
     try:
-        return worker.until("verified", "refused", "untyped")[-1]
-    except (Ended, Silent) as error:
+        return worker.receive_until("verified", "refused", "untyped")[-1]
+    except (WorkerDied, WorkerTimeout) as error:
         return str(error)
     finally:
         worker.close()

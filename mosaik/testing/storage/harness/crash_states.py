@@ -9,17 +9,24 @@ from itertools import chain, combinations, islice, zip_longest
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mosaik.testing.storage.harness.disk import Change, Moment, Tree
+from mosaik.testing.storage.harness.disk import CrashPoint, DiskChange, FileTree
 
-__all__ = ["Crash", "crashes", "extremes", "lay_out", "prefixes", "sample"]
+__all__ = [
+    "CrashState",
+    "crash_states",
+    "extreme_states",
+    "prefix_states",
+    "sample_states",
+    "write_tree",
+]
 
 #: Of so many changes in doubt every subset is tried …
-_FEW: Final = 6
+_MAX_EXHAUSTIVE: Final = 6
 #: … and of more, so many subsets at random.
 _SAMPLES: Final = 200
 
 
-class Crash(NamedTuple):
+class CrashState(NamedTuple):
     """A moment, and what of the changes that were in doubt then had reached the disk.
 
     Attributes:
@@ -28,21 +35,21 @@ class Crash(NamedTuple):
         holes: a file was made longer before anything was written there; see `Moment.tree`.
     """
 
-    moment: Moment
+    point: CrashPoint
     kept: frozenset[int]
     torn: Mapping[int, frozenset[int]]
     holes: bool = False
 
     @property
-    def tree(self) -> Tree:
+    def tree(self) -> FileTree:
         """The files that are found."""
-        return self.moment.tree(self.kept, self.torn, holes=self.holes)
+        return self.point.tree(self.kept, self.torn, holes=self.holes)
 
     def __str__(self) -> str:
-        changes = [*self.moment.open, *self.moment.careless]
+        changes = [*self.point.unsynced, *self.point.never_synced]
         lost = [change.call for change in changes if change.number not in self.kept]
         torn = [change.call for change in changes if change.number in self.torn]
-        parts = [f"power lost before {self.moment.before}"]
+        parts = [f"power lost before {self.point.before}"]
         parts += [f"without {_brief(lost)}"] * bool(lost)
         parts += [f"with {_brief(torn)} torn"] * bool(torn)
         return ", ".join(parts)
@@ -53,66 +60,70 @@ def _brief(calls: Sequence[str]) -> str:
     return shown + (f" and {len(calls) - 4} more" if len(calls) > 4 else "")
 
 
-def extremes(moments: Sequence[Moment]) -> Iterator[Crash]:
+def extreme_states(points: Sequence[CrashPoint]) -> Iterator[CrashState]:
     """Of each moment the disk that has nothing that it need not have, and the one that has everything."""
-    for moment in moments:
-        yield Crash(moment, frozenset(), {})
-        if moment.open:
-            everything = {change.number for change in [*moment.open, *moment.careless]}
-            yield Crash(moment, moment.possible(everything), {})
+    for point in points:
+        yield CrashState(point, frozenset(), {})
+        if point.unsynced:
+            everything = {change.number for change in [*point.unsynced, *point.never_synced]}
+            yield CrashState(point, point.feasible_subset(everything), {})
 
 
-def prefixes(moments: Sequence[Moment]) -> list[Crash]:
+def prefix_states(points: Sequence[CrashPoint]) -> list[CrashState]:
     """The disks that a machine may leave which writes everything in order, among them the extremes. Each
     disk is there once, at the last moment that may leave it, of which the most was acknowledged."""
-    found: dict[int, Crash] = {}
-    for moment in moments:
-        changes = [*moment.open, *moment.careless]
+    found: dict[int, CrashState] = {}
+    for point in points:
+        changes = [*point.unsynced, *point.never_synced]
         kept = [
-            moment.possible({change.number for change in changes if change.number <= last.number})
-            for last in moment.open
+            point.feasible_subset(
+                {change.number for change in changes if change.number <= last.number}
+            )
+            for last in point.unsynced
         ]
-        for crash in [*extremes([moment]), *(Crash(moment, each, {}) for each in kept)]:
+        for crash in [*extreme_states([point]), *(CrashState(point, each, {}) for each in kept)]:
             found[hash(frozenset(crash.tree.items()))] = crash
     return list(found.values())
 
 
-def crashes(
-    moments: Sequence[Moment], rng: random.Random, *, holes: bool = False
-) -> Iterator[Crash]:
+def crash_states(
+    points: Sequence[CrashPoint], rng: random.Random, *, holes: bool = False
+) -> Iterator[CrashState]:
     """Every subset of a few changes in doubt, samples of more, with writes torn here and there.
 
     Args:
         holes: see `Moment.possible`.
     """
-    for moment in moments:
+    for point in points:
         seen: set[tuple[frozenset[int], tuple[tuple[int, frozenset[int]], ...]]] = set()
-        for chosen in _subsets(moment.open, rng):
-            kept = moment.possible(chosen | _prefix(moment.careless, rng), holes=holes)
-            writes = [change for change in moment.open if change.number in kept and change.data]
-            for torn in ({}, *_torn(writes, rng, holes=holes)):
+        for chosen in _subsets(point.unsynced, rng):
+            kept = point.feasible_subset(chosen | _prefix(point.never_synced, rng), holes=holes)
+            writes = [change for change in point.unsynced if change.number in kept and change.data]
+            for torn in ({}, *_tear_one_write(writes, rng, holes=holes)):
                 # What was appended behind a torn write is gone with its end.
-                whole = kept if holes else _before(moment, kept, torn)
+                whole = kept if holes else _without_later_appends(point, kept, torn)
                 crash = whole & kept, tuple((n, torn[n]) for n in torn if n in whole)
                 if crash not in seen:
                     seen.add(crash)
-                    yield Crash(moment, crash[0], dict(crash[1]), holes)
+                    yield CrashState(point, crash[0], dict(crash[1]), holes)
 
 
-def sample(crashes: Iterable[Crash], count: int, rng: random.Random) -> list[Crash]:
+def sample_states(
+    crash_states: Iterable[CrashState], count: int, rng: random.Random
+) -> list[CrashState]:
     """So many crashes, as evenly as can be from all moments."""
-    by_moment: dict[Moment, list[Crash]] = {}
-    for crash in crashes:
-        by_moment.setdefault(crash.moment, []).append(crash)
-    for each in by_moment.values():
+    by_point: dict[CrashPoint, list[CrashState]] = {}
+    for crash in crash_states:
+        by_point.setdefault(crash.point, []).append(crash)
+    for each in by_point.values():
         rng.shuffle(each)
-    rounds = zip_longest(*by_moment.values())
+    rounds = zip_longest(*by_point.values())
     return list(islice((crash for turn in rounds for crash in turn if crash is not None), count))
 
 
-def _subsets(changes: Sequence[Change], rng: random.Random) -> Iterator[frozenset[int]]:
+def _subsets(changes: Sequence[DiskChange], rng: random.Random) -> Iterator[frozenset[int]]:
     numbers = [change.number for change in changes]
-    if len(numbers) <= _FEW:
+    if len(numbers) <= _MAX_EXHAUSTIVE:
         subsets = chain.from_iterable(combinations(numbers, k) for k in range(len(numbers) + 1))
         yield from map(frozenset, subsets)
         return
@@ -123,13 +134,13 @@ def _subsets(changes: Sequence[Change], rng: random.Random) -> Iterator[frozense
         yield frozenset(number for number in numbers if rng.random() < share)
 
 
-def _prefix(changes: Sequence[Change], rng: random.Random) -> frozenset[int]:
+def _prefix(changes: Sequence[DiskChange], rng: random.Random) -> frozenset[int]:
     count = rng.choice([0, len(changes), rng.randint(0, len(changes))])
     return frozenset(change.number for change in changes[:count])
 
 
-def _torn(
-    writes: Sequence[Change], rng: random.Random, *, holes: bool
+def _tear_one_write(
+    writes: Sequence[DiskChange], rng: random.Random, *, holes: bool
 ) -> Iterator[dict[int, frozenset[int]]]:
     """One write that reached the disk in part, if one has several sectors; with holes perhaps nothing of it
     but the length that it gave the file."""
@@ -146,23 +157,23 @@ def _torn(
     yield {change.number: kept}
 
 
-def _before(
-    moment: Moment, kept: frozenset[int], torn: Mapping[int, frozenset[int]]
+def _without_later_appends(
+    point: CrashPoint, kept: frozenset[int], torn: Mapping[int, frozenset[int]]
 ) -> frozenset[int]:
     """What is there, if a write that made its file longer is there in part only."""
-    short = {n for n in torn if any(c.number == n and c.grows for c in moment.open)}
-    return moment.possible(kept - short) | short
+    short = {n for n in torn if any(c.number == n and c.grows for c in point.unsynced)}
+    return point.feasible_subset(kept - short) | short
 
 
-def lay_out(tree: Tree, place: Path) -> None:
+def write_tree(tree: FileTree, directory: Path) -> None:
     """Makes a directory hold just these files."""
-    for path in place.iterdir():
+    for path in directory.iterdir():
         if path.is_dir():
             shutil.rmtree(path)
         else:
             path.unlink()
     for name, content in tree.items():
-        path = place / name
+        path = directory / name
         if content is None:
             path.mkdir(parents=True)
         else:

@@ -29,14 +29,14 @@ from itertools import pairwise
 from pathlib import PurePosixPath
 from typing import Final, NamedTuple
 
-__all__ = ["SECTOR", "Change", "Disk", "Lasting", "Moment", "Node", "Tree"]
+__all__ = ["SECTOR", "CrashPoint", "DiskChange", "DiskModel", "FileTree", "Inode", "SyncState"]
 
 SECTOR: Final = 512
 #: Paths below the root, and what is there: a file's bytes, or None for a directory.
-Tree = Mapping[str, bytes | None]
+FileTree = Mapping[str, bytes | None]
 
 
-class Lasting(Enum):
+class SyncState(Enum):
     """Whether a change is on the disk."""
 
     DURABLE = auto()
@@ -44,7 +44,7 @@ class Lasting(Enum):
     DOUBTFUL = auto()
 
 
-class Change(NamedTuple):
+class DiskChange(NamedTuple):
     """One change of a file or of directories.
 
     Attributes:
@@ -67,7 +67,7 @@ class Change(NamedTuple):
     grows: bool = False
 
     @property
-    def orders(self) -> bool:
+    def is_barrier(self) -> bool:
         """Whether later changes of the same nodes are never there without it."""
         return self.size is not None or bool(self.names)
 
@@ -80,15 +80,15 @@ class Change(NamedTuple):
         return [(start - self.at, stop - self.at) for start, stop in pairwise(cuts)]
 
 
-class _Made(NamedTuple):
+class _TrackedChange(NamedTuple):
     """A change, whether it is on the disk, and when the call that made it returned."""
 
-    change: Change
-    lasting: Lasting
+    change: DiskChange
+    state: SyncState
     ended: int
 
 
-class Node:
+class Inode:
     """A file or directory: what is durable of it, and the changes since.
 
     Attributes:
@@ -102,80 +102,84 @@ class Node:
         self.directory: Final = directory
         self.content = b""
         self.names: dict[str, int] = {}
-        self.changes: list[_Made] = []
+        self.changes: list[_TrackedChange] = []
         self.size = 0
         self.mapped = False
         self.synced = directory
 
-    def settle(self, numbers: Collection[int], lasting: Lasting) -> None:
+    def set_state(self, numbers: Collection[int], state: SyncState) -> None:
         """Says what has become of changes; durable ones at the front become part of what is there."""
         self.changes = [
-            made._replace(lasting=lasting) if made.change.number in numbers else made
-            for made in self.changes
+            tracked._replace(state=state) if tracked.change.number in numbers else tracked
+            for tracked in self.changes
         ]
         done = 0
-        while done < len(self.changes) and self.changes[done].lasting is Lasting.DURABLE:
+        while done < len(self.changes) and self.changes[done].state is SyncState.DURABLE:
             done += 1
-        front = [made.change for made in self.changes[:done]]
+        front = [tracked.change for tracked in self.changes[:done]]
         if self.directory:
-            self.names = _named(self.number, self.names, front)
+            self.names = _apply_name_changes(self.number, self.names, front)
         else:
-            self.content = _written(self.content, front, {})
+            self.content = _apply_writes(self.content, front, {})
         del self.changes[:done]
 
     def entries(self) -> dict[str, int]:
         """What the directory names, as everybody sees it."""
-        return _named(self.number, self.names, [made.change for made in self.changes])
+        return _apply_name_changes(
+            self.number, self.names, [tracked.change for tracked in self.changes]
+        )
 
 
-def _named(directory: int, names: Mapping[str, int], changes: Iterable[Change]) -> dict[str, int]:
-    found = dict(names)
+def _apply_name_changes(
+    directory: int, names: Mapping[str, int], changes: Iterable[DiskChange]
+) -> dict[str, int]:
+    result = dict(names)
     for change in changes:
         for where, name, target in change.names:
             if where != directory:
                 continue
-            found.pop(name, None)
+            result.pop(name, None)
             if target is not None:
-                found[name] = target
-    return found
+                result[name] = target
+    return result
 
 
-def _written(
+def _apply_writes(
     base: bytes,
-    changes: Sequence[Change],
+    changes: Sequence[DiskChange],
     torn: Mapping[int, Collection[int]],
     *,
     holes: bool = False,
 ) -> bytes:
     if not changes:
         return base
-    found = bytearray(base)
+    result = bytearray(base)
     for change in changes:
         if change.size is not None:
-            del found[change.size :]
-            found.extend(bytes(change.size - len(found)))
+            del result[change.size :]
+            result.extend(bytes(change.size - len(result)))
             continue
         kept = torn.get(change.number)
         for number, (start, end) in enumerate(change.sectors):
             if kept is None or number in kept:
                 at = change.at + start
-                found.extend(bytes(max(0, at - len(found))))
-                found[at : change.at + end] = change.data[start:end]
+                result.extend(bytes(max(0, at - len(result))))
+                result[at : change.at + end] = change.data[start:end]
         if holes:  # the length was there first
-            found.extend(bytes(max(0, change.at + len(change.data) - len(found))))
-    return bytes(found)
+            result.extend(bytes(max(0, change.at + len(change.data) - len(result))))
+    return bytes(result)
 
 
-class _Held(NamedTuple):
+class _InodeSnapshot(NamedTuple):
     """A node as it was at a moment."""
 
-    node: Node
+    node: Inode
     content: bytes
     names: Mapping[str, int]
-    changes: Sequence[_Made]
+    changes: Sequence[_TrackedChange]
 
 
-class Moment:
+class CrashPoint:
     """The disk as it may be found if the power fails just now.
 
     Attributes:
@@ -185,66 +189,74 @@ class Moment:
     """
 
     def __init__(
-        self, nodes: Sequence[Node], acknowledged: int, before: str, said: str = ""
+        self, nodes: Sequence[Inode], acknowledged: int, before: str, reply: str = ""
     ) -> None:
         self.acknowledged: Final = acknowledged
         self.before: Final = before
-        self.said: Final = said
-        self._nodes: Final = [_Held(n, n.content, n.names, tuple(n.changes)) for n in nodes]
-        loose = {
-            made.change.number: made
-            for held in self._nodes
-            for made in held.changes
-            if made.lasting is not Lasting.DURABLE
+        self.reply: Final = reply
+        self._nodes: Final = [
+            _InodeSnapshot(n, n.content, n.names, tuple(n.changes)) for n in nodes
+        ]
+        undurable = {
+            tracked.change.number: tracked
+            for snapshot in self._nodes
+            for tracked in snapshot.changes
+            if tracked.state is not SyncState.DURABLE
         }
-        self._loose: Final = [loose[number] for number in sorted(loose)]
+        self._undurable: Final = [undurable[number] for number in sorted(undurable)]
 
     @cached_property
-    def open(self) -> list[Change]:
+    def unsynced(self) -> list[DiskChange]:
         """The changes that need not be there, of files that are synced now and then."""
-        return [made.change for made in self._loose if self._matters(made.change)]
+        return [
+            tracked.change for tracked in self._undurable if self._is_in_synced_file(tracked.change)
+        ]
 
     @cached_property
-    def careless(self) -> list[Change]:
+    def never_synced(self) -> list[DiskChange]:
         """The same of files that are never synced; what they hold should matter to nobody."""
-        return [made.change for made in self._loose if not self._matters(made.change)]
+        return [
+            tracked.change
+            for tracked in self._undurable
+            if not self._is_in_synced_file(tracked.change)
+        ]
 
-    def _matters(self, change: Change) -> bool:
+    def _is_in_synced_file(self, change: DiskChange) -> bool:
         # Asked late: whether a file is ever synced is known at the end.
         return any(self._nodes[number].node.synced for number in change.nodes)
 
-    def possible(self, chosen: Collection[int], *, holes: bool = False) -> frozenset[int]:
+    def feasible_subset(self, chosen: Collection[int], *, holes: bool = False) -> frozenset[int]:
         """Those of the chosen changes that a file system may have written without the others.
 
         Args:
             holes: bytes may be there without others that were appended before them.
         """
-        stopped: set[int] = set()
-        short: set[int] = set()
+        blocked: set[int] = set()
+        not_grown: set[int] = set()
         kept: set[int] = set()
-        for change, lasting, _ in self._loose:
-            stuck = not stopped.isdisjoint(change.nodes)
+        for change, state, _ in self._undurable:
+            is_blocked = not blocked.isdisjoint(change.nodes)
             if change.grows and not holes:
-                stuck = stuck or not short.isdisjoint(change.nodes)
-            if change.number in chosen and not stuck:
+                is_blocked = is_blocked or not not_grown.isdisjoint(change.nodes)
+            if change.number in chosen and not is_blocked:
                 kept.add(change.number)
-            elif lasting is Lasting.PENDING and change.orders:
-                stopped.update(change.nodes)
-            elif lasting is Lasting.PENDING and change.grows:
-                short.update(change.nodes)
+            elif state is SyncState.PENDING and change.is_barrier:
+                blocked.update(change.nodes)
+            elif state is SyncState.PENDING and change.grows:
+                not_grown.update(change.nodes)
         return frozenset(kept)
 
-    def certain(self, path: str) -> bool:
+    def is_durable_path(self, path: str) -> bool:
         """Whether a path names after any crash what it names now."""
         number: int | None = 0
         for name in PurePosixPath(path).parts:
             if number is None:
                 return False
-            held = self._nodes[number]
-            durable = [m.change for m in held.changes if m.lasting is Lasting.DURABLE]
-            number = _named(number, held.names, durable).get(name)
-            every = [made.change for made in held.changes]
-            if number != _named(held.node.number, held.names, every).get(name):
+            snapshot = self._nodes[number]
+            durable = [m.change for m in snapshot.changes if m.state is SyncState.DURABLE]
+            number = _apply_name_changes(number, snapshot.names, durable).get(name)
+            every = [tracked.change for tracked in snapshot.changes]
+            if number != _apply_name_changes(snapshot.node.number, snapshot.names, every).get(name):
                 return False
         return number is not None
 
@@ -254,35 +266,35 @@ class Moment:
         torn: Mapping[int, Collection[int]] | None = None,
         *,
         holes: bool = False,
-    ) -> Tree:
+    ) -> FileTree:
         """All files, if of the changes in doubt these reached the disk.
 
         Args:
             torn: of which of them only these sectors did.
             holes: a file is as long as such a write made it, whatever is there of the write.
         """
-        found: dict[str, bytes | None] = {}
+        result: dict[str, bytes | None] = {}
 
         def walk(number: int, path: str) -> None:
-            held = self._nodes[number]
-            there = [
-                made.change
-                for made in held.changes
-                if made.lasting is Lasting.DURABLE or made.change.number in kept
+            snapshot = self._nodes[number]
+            present = [
+                tracked.change
+                for tracked in snapshot.changes
+                if tracked.state is SyncState.DURABLE or tracked.change.number in kept
             ]
-            if not held.node.directory:
-                found[path] = _written(held.content, there, torn or {}, holes=holes)
+            if not snapshot.node.directory:
+                result[path] = _apply_writes(snapshot.content, present, torn or {}, holes=holes)
                 return
             if path:
-                found[path] = None
-            for name, target in _named(number, held.names, there).items():
+                result[path] = None
+            for name, target in _apply_name_changes(number, snapshot.names, present).items():
                 walk(target, f"{path}/{name}" if path else name)
 
         walk(0, "")
-        return found
+        return result
 
 
-class Disk:
+class DiskModel:
     """Files below a directory that was empty, and all that happened to them.
 
     Attributes:
@@ -291,23 +303,23 @@ class Disk:
     """
 
     def __init__(self) -> None:
-        self._nodes = [Node(0, directory=True)]
+        self._nodes = [Inode(0, directory=True)]
         self._numbers = 0
         self.acknowledged = -1
-        self.moments: list[Moment] = []
+        self.points: list[CrashPoint] = []
 
-    def note(self, before: str, said: str = "") -> Moment:
+    def add_crash_point(self, before: str, reply: str = "") -> CrashPoint:
         """Keeps the disk as it is now."""
-        moment = Moment(self._nodes, self.acknowledged, before, said)
-        self.moments.append(moment)
-        return moment
+        point = CrashPoint(self._nodes, self.acknowledged, before, reply)
+        self.points.append(point)
+        return point
 
     @property
-    def nodes(self) -> Sequence[Node]:
+    def nodes(self) -> Sequence[Inode]:
         """Every file and directory that there ever was."""
         return self._nodes
 
-    def find(self, path: str) -> Node | None:
+    def find(self, path: str) -> Inode | None:
         """What has this path below the root, as everybody sees it."""
         node = self._nodes[0]
         for name in PurePosixPath(path).parts:
@@ -317,9 +329,9 @@ class Disk:
             node = self._nodes[number]
         return node
 
-    def make(self, path: str, call: str, ended: int, *, directory: bool) -> Node:
+    def make(self, path: str, call: str, ended: int, *, directory: bool) -> Inode:
         """A file or directory is made."""
-        node = Node(len(self._nodes), directory=directory)
+        node = Inode(len(self._nodes), directory=directory)
         self._nodes.append(node)
         self.name([(path, node.number)], call, ended)
         return node
@@ -337,46 +349,46 @@ class Disk:
                 raise KeyError(path)
             changed.append((parent.number, PurePosixPath(path).name, target))
         nodes = tuple(dict.fromkeys(number for number, _, _ in changed))
-        self._add(Change(self._numbers, nodes, call, names=tuple(changed)), ended)
+        self._add(DiskChange(self._numbers, nodes, call, names=tuple(changed)), ended)
 
-    def write(self, node: Node, at: int, data: bytes, call: str, ended: int) -> Change:
+    def write(self, node: Inode, at: int, data: bytes, call: str, ended: int) -> DiskChange:
         """Bytes are written to a file."""
         grows = at + len(data) > node.size
         node.size = max(node.size, at + len(data))
-        change = Change(self._numbers, (node.number,), call, at, data, grows=grows)
+        change = DiskChange(self._numbers, (node.number,), call, at, data, grows=grows)
         self._add(change, ended)
         return change
 
-    def resize(self, node: Node, size: int, call: str, ended: int) -> None:
+    def resize(self, node: Inode, size: int, call: str, ended: int) -> None:
         """A file is cut, or lengthened with zeros."""
         if size != node.size:
             node.size = size
-            self._add(Change(self._numbers, (node.number,), call, size=size), ended)
+            self._add(DiskChange(self._numbers, (node.number,), call, size=size), ended)
 
-    def _add(self, change: Change, ended: int) -> None:
+    def _add(self, change: DiskChange, ended: int) -> None:
         self._numbers += 1
         for number in change.nodes:
-            self._nodes[number].changes.append(_Made(change, Lasting.PENDING, ended))
+            self._nodes[number].changes.append(_TrackedChange(change, SyncState.PENDING, ended))
 
-    def sync(self, synced: Sequence[Node], began: int, lasting: Lasting) -> None:
+    def sync(self, synced: Sequence[Inode], began: int, state: SyncState) -> None:
         """A sync of files or directories has completed, or failed.
 
         Args:
             began: only what had returned before is covered.
         """
         done = {
-            made.change.number
+            tracked.change.number
             for node in synced
-            if not (node.directory and lasting is Lasting.DOUBTFUL)
-            for made in node.changes
-            if made.lasting is Lasting.PENDING and made.ended < began
+            if not (node.directory and state is SyncState.DOUBTFUL)
+            for tracked in node.changes
+            if tracked.state is SyncState.PENDING and tracked.ended < began
         }
-        self.settle(done, lasting)
+        self.set_state(done, state)
         for node in synced:
             node.synced = True
 
-    def settle(self, numbers: Collection[int], lasting: Lasting) -> None:
+    def set_state(self, numbers: Collection[int], state: SyncState) -> None:
         """Says what has become of changes."""
         for node in self._nodes:  # a rename is in two directories
-            if any(made.change.number in numbers for made in node.changes):
-                node.settle(numbers, lasting)
+            if any(tracked.change.number in numbers for tracked in node.changes):
+                node.set_state(numbers, state)

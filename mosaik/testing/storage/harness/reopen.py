@@ -5,41 +5,41 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from mosaik.testing.storage.context import Ground
-from mosaik.testing.storage.harness.crash_states import lay_out
-from mosaik.testing.storage.harness.disk import Tree
-from mosaik.testing.storage.rule import NotAttested
-from mosaik.testing.storage.worker.client import Ended, Silent, Worker
-from mosaik.testing.storage.workload import Reading
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.harness.crash_states import write_tree
+from mosaik.testing.storage.harness.disk import FileTree
+from mosaik.testing.storage.rule import NotVerifiable
+from mosaik.testing.storage.worker.client import WorkerDied, WorkerProcess, WorkerTimeout
+from mosaik.testing.storage.workload import Observation
 
-__all__ = ["Survey", "files"]
+__all__ = ["Reopener", "read_tree"]
 
 #: Seconds in which a small store is opened and read, or is taken to hang.
-_PATIENCE: Final = 10.0
+_READ_TIMEOUT: Final = 10.0
 #: Bytes of a store that can be laid out again and again.
-_MOST: Final = 64 << 20
+_MAX_STORE_BYTES: Final = 64 << 20
 
 
-def files(place: Path) -> Tree:
+def read_tree(directory: Path) -> FileTree:
     """What lies in a directory: what a process leaves that is killed now.
 
     Raises:
         NotAttested: it is too much to be laid out again and again.
     """
-    size = sum(path.stat().st_size for path in place.rglob("*") if path.is_file())
-    if size > _MOST:
-        raise NotAttested(
+    size = sum(path.stat().st_size for path in directory.rglob("*") if path.is_file())
+    if size > _MAX_STORE_BYTES:
+        raise NotVerifiable(
             f"a small store takes {size} bytes on the disk, too many to try it hundreds of times; give the "
             f"kit a URL with options that keep it small"
         )
     return {
-        str(path.relative_to(place)): path.read_bytes() if path.is_file() else None
-        for path in sorted(place.rglob("*"))
+        str(path.relative_to(directory)): path.read_bytes() if path.is_file() else None
+        for path in sorted(directory.rglob("*"))
         if path.is_file() or path.is_dir()
     }
 
 
-class Survey:
+class Reopener:
     """Reads stores at one place, each time with other files there.
 
     A process reads several of them, as long as they open; the next one after any trouble has another.
@@ -51,55 +51,61 @@ class Survey:
     """
 
     def __init__(
-        self, ground: Ground, place: Path, seed: int | str, limit: int, *, alone: bool = False
+        self,
+        context: RuleContext,
+        directory: Path,
+        seed: int | str,
+        limit: int,
+        *,
+        isolated: bool = False,
     ) -> None:
-        self._ground = ground
-        self._place = place
-        self._url = ground.subject.url(place)
+        self._context = context
+        self._directory = directory
+        self._url = context.backend.url(directory)
         self._seed = seed
         self._limit = limit
-        self._alone = alone
-        self._worker: Worker | None = None
+        self._isolated = isolated
+        self._worker: WorkerProcess | None = None
 
-    def found(self, tree: Tree) -> Reading:
+    def observe(self, tree: FileTree) -> Observation:
         """What the store holds if these are its files. It stays open if it could be opened."""
         self.close()
-        lay_out(tree, self._place)
+        write_tree(tree, self._directory)
         return self._read()
 
-    def found_again(self) -> Reading:
+    def observe_after_kill(self) -> Observation:
         """What it holds if the process is killed now, and the store opened again."""
-        left = files(self._place)
+        tree = read_tree(self._directory)
         self.close()
-        lay_out(left, self._place)
+        write_tree(tree, self._directory)
         return self._read()
 
-    def reread(self) -> Reading:
+    def reopen(self) -> Observation:
         """What it holds as it lies there."""
         self.close()
         return self._read()
 
     def close(self) -> None:
         """Closes the store."""
-        if self._worker is not None and self._worker.ask("close") != "closed":
-            self._retire()
+        if self._worker is not None and self._worker.request("close") != "closed":
+            self._discard_worker()
 
-    def _retire(self) -> None:
+    def _discard_worker(self) -> None:
         if self._worker is not None:
             self._worker.close()
         self._worker = None
 
-    def _read(self) -> Reading:
+    def _read(self) -> Observation:
         if self._worker is None:
-            self._worker = self._ground.fork()
+            self._worker = self._context.start_worker()
         try:
-            found = self._worker.read(
-                self._seed, self._limit, self._url, self._place, patience=_PATIENCE
+            observation = self._worker.read(
+                self._seed, self._limit, self._url, self._directory, timeout=_READ_TIMEOUT
             )
-        except Ended as error:
-            found = Reading("crashed", detail=str(error))
-        except Silent as error:
-            found = Reading("hung", detail=str(error))
-        if self._alone or found.outcome not in {"state", "suspect"}:
-            self._retire()
-        return found
+        except WorkerDied as error:
+            observation = Observation("crashed", detail=str(error))
+        except WorkerTimeout as error:
+            observation = Observation("hung", detail=str(error))
+        if self._isolated or observation.outcome not in {"state", "suspect"}:
+            self._discard_worker()
+        return observation

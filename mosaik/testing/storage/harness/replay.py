@@ -11,28 +11,28 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, Self
 
-from mosaik.testing.storage.harness.disk import Disk, Lasting, Node
-from mosaik.testing.storage.harness.strace import SYNCS, Call, Opened
-from mosaik.testing.storage.rule import NotAttested
+from mosaik.testing.storage.harness.disk import DiskModel, Inode, SyncState
+from mosaik.testing.storage.harness.strace import SYNCS, Descriptor, Syscall
+from mosaik.testing.storage.rule import NotVerifiable
 
-__all__ = ["Replay"]
+__all__ = ["SyscallReplay"]
 
 #: Calls that write where nothing shows what.
-_UNSEEN: Final = frozenset({"io_uring_enter", "io_submit"})
-_UNFOLLOWED: Final = frozenset({"sendfile", "copy_file_range", "splice", "openat2"})
+_INVISIBLE_WRITES: Final = frozenset({"io_uring_enter", "io_submit"})
+_UNSUPPORTED: Final = frozenset({"sendfile", "copy_file_range", "splice", "openat2"})
 
 
-class _File:
+class _OpenFile:
     """An open file description: a node and a position in it."""
 
-    def __init__(self, node: Node, flags: str) -> None:
+    def __init__(self, node: Inode, flags: str) -> None:
         self.node: Final = node
         self.append: Final = "O_APPEND" in flags
         self.synchronous: Final = "O_DSYNC" in flags or "O_SYNC" in flags
         self.position = 0
 
 
-class Replay:
+class SyscallReplay:
     """Makes a disk of what processes did, one after the other, each of which opened all its files itself.
 
     Args:
@@ -43,102 +43,106 @@ class Replay:
     """
 
     def __init__(self, root: Path) -> None:
-        self.disk: Final = Disk()
+        self.disk: Final = DiskModel()
         self._root = str(root)
-        self._files: dict[int, _File] = {}
-        self._unheard: Call | None = None
+        self._files: dict[int, _OpenFile] = {}
+        self._unnoticed_failure: Syscall | None = None
 
-    def process(self, calls: Iterable[Call]) -> Self:
+    def add_process(self, calls: Iterable[Syscall]) -> Self:
         """Follows another process, from before it opened the store.
 
         Raises:
             NotAttested: something happened that cannot be followed.
         """
         self._files = {}
-        return self.more(calls)
+        return self.add_calls(calls)
 
-    def more(self, calls: Iterable[Call], unheard: Call | None = None) -> Self:
+    def add_calls(self, calls: Iterable[Syscall], unnoticed_failure: Syscall | None = None) -> Self:
         """Follows the same process further.
 
         Args:
             unheard: one of the calls, of which it is assumed that it made nothing durable, but failed, and
                 that the process died before it could act on that.
         """
-        self._unheard = unheard
+        self._unnoticed_failure = unnoticed_failure
         for call in calls:
             try:
                 self._follow(call)
             except KeyError as error:
-                raise NotAttested(f"{call} uses what was never seen to be made: {error}") from error
+                raise NotVerifiable(
+                    f"{call} uses what was never seen to be made: {error}"
+                ) from error
         return self
 
-    def _follow(self, call: Call) -> None:
-        if call.said:
-            self._hear(call.said)
-        elif call.name in _UNSEEN:
-            raise NotAttested(f"the store uses {call.name}, which writes where it cannot be seen")
+    def _follow(self, call: Syscall) -> None:
+        if call.reply:
+            self._on_reply(call.reply)
+        elif call.name in _INVISIBLE_WRITES:
+            raise NotVerifiable(f"the store uses {call.name}, which writes where it cannot be seen")
         elif call.result >= 0 or call.name in SYNCS:
             getattr(self, f"_do_{call.name}", self._other)(call)
 
-    def _hear(self, said: str) -> None:
-        word, _, number = said.partition(" ")
+    def _on_reply(self, reply: str) -> None:
+        word, _, number = reply.partition(" ")
         if word == "ack":
             self.disk.acknowledged = int(number)
         elif word == "opened":
             self.disk.acknowledged = max(self.disk.acknowledged, 0)
         if word in {"ack", "opened"}:
-            self.disk.note(f"anything after {said!r}", said)
+            self.disk.add_crash_point(f"anything after {reply!r}", reply)
 
     # -- names and files ------------------------------------------------------------------------------
 
-    def _below(self, path: str) -> str | None:
+    def _relative(self, path: str) -> str | None:
         """A path below the root; None for one that lies elsewhere."""
         path = str(Path(path))
         if path == self._root:
             return ""
         return path.removeprefix(f"{self._root}/") if path.startswith(f"{self._root}/") else None
 
-    def _path(self, call: Call, at: int = 0) -> str | None:
+    def _path(self, call: Syscall, at: int = 0) -> str | None:
         """The ``at``-th path among the arguments, below the root."""
         path = call.strings[at].decode(errors="surrogateescape")
         opened = call.descriptors
         if not path.startswith("/"):
             if at >= len(opened):
-                raise NotAttested(f"{call.name} uses a path relative to a place that is not known")
+                raise NotVerifiable(
+                    f"{call.name} uses a path relative to a place that is not known"
+                )
             path = f"{opened[at].path}/{path}"
-        return self._below(path)
+        return self._relative(path)
 
-    def _file(self, opened: Opened) -> _File | None:
+    def _file(self, opened: Descriptor) -> _OpenFile | None:
         """The file of a descriptor, if it lies below the root."""
-        return None if self._below(opened.path) is None else self._files[opened.number]
+        return None if self._relative(opened.path) is None else self._files[opened.number]
 
-    def _other(self, call: Call) -> None:
+    def _other(self, call: Syscall) -> None:
         """A call that changes nothing, or cannot be followed."""
-        if call.name in _UNFOLLOWED and any(
-            self._below(each.path) is not None for each in call.descriptors
+        if call.name in _UNSUPPORTED and any(
+            self._relative(each.path) is not None for each in call.descriptors
         ):
-            raise NotAttested(f"the store uses {call.name}, which is not followed")
+            raise NotVerifiable(f"the store uses {call.name}, which is not followed")
 
-    def _do_openat(self, call: Call) -> None:
+    def _do_openat(self, call: Syscall) -> None:
         opened = call.opened
         if opened is None:
             return
-        path = self._below(opened.path)
+        path = self._relative(opened.path)
         if path is None:
             self._files.pop(opened.number, None)
             return
         if opened.deleted:
-            raise NotAttested("the store makes files without a name")
+            raise NotVerifiable("the store makes files without a name")
         node = self.disk.find(path)
         if node is None:
             node = self.disk.make(path, str(call), call.ended, directory=False)
         elif "O_TRUNC" in call.flags:
             self.disk.resize(node, 0, str(call), call.ended)
-        self._files[opened.number] = _File(node, call.flags)
+        self._files[opened.number] = _OpenFile(node, call.flags)
 
     _do_open = _do_creat = _do_openat
 
-    def _do_dup(self, call: Call) -> None:
+    def _do_dup(self, call: Syscall) -> None:
         old = self._file(call.descriptors[0])
         if old is None:
             self._files.pop(call.result, None)
@@ -147,35 +151,35 @@ class Replay:
 
     _do_dup2 = _do_dup3 = _do_dup
 
-    def _do_mkdirat(self, call: Call) -> None:
+    def _do_mkdirat(self, call: Syscall) -> None:
         if path := self._path(call):
             self.disk.make(path, str(call), call.ended, directory=True)
 
     _do_mkdir = _do_mkdirat
 
-    def _do_renameat2(self, call: Call) -> None:
+    def _do_renameat2(self, call: Syscall) -> None:
         old, new = self._path(call, 0), self._path(call, 1)
         if old is None and new is None:
             return
         node = self.disk.find(old) if old else None
         if node is None or not old or not new or "RENAME_EXCHANGE" in call.text:
-            raise NotAttested(f"the store renames {old} to {new}, which is not followed")
+            raise NotVerifiable(f"the store renames {old} to {new}, which is not followed")
         self.disk.name([(old, None), (new, node.number)], str(call), call.ended)
 
     _do_rename = _do_renameat = _do_renameat2
 
-    def _do_linkat(self, call: Call) -> None:
+    def _do_linkat(self, call: Syscall) -> None:
         old, new = self._path(call, 0), self._path(call, 1)
         if old is None and new is None:
             return
         node = self.disk.find(old) if old else None
         if node is None or not new:
-            raise NotAttested(f"the store gives {old} the name {new}, which is not followed")
+            raise NotVerifiable(f"the store gives {old} the name {new}, which is not followed")
         self.disk.name([(new, node.number)], str(call), call.ended)
 
     _do_link = _do_linkat
 
-    def _do_unlinkat(self, call: Call) -> None:
+    def _do_unlinkat(self, call: Syscall) -> None:
         if path := self._path(call):
             self.disk.name([(path, None)], str(call), call.ended)
 
@@ -183,25 +187,25 @@ class Replay:
 
     # -- content --------------------------------------------------------------------------------------
 
-    def _do_read(self, call: Call) -> None:
+    def _do_read(self, call: Syscall) -> None:
         file = self._files.get(int(call.text.partition(",")[0], 0))
         if file is not None:
             file.position += call.result
 
     _do_readv = _do_read
 
-    def _do_lseek(self, call: Call) -> None:
+    def _do_lseek(self, call: Syscall) -> None:
         file = self._file(call.descriptors[0])
         if file is not None:
             file.position = call.result
 
-    def _do_write(self, call: Call) -> None:
+    def _do_write(self, call: Syscall) -> None:
         file = self._file(call.descriptors[0])
         if file is None:
             return
         data = b"".join(call.strings)[: call.result]
         if len(data) < call.result:
-            raise NotAttested(f"a write of {call.result} bytes is too long to be recorded")
+            raise NotVerifiable(f"a write of {call.result} bytes is too long to be recorded")
         offset = self._offset(call)
         at = file.position if offset is None else offset
         if file.append or "RWF_APPEND" in call.flags:
@@ -211,11 +215,11 @@ class Replay:
         change = self.disk.write(file.node, at, data, str(call), call.ended)
         if file.synchronous or call.synchronous:
             file.node.synced = True
-            self.disk.note(f"the end of {call}")
-            self.disk.settle({change.number}, self._lasting(call))
+            self.disk.add_crash_point(f"the end of {call}")
+            self.disk.set_state({change.number}, self._sync_state(call))
 
     @staticmethod
-    def _offset(call: Call) -> int | None:
+    def _offset(call: Syscall) -> int | None:
         """Where in its file it writes; None where the last write ended."""
         if not call.name.startswith("p"):
             return None
@@ -226,27 +230,27 @@ class Replay:
 
     _do_writev = _do_pwrite64 = _do_pwritev = _do_pwritev2 = _do_write
 
-    def _do_ftruncate(self, call: Call) -> None:
+    def _do_ftruncate(self, call: Syscall) -> None:
         file = self._file(call.descriptors[0])
         if file is not None:
             self.disk.resize(file.node, call.numbers[-1], str(call), call.ended)
 
-    def _do_truncate(self, call: Call) -> None:
+    def _do_truncate(self, call: Syscall) -> None:
         path = self._path(call)
         node = self.disk.find(path) if path else None
         if node is not None:
             self.disk.resize(node, call.numbers[-1], str(call), call.ended)
 
-    def _do_fallocate(self, call: Call) -> None:
+    def _do_fallocate(self, call: Syscall) -> None:
         file = self._file(call.descriptors[0])
         if file is None or "KEEP_SIZE" in call.text:
             return
         if "FALLOC_FL" in call.text:
-            raise NotAttested("the store uses fallocate to do more than to make room")
+            raise NotVerifiable("the store uses fallocate to do more than to make room")
         size = max(file.node.size, sum(call.numbers[-2:]))
         self.disk.resize(file.node, size, str(call), call.ended)
 
-    def _do_mmap(self, call: Call) -> None:
+    def _do_mmap(self, call: Syscall) -> None:
         if "MAP_SHARED" in call.text and "PROT_WRITE" in call.text and call.descriptors:
             file = self._file(call.descriptors[0])
             if file is not None:
@@ -254,32 +258,32 @@ class Replay:
 
     # -- syncs ----------------------------------------------------------------------------------------
 
-    def _do_fsync(self, call: Call) -> None:
+    def _do_fsync(self, call: Syscall) -> None:
         file = self._file(call.descriptors[0])
         if file is not None:
             if file.node.mapped:
-                raise NotAttested(
+                raise NotVerifiable(
                     "the store syncs a file that it writes to through a mapping, which cannot be seen"
                 )
             self._sync([file.node], call)
 
     _do_fdatasync = _do_fsync
 
-    def _do_sync(self, call: Call) -> None:
+    def _do_sync(self, call: Syscall) -> None:
         self._sync([node for node in self.disk.nodes if not node.mapped], call)
 
     _do_syncfs = _do_sync
 
-    def _do_msync(self, call: Call) -> None:
+    def _do_msync(self, call: Syscall) -> None:
         # An address says nothing of the file; without a mapping that can be written to it is none of ours.
         del call
         if any(node.mapped for node in self.disk.nodes):
-            raise NotAttested("the store writes through a mapping, and that cannot be seen")
+            raise NotVerifiable("the store writes through a mapping, and that cannot be seen")
 
-    def _sync(self, nodes: list[Node], call: Call) -> None:
-        self.disk.note(f"the end of {call}")
-        self.disk.sync(nodes, call.began, self._lasting(call))
+    def _sync(self, nodes: list[Inode], call: Syscall) -> None:
+        self.disk.add_crash_point(f"the end of {call}")
+        self.disk.sync(nodes, call.began, self._sync_state(call))
 
-    def _lasting(self, call: Call) -> Lasting:
-        failed = call.result < 0 or call is self._unheard
-        return Lasting.DOUBTFUL if failed else Lasting.DURABLE
+    def _sync_state(self, call: Syscall) -> SyncState:
+        failed = call.result < 0 or call is self._unnoticed_failure
+        return SyncState.DOUBTFUL if failed else SyncState.DURABLE

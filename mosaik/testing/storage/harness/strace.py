@@ -13,20 +13,20 @@ from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mosaik.testing.storage.rule import NotAttested
-from mosaik.testing.storage.worker.client import Worker
+from mosaik.testing.storage.rule import NotVerifiable
+from mosaik.testing.storage.worker.client import WorkerProcess
 
 __all__ = [
+    "ALLOCATING_CALLS",
     "FAILING_SYNCS",
-    "FULL",
     "SYNCS",
     "WRITES",
-    "Call",
-    "Opened",
-    "needs_tracer",
-    "numbered",
-    "synchronous",
-    "traced",
+    "Descriptor",
+    "Syscall",
+    "call_numbers",
+    "require_strace",
+    "synchronous_descriptors",
+    "trace_syscalls",
 ]
 
 WRITES: Final = ("write", "writev", "pwrite64", "pwritev", "pwritev2")
@@ -35,7 +35,7 @@ FAILING_SYNCS: Final = ("fsync", "fdatasync", "msync", "syncfs")
 SYNCS: Final = (*FAILING_SYNCS, "sync")
 _SYNCS_ALL: Final = ("syncfs", "sync")
 #: What refuses when there is no room.
-FULL: Final = (*WRITES, "ftruncate", "fallocate")
+ALLOCATING_CALLS: Final = (*WRITES, "ftruncate", "fallocate")
 #: Everything that changes files, names or positions, and ``sendto``, by which a worker answers. What a
 #: machine's kernel has not got is marked as optional.
 _TRACED: Final = (
@@ -47,11 +47,11 @@ _TRACED: Final = (
     *("?io_uring_enter", "io_submit", "?sendfile", "copy_file_range", "splice", "sendto"),
 )
 #: A longer write is recorded up to here, and then noticed to be incomplete.
-_LONGEST: Final = 16 * 1024 * 1024
+_MAX_RECORDED_BYTES: Final = 16 * 1024 * 1024
 #: Enough for what a worker says.
-_SHORT: Final = 256
+_MAX_REPLY_BYTES: Final = 256
 #: Seconds in which a tracer attaches.
-_PATIENCE: Final = 10
+_PROBE_TIMEOUT: Final = 10
 
 _LINE: Final = re.compile(r"(\d+) +(\w+)\((.*)\) += (-?\d+|0x[0-9a-f]+|\?)(.*)")
 _BEGUN: Final = re.compile(r"(\d+) +(\w+)\((.*) <unfinished \.\.\.>")
@@ -62,7 +62,7 @@ _QUOTED: Final = re.compile(r'"[^"]*"')  # all in hexadecimal, so that no quote 
 _NUMBER: Final = re.compile(r"(?<![\w.])(?:0x[0-9a-f]+|-?\d+)\b")
 
 
-class Opened(NamedTuple):
+class Descriptor(NamedTuple):
     """A descriptor as it stands among a call's arguments, with the file that it is of.
 
     Attributes:
@@ -76,7 +76,7 @@ class Opened(NamedTuple):
     deleted: bool
 
 
-class Call(NamedTuple):
+class Syscall(NamedTuple):
     """One system call that came back.
 
     Attributes:
@@ -93,25 +93,25 @@ class Call(NamedTuple):
     name: str
     text: str
     result: int
-    opened: Opened | None
+    opened: Descriptor | None
     injected: bool
     began: int
     ended: int
 
     @property
-    def descriptors(self) -> Sequence[Opened]:
+    def descriptors(self) -> Sequence[Descriptor]:
         """Those among the arguments, in their order."""
-        return [_opened(found) for found in _DESCRIPTOR.finditer(self._bare)]
+        return [_parse_descriptor(found) for found in _DESCRIPTOR.finditer(self._bare)]
 
     @property
     def strings(self) -> Sequence[bytes]:
         """The strings and buffers among the arguments, in their order."""
-        return [_bytes(found[1]) for found in _STRING.finditer(self.text)]
+        return [_parse_bytes(found[1]) for found in _STRING.finditer(self.text)]
 
     @property
     def numbers(self) -> Sequence[int]:
         """The plain numbers among the arguments, in their order."""
-        return [_number(found) for found in _NUMBER.findall(_DESCRIPTOR.sub("", self._bare))]
+        return [_parse_number(found) for found in _NUMBER.findall(_DESCRIPTOR.sub("", self._bare))]
 
     @property
     def flags(self) -> str:
@@ -136,7 +136,7 @@ class Call(NamedTuple):
         return _QUOTED.sub('""', self.text)
 
     @property
-    def said(self) -> str:
+    def reply(self) -> str:
         """What a worker answers with it; empty when it is no answer."""
         return self.strings[0].decode() if self.name == "sendto" and self.result >= 0 else ""
 
@@ -145,21 +145,23 @@ class Call(NamedTuple):
         return f"{self.name}({files})"
 
 
-def _number(text: str) -> int:
+def _parse_number(text: str) -> int:
     octal = len(text) > 1 and text[0] == "0" and text.isdigit()  # as modes are written
     return int(text, 8 if octal else 0)
 
 
-def _bytes(text: str) -> bytes:
+def _parse_bytes(text: str) -> bytes:
     return bytes.fromhex(text.replace("\\x", ""))
 
 
-def _opened(found: re.Match[str]) -> Opened:
+def _parse_descriptor(found: re.Match[str]) -> Descriptor:
     number = -1 if found[1] == "AT_FDCWD" else int(found[1])
-    return Opened(number, _bytes(found[2]).decode(errors="surrogateescape"), bool(found[3]))
+    return Descriptor(
+        number, _parse_bytes(found[2]).decode(errors="surrogateescape"), bool(found[3])
+    )
 
 
-def synchronous(calls: Iterable[Call]) -> set[tuple[int, str]]:
+def synchronous_descriptors(calls: Iterable[Syscall]) -> set[tuple[int, str]]:
     """Descriptors and paths whose writes return when the disk has them."""
     return {
         (call.opened.number, call.opened.path)
@@ -168,8 +170,8 @@ def synchronous(calls: Iterable[Call]) -> set[tuple[int, str]]:
     }
 
 
-def numbered(
-    calls: Iterable[Call], names: Collection[str], place: Path
+def call_numbers(
+    calls: Iterable[Syscall], names: Collection[str], directory: Path
 ) -> Mapping[tuple[str, str], Sequence[int]]:
     """The calls of these names that concern a place: of each name and file the numbers by which a tracer
     counts them, which does so by thread and name, wherever a call goes."""
@@ -179,13 +181,13 @@ def numbered(
         if call.name in names and call.result >= 0:
             counts[call.thread, call.name] += 1
             path = call.descriptors[0].path if call.descriptors else ""
-            if not path or Path(path).is_relative_to(place):
+            if not path or Path(path).is_relative_to(directory):
                 found[call.name, path].append(counts[call.thread, call.name])
     return found
 
 
 @cache
-def _missing() -> str:
+def _unavailable_reason() -> str:
     if shutil.which("strace") is None:
         return "strace is not installed, so nothing can be seen of what a store asks of the kernel"
     done = subprocess.run(
@@ -193,23 +195,25 @@ def _missing() -> str:
         capture_output=True,
         text=True,
         check=False,
-        timeout=_PATIENCE,
+        timeout=_PROBE_TIMEOUT,
     )
     return f"processes cannot be traced here: {done.stderr.strip()}" if done.returncode else ""
 
 
-def needs_tracer() -> None:
+def require_strace() -> None:
     """Stops a rule that cannot be tried here.
 
     Raises:
         NotAttested: there is no strace, or it may not trace.
     """
-    if missing := _missing():
-        raise NotAttested(missing)
+    if missing := _unavailable_reason():
+        raise NotVerifiable(missing)
 
 
 @contextmanager
-def traced(worker: Worker, *inject: str, content: bool = True) -> Generator[list[Call]]:
+def trace_syscalls(
+    worker: WorkerProcess, *inject: str, content: bool = True
+) -> Generator[list[Syscall]]:
     """Traces all threads of a worker; the list is filled when the block has ended.
 
     Args:
@@ -220,9 +224,9 @@ def traced(worker: Worker, *inject: str, content: bool = True) -> Generator[list
     Raises:
         NotAttested: it cannot be traced.
     """
-    needs_tracer()
-    worker.ask("traceable")
-    found: list[Call] = []
+    require_strace()
+    worker.request("traceable")
+    found: list[Syscall] = []
     with tempfile.NamedTemporaryFile("r", prefix="mosaik-trace-") as report:
         # All strings in hexadecimal, and `read` without its buffer: only its length is of interest.
         command = [
@@ -231,7 +235,7 @@ def traced(worker: Worker, *inject: str, content: bool = True) -> Generator[list
             "-y",
             "-xx",
             "-s",
-            str(_LONGEST if content else _SHORT),
+            str(_MAX_RECORDED_BYTES if content else _MAX_REPLY_BYTES),
             "-o",
             report.name,
         ]
@@ -243,16 +247,16 @@ def traced(worker: Worker, *inject: str, content: bool = True) -> Generator[list
             assert strace.stderr is not None
             line = strace.stderr.readline()
             if "attached" not in line:
-                raise NotAttested(f"strace cannot attach: {line}{strace.stderr.read()}".strip())
+                raise NotVerifiable(f"strace cannot attach: {line}{strace.stderr.read()}".strip())
             try:
                 yield found
             finally:
                 strace.terminate()
                 strace.stderr.read()
-        found += _calls(report)
+        found += _parse_calls(report)
 
 
-def _calls(lines: Iterable[str]) -> Generator[Call]:
+def _parse_calls(lines: Iterable[str]) -> Generator[Syscall]:
     """The calls in the order in which they came back."""
     begun: dict[int, tuple[str, int]] = {}
     for number, line in enumerate(lines):
@@ -266,12 +270,12 @@ def _calls(lines: Iterable[str]) -> Generator[Call]:
         if not (call := _LINE.match(line)) or call[4] == "?":
             continue  # a signal, an end, or a call that never came back
         opened = _DESCRIPTOR.match(call[4] + call[5])
-        yield Call(
+        yield Syscall(
             thread=int(call[1]),
             name=call[2],
             text=call[3],
             result=int(call[4], 0),
-            opened=_opened(opened) if opened else None,
+            opened=_parse_descriptor(opened) if opened else None,
             injected="(INJECTED)" in call[5],
             began=began,
             ended=number,

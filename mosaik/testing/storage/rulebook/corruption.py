@@ -12,23 +12,23 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from mosaik.testing.storage.context import Ground
+from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.harness.corruption import (
-    LAST,
+    LAST_STEP,
     SEED,
-    Corruption,
-    Image,
-    Outcome,
-    sites,
-    store,
-    try_damage,
+    CorruptionOutcome,
+    FileCorruption,
+    StoreImage,
+    build_images,
+    classify_corruption,
+    random_corruptions,
 )
-from mosaik.testing.storage.harness.crash_states import lay_out
-from mosaik.testing.storage.harness.reopen import Survey, files
-from mosaik.testing.storage.rule import Broken, Mark, NotApplicable, NotAttested, rule
-from mosaik.testing.storage.worker.client import Ended, Silent
+from mosaik.testing.storage.harness.crash_states import write_tree
+from mosaik.testing.storage.harness.reopen import Reopener, read_tree
+from mosaik.testing.storage.rule import Guarantee, NotApplicable, NotVerifiable, RuleViolation, rule
+from mosaik.testing.storage.worker.client import WorkerDied, WorkerTimeout
 
-__all__ = ["try_one"]
+__all__ = ["check_corruption"]
 
 #: Trials of each state of the store.
 _TRIALS: Final = 50
@@ -41,26 +41,30 @@ _SERVER_TRIALS: Final = 3
     "CORR-01",
     "Damage to what was acknowledged, in whatever file, is detected or absent: no answer differs, and "
     "nothing is left out.",
-    Mark.CORRUPTION_DETECTING,
+    Guarantee.CORRUPTION_DETECTING,
 )
-def damaged(ground: Ground) -> None:
-    stored = store(ground)
-    rng = random.Random(ground.seed)
-    for image in (stored.killed, stored.closed):
-        for damage in islice(sites(image, rng), _TRIALS):
-            try_one(ground, stored.place, image, damage)
+def damaged(context: RuleContext) -> None:
+    images = build_images(context)
+    rng = random.Random(context.seed)
+    for image in (images.killed, images.closed):
+        for corruption in islice(random_corruptions(image, rng), _TRIALS):
+            check_corruption(context, images.directory, image, corruption)
 
 
-def try_one(ground: Ground, place: Path, image: Image, damage: Corruption) -> Outcome:
+def check_corruption(
+    context: RuleContext, directory: Path, image: StoreImage, corruption: FileCorruption
+) -> CorruptionOutcome:
     """Opens the damaged store.
 
     Raises:
         Broken: it serves something else, or less, and says nothing.
     """
-    outcome, found = try_damage(ground, place, image, damage.applied(image.tree))
-    if outcome is Outcome.MISSED:
-        raise Broken(
-            f"{image.name}; {damage}: step {image.last} was acknowledged; it gives: {found}"
+    outcome, observed = classify_corruption(
+        context, directory, image, corruption.apply_to(image.tree)
+    )
+    if outcome is CorruptionOutcome.MISSED:
+        raise RuleViolation(
+            f"{image.name}; {corruption}: step {image.last} was acknowledged; it gives: {observed}"
         )
     return outcome
 
@@ -70,114 +74,132 @@ def try_one(ground: Ground, place: Path, image: Image, damage: Corruption) -> Ou
     "Damage to a batch that was only just acknowledged is detected, absent, or reported as suspect, which "
     "lasts until it is overwritten; or, as long as no mark has been made of the batch, a log's part of it is "
     "gone whole. It is never served.",
-    Mark.CORRUPTION_DETECTING,
+    Guarantee.CORRUPTION_DETECTING,
 )
-def damaged_end(ground: Ground) -> None:
-    stored = store(ground)
-    image, rng = stored.unmarked, random.Random(ground.seed)
-    fresh = [(path, at) for path in image.contents for at in image.fresh(path)]
+def damaged_end(context: RuleContext) -> None:
+    images = build_images(context)
+    image, rng = images.unwatermarked, random.Random(context.seed)
+    changed = [(path, at) for path in image.contents for at in image.changed_offsets(path)]
     for _ in range(_TAIL_TRIALS):
-        path, at = rng.choice(fresh)
-        damage = Corruption(path, at, "flip", rng.randrange(8))
-        if try_one(ground, stored.place, image, damage) is Outcome.SUSPECT:
-            _suspected(ground, stored.place, image, damage)
+        path, at = rng.choice(changed)
+        corruption = FileCorruption(path, at, "flip", rng.randrange(8))
+        if (
+            check_corruption(context, images.directory, image, corruption)
+            is CorruptionOutcome.SUSPECT
+        ):
+            _check_suspect_range(context, images.directory, image, corruption)
 
 
-def _suspected(ground: Ground, place: Path, image: Image, damage: Corruption) -> None:
+def _check_suspect_range(
+    context: RuleContext, directory: Path, image: StoreImage, corruption: FileCorruption
+) -> None:
     """A suspicion outlives an opening, and ends with what is written over it."""
-    url = ground.subject.url(place)
-    survey = Survey(ground, place, SEED, LAST, alone=True)
-    first = survey.found(damage.applied(image.tree))
-    second = survey.found_again()
+    url = context.backend.url(directory)
+    reopener = Reopener(context, directory, SEED, LAST_STEP, isolated=True)
+    first = reopener.observe(corruption.apply_to(image.tree))
+    second = reopener.observe_after_kill()
     if second != first:
-        raise Broken(f"{damage}: opened once it gives {first}, opened again {second}")
-    worker = ground.fork()
-    worker.do("open", url, str(place))
-    worker.do("repair", SEED, LAST)
-    mended = worker.read(SEED, LAST, url, place)
-    worker.do("close")
-    for found in (mended, survey.reread()):
-        if (found.outcome, found.step) != ("state", LAST):
-            raise Broken(f"{damage}: suspected and then overwritten, it gives {found}")
+        raise RuleViolation(f"{corruption}: opened once it gives {first}, opened again {second}")
+    worker = context.start_worker()
+    worker.call("open", url, str(directory))
+    worker.call("repair", SEED, LAST_STEP)
+    repaired = worker.read(SEED, LAST_STEP, url, directory)
+    worker.call("close")
+    for observed in (repaired, reopener.reopen()):
+        if (observed.outcome, observed.step) != ("state", LAST_STEP):
+            raise RuleViolation(
+                f"{corruption}: suspected and then overwritten, it gives {observed}"
+            )
 
 
 @rule(
     "CORR-03",
     "A file that is gone is noticed, unless nothing depended on it.",
-    Mark.CORRUPTION_DETECTING,
+    Guarantee.CORRUPTION_DETECTING,
 )
-def file_gone(ground: Ground) -> None:
-    stored = store(ground)
-    for image in (stored.killed, stored.closed):
-        for gone in image.contents:
-            tree = {path: content for path, content in image.tree.items() if path != gone}
-            outcome, found = try_damage(ground, stored.place, image, tree)
-            new = found.outcome == "state" and not set(found.stores) & set(image.stores)
-            if outcome is Outcome.MISSED and not (new and found.step == 0):
-                raise Broken(f"{image.name}, without {gone}: it gives {found}")
+def file_gone(context: RuleContext) -> None:
+    images = build_images(context)
+    for image in (images.killed, images.closed):
+        for missing in image.contents:
+            tree = {path: content for path, content in image.tree.items() if path != missing}
+            outcome, observed = classify_corruption(context, images.directory, image, tree)
+            new = observed.outcome == "state" and not set(observed.store_ids) & set(image.store_ids)
+            if outcome is CorruptionOutcome.MISSED and not (new and observed.step == 0):
+                raise RuleViolation(f"{image.name}, without {missing}: it gives {observed}")
 
 
 @rule(
     "CORR-04",
     "Damage to what a server holds is detected.",
-    Mark.CORRUPTION_DETECTING,
+    Guarantee.CORRUPTION_DETECTING,
 )
-def damaged_server(ground: Ground) -> None:
+def damaged_server(context: RuleContext) -> None:
     for number in range(_SERVER_TRIALS):
-        place = ground.another(f"server{number}")
-        url = ground.subject.url(place)
-        worker = ground.fork()
-        worker.do("open", url, str(place))
-        if ground.subject.files(place):
+        directory = context.make_directory(f"server{number}")
+        url = context.backend.url(directory)
+        worker = context.start_worker()
+        worker.call("open", url, str(directory))
+        if context.backend.files(directory):
             raise NotApplicable("the store is in files, which other rules damage")
-        worker.run(SEED, 1, LAST)
-        worker.do("idle")
-        worker.do("close")
-        damage = ground.subject.corrupt(place, ground.seed + number)
-        if damage is None:
-            raise NotAttested("nobody has told the kit how to damage what is not in files here")
-        found = ground.fork().read(SEED, LAST, url, place)
-        if found.outcome not in {"refused", "suspect"}:
-            raise Broken(f"{damage}: it gives {found}")
+        worker.run(SEED, 1, LAST_STEP)
+        worker.call("idle")
+        worker.call("close")
+        corruption = context.backend.corrupt(directory, context.seed + number)
+        if corruption is None:
+            raise NotVerifiable("nobody has told the kit how to damage what is not in files here")
+        observed = context.start_worker().read(SEED, LAST_STEP, url, directory)
+        if observed.outcome not in {"refused", "suspect"}:
+            raise RuleViolation(f"{corruption}: it gives {observed}")
 
 
 @rule(
     "CORR-05",
     "A refused opening, and verifying, leave what is not damaged: once the damaged bytes are as they were, "
     "all that was acknowledged is there.",
-    Mark.CORRUPTION_DETECTING,
+    Guarantee.CORRUPTION_DETECTING,
 )
-def damage_undone(ground: Ground) -> None:
-    stored = store(ground)
-    for image in (stored.killed, stored.closed):
+def damage_undone(context: RuleContext) -> None:
+    images = build_images(context)
+    for image in (images.killed, images.closed):
         for path, content in image.contents.items():
-            _undo(ground, stored.place, image, Corruption(path, len(content) // 2, "flip"))
+            _check_reversible(
+                context, images.directory, image, FileCorruption(path, len(content) // 2, "flip")
+            )
 
 
-def _undo(ground: Ground, place: Path, image: Image, damage: Corruption) -> None:
+def _check_reversible(
+    context: RuleContext, directory: Path, image: StoreImage, corruption: FileCorruption
+) -> None:
     """Opens the damaged store, verifies it, closes it both times, and undoes the damage."""
-    url, right = ground.subject.url(place), (image.tree[damage.path] or b"")[damage.at]
-    lay_out(damage.applied(image.tree), place)
+    url, original = (
+        context.backend.url(directory),
+        (image.tree[corruption.path] or b"")[corruption.at],
+    )
+    write_tree(corruption.apply_to(image.tree), directory)
     try:
         for name in ("read", "verify"):
-            worker = ground.fork()
-            worker.tell(name, *((SEED, LAST) if name == "read" else ()), url, str(place))
-            said = worker.until("read", "verified", "refused", "untyped")[-1]
-            worker.do("close")
+            worker = context.start_worker()
+            worker.send(name, *((SEED, LAST_STEP) if name == "read" else ()), url, str(directory))
+            reply = worker.receive_until("read", "verified", "refused", "untyped")[-1]
+            worker.call("close")
             worker.close()
-            if "refused" not in said:
+            if "refused" not in reply:
                 return
-    except (Ended, Silent):
+    except (WorkerDied, WorkerTimeout):
         return  # a process that dies of damage is another rule's business
-    left = files(place)
-    content = bytearray(left.get(damage.path) or b"")
-    if damage.at < len(content) and content[damage.at] == right ^ 1:
-        content[damage.at] = right
-    left = {**left, damage.path: bytes(content)}
-    found = Survey(ground, place, SEED, image.last, alone=True).found(left)
-    if (found.outcome, found.step, found.stores) != ("state", image.last, image.stores):
-        raise Broken(
-            f"{image.name}; {damage}: it was refused, and with that byte as it was it gives: {found}"
+    remaining = read_tree(directory)
+    content = bytearray(remaining.get(corruption.path) or b"")
+    if corruption.at < len(content) and content[corruption.at] == original ^ 1:
+        content[corruption.at] = original
+    remaining = {**remaining, corruption.path: bytes(content)}
+    observed = Reopener(context, directory, SEED, image.last, isolated=True).observe(remaining)
+    if (observed.outcome, observed.step, observed.store_ids) != (
+        "state",
+        image.last,
+        image.store_ids,
+    ):
+        raise RuleViolation(
+            f"{image.name}; {corruption}: it was refused, and with that byte as it was it gives: {observed}"
         )
 
 
@@ -185,14 +207,16 @@ def _undo(ground: Ground, place: Path, image: Image, damage: Corruption) -> None
     "CORR-06",
     "A vote, a truncation and a reset are not taken back by damage either, though without them the log is as "
     "long as with them, or longer.",
-    Mark.CORRUPTION_DETECTING,
+    Guarantee.CORRUPTION_DETECTING,
 )
-def damaged_record(ground: Ground) -> None:
-    stored = store(ground)
-    rng = random.Random(ground.seed)
-    for image in stored.ends:
-        fresh = {path: found for path in image.contents if (found := image.fresh(path))}
+def damaged_record(context: RuleContext) -> None:
+    images = build_images(context)
+    rng = random.Random(context.seed)
+    for image in images.metadata_only:
+        changed = {
+            path: observed for path in image.contents if (observed := image.changed_offsets(path))
+        }
         for _ in range(_END_TRIALS):
-            path = rng.choice(sorted(fresh))
-            damage = Corruption(path, rng.choice(fresh[path]), "flip", rng.randrange(8))
-            try_one(ground, stored.place, image, damage)
+            path = rng.choice(sorted(changed))
+            corruption = FileCorruption(path, rng.choice(changed[path]), "flip", rng.randrange(8))
+            check_corruption(context, images.directory, image, corruption)

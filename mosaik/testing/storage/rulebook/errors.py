@@ -6,265 +6,290 @@ from itertools import chain, count
 from typing import Final
 
 from mosaik.errors import ConfigError, StorageFull
-from mosaik.testing.storage.context import Ground, entries, identity
-from mosaik.testing.storage.harness.crash_states import lay_out
-from mosaik.testing.storage.harness.reopen import files
-from mosaik.testing.storage.harness.strace import FAILING_SYNCS, FULL, WRITES, traced
-from mosaik.testing.storage.rule import Broken, Mark, NotApplicable, NotAttested, rule
+from mosaik.testing.storage.context import RuleContext, make_entries, make_identity
+from mosaik.testing.storage.harness.crash_states import write_tree
+from mosaik.testing.storage.harness.reopen import read_tree
+from mosaik.testing.storage.harness.strace import (
+    ALLOCATING_CALLS,
+    FAILING_SYNCS,
+    WRITES,
+    trace_syscalls,
+)
+from mosaik.testing.storage.rule import Guarantee, NotApplicable, NotVerifiable, RuleViolation, rule
 from mosaik.testing.storage.rulebook.error_injection import (
     STEP,
-    Strike,
-    died_unheard,
-    lose_power,
-    read,
-    strikes,
+    FaultedCommit,
+    check_power_loss,
+    crash_after_failed_sync,
+    inject_faults,
+    observe_store,
 )
-from mosaik.testing.storage.rulebook.kill import expect, last_of, require_poisoned
+from mosaik.testing.storage.rulebook.kill import expect_step, last_step, require_poisoned
 
 __all__: list[str] = []
 
 #: A file descriptor more each time, until the store opens.
-_DESCRIPTORS: Final = 64
+_MAX_DESCRIPTORS: Final = 64
 
 
-def _require_poison(ground: Ground, strike: Strike) -> None:
+def _require_poisoned_commit(context: RuleContext, commit: FaultedCommit) -> None:
     """The commit failed and ended the opening; what it wrote is there wholly or not at all."""
-    if not strike.said.startswith(f"failed {STEP} StoragePoisoned"):
-        raise Broken(f"after {strike.fault}: {strike.said}")
-    require_poisoned(strike.worker, ground.seed, STEP + 1)
-    served = strike.worker.read(ground.seed, STEP, "", strike.place)
-    if not (served.outcome == "refused" and served.detail.startswith("StoragePoisoned")):
-        raise Broken(f"after {strike.fault} the poisoned opening still serves: {served}")
-    strike.worker.kill()
-    expect(read(ground, strike.place), STEP - 1, STEP, f"after {strike.fault}")
+    if not commit.reply.startswith(f"failed {STEP} StoragePoisoned"):
+        raise RuleViolation(f"after {commit.fault}: {commit.reply}")
+    require_poisoned(commit.worker, context.seed, STEP + 1)
+    complete_step = commit.worker.read(context.seed, STEP, "", commit.directory)
+    if not (
+        complete_step.outcome == "refused" and complete_step.detail.startswith("StoragePoisoned")
+    ):
+        raise RuleViolation(
+            f"after {commit.fault} the poisoned opening still serves: {complete_step}"
+        )
+    commit.worker.kill()
+    expect_step(observe_store(context, commit.directory), STEP - 1, STEP, f"after {commit.fault}")
 
 
 @rule(
     "ERR-01",
     "A sync that fails poisons: that batch is not acknowledged, nothing is afterwards, and opened again "
     "the store holds the batch wholly or not at all.",
-    Mark.POWER_SAFE,
+    Guarantee.POWER_SAFE,
 )
-def sync_fails(ground: Ground) -> None:
-    for strike in chain(
-        strikes(ground, FAILING_SYNCS, "EIO"), strikes(ground, FAILING_SYNCS, "EIO", large=True)
+def sync_fails(context: RuleContext) -> None:
+    for commit in chain(
+        inject_faults(context, FAILING_SYNCS, "EIO"),
+        inject_faults(context, FAILING_SYNCS, "EIO", large=True),
     ):
-        _require_poison(ground, strike)
+        _require_poisoned_commit(context, commit)
 
 
 @rule(
     "ERR-02",
     "What a store shows after a failed sync is on the disk, though the kernel holds it for written.",
-    Mark.POWER_SAFE,
+    Guarantee.POWER_SAFE,
 )
-def shown_after_failed_sync(ground: Ground) -> None:
-    for strike in strikes(ground, FAILING_SYNCS, "EIO"):
-        strike.worker.kill()
-        _stays_shown(ground, strike)
-    _stays_shown(ground, died_unheard(ground))
+def shown_after_failed_sync(context: RuleContext) -> None:
+    for commit in inject_faults(context, FAILING_SYNCS, "EIO"):
+        commit.worker.kill()
+        _check_served_state_is_durable(context, commit)
+    _check_served_state_is_durable(context, crash_after_failed_sync(context))
 
 
-def _stays_shown(ground: Ground, strike: Strike) -> None:
+def _check_served_state_is_durable(context: RuleContext, commit: FaultedCommit) -> None:
     """What the next opening shows outlives a loss of power, and so does what was acknowledged before."""
-    least = strike.acknowledged
-    reader = ground.fork()
-    with traced(reader) as reading:
-        shown = reader.read(ground.seed, STEP, ground.subject.url(strike.place), strike.place)
+    minimum = commit.acknowledged
+    reader = context.start_worker()
+    with trace_syscalls(reader) as reading:
+        served = reader.read(
+            context.seed, STEP, context.backend.url(commit.directory), commit.directory
+        )
         reader.kill()
-    expect(shown, least, STEP, f"after {strike.fault}")
-    replay = strike.replay()
-    known = len(replay.disk.moments)
-    end = replay.process(reading).disk.note("anything after the store was read")
-    lose_power(ground, strike, replay.disk.moments[known:-1], shown, least)
-    lose_power(ground, strike, [end], shown, shown.step)
+    expect_step(served, minimum, STEP, f"after {commit.fault}")
+    replay = commit.replay()
+    known = len(replay.disk.points)
+    end = replay.add_process(reading).disk.add_crash_point("anything after the store was read")
+    check_power_loss(context, commit, replay.disk.points[known:-1], served, minimum)
+    check_power_loss(context, commit, [end], served, served.step)
 
 
 @rule(
     "ERR-03",
     "A write that fails poisons, too, unless the batch did not need it.",
-    Mark.POWER_SAFE,
+    Guarantee.POWER_SAFE,
 )
-def write_fails(ground: Ground) -> None:
-    for strike in strikes(ground, WRITES, "EIO"):
-        if strike.said == f"ack {STEP}":
-            strike.worker.kill()
-            expect(read(ground, strike.place), STEP, STEP, f"after {strike.fault}")
+def write_fails(context: RuleContext) -> None:
+    for commit in inject_faults(context, WRITES, "EIO"):
+        if commit.reply == f"ack {STEP}":
+            commit.worker.kill()
+            expect_step(
+                observe_store(context, commit.directory), STEP, STEP, f"after {commit.fault}"
+            )
         else:
-            _require_poison(ground, strike)
+            _require_poisoned_commit(context, commit)
 
 
 @rule(
     "ERR-04",
     "A full disk refuses a batch before anything of it is written, and it may be tried again, or poisons; it "
     "is never acknowledged without being there.",
-    Mark.POWER_SAFE,
+    Guarantee.POWER_SAFE,
 )
-def disk_full(ground: Ground) -> None:
-    for strike in strikes(ground, FULL, "ENOSPC"):
-        if strike.said.startswith(f"failed {STEP} StoragePoisoned"):
-            _require_poison(ground, strike)
+def disk_full(context: RuleContext) -> None:
+    for commit in inject_faults(context, ALLOCATING_CALLS, "ENOSPC"):
+        if commit.reply.startswith(f"failed {STEP} StoragePoisoned"):
+            _require_poisoned_commit(context, commit)
             continue
-        if strike.said.startswith(f"failed {STEP} StorageFull"):
-            url = ground.subject.url(strike.place)
-            found = strike.worker.read(ground.seed, STEP, url, strike.place)
-            expect(found, STEP - 1, STEP - 1, f"refused after {strike.fault}")
-            strike.worker.run(ground.seed, STEP, 1)
-        elif strike.said != f"ack {STEP}":
-            raise Broken(f"after {strike.fault}: {strike.said}")
-        strike.worker.kill()
-        expect(read(ground, strike.place), STEP, STEP, f"after {strike.fault}")
+        if commit.reply.startswith(f"failed {STEP} StorageFull"):
+            url = context.backend.url(commit.directory)
+            observed = commit.worker.read(context.seed, STEP, url, commit.directory)
+            expect_step(observed, STEP - 1, STEP - 1, f"refused after {commit.fault}")
+            commit.worker.run(context.seed, STEP, 1)
+        elif commit.reply != f"ack {STEP}":
+            raise RuleViolation(f"after {commit.fault}: {commit.reply}")
+        commit.worker.kill()
+        expect_step(observe_store(context, commit.directory), STEP, STEP, f"after {commit.fault}")
 
 
 @rule(
     "ERR-05",
     "Where a file may not grow any further nothing is acknowledged that is not there afterwards.",
-    Mark.KILL_SAFE,
+    Guarantee.KILL_SAFE,
 )
-def file_too_large(ground: Ground) -> None:
-    place, seed, steps = ground.quick("limit"), ground.seed, 300
-    url = ground.subject.url(place)
-    worker = ground.fork()
-    worker.do("open", url, str(place))
+def file_too_large(context: RuleContext) -> None:
+    directory, seed, steps = context.make_fast_directory("limit"), context.seed, 300
+    url = context.backend.url(directory)
+    worker = context.start_worker()
+    worker.call("open", url, str(directory))
     worker.run(seed, 1, 12)
-    sizes = [path.stat().st_size for path in ground.subject.files(place)]
+    sizes = [path.stat().st_size for path in context.backend.files(directory)]
     if not sizes:
         raise NotApplicable("the store keeps no files here that could grow")
-    worker.do("file_size", max(sizes))
-    worker.tell("run", seed, 13, steps)
-    said = worker.until("ran")
-    failed = said[-2] if said[-2].startswith("failed") else ""
+    worker.call("file_size", max(sizes))
+    worker.send("run", seed, 13, steps)
+    reply = worker.receive_until("ran")
+    failed = reply[-2] if reply[-2].startswith("failed") else ""
     if failed and failed.split()[2].rstrip(":") not in {"StorageFull", "StoragePoisoned"}:
-        raise Broken(f"a file could not grow: {failed}")
+        raise RuleViolation(f"a file could not grow: {failed}")
     worker.kill()
-    least, most = last_of(said, "ack", 12), last_of(said, "begin", 12)
-    reader = ground.fork()
-    expect(reader.read(seed, most, url, place), least, most, f"a file could not grow: {said[-2]}")
+    minimum, maximum = last_step(reply, "ack", 12), last_step(reply, "begin", 12)
+    reader = context.start_worker()
+    expect_step(
+        reader.read(seed, maximum, url, directory),
+        minimum,
+        maximum,
+        f"a file could not grow: {reply[-2]}",
+    )
     if not failed:
         raise NotApplicable(f"{steps} commits make no file longer than the longest was")
 
 
 @rule("ERR-06", "Too many open files make an opening fail with a typed error, and do no harm.")
-def too_many_files(ground: Ground) -> None:
-    place, seed, steps = ground.quick("descriptors"), ground.seed, 12
-    url = ground.subject.url(place)
-    writer = ground.fork()
-    writer.do("open", url, str(place))
+def too_many_files(context: RuleContext) -> None:
+    directory, seed, steps = context.make_fast_directory("descriptors"), context.seed, 12
+    url = context.backend.url(directory)
+    writer = context.start_worker()
+    writer.call("open", url, str(directory))
     writer.run(seed, 1, steps)
-    if not ground.subject.files(place):
+    if not context.backend.files(directory):
         raise NotApplicable("the store keeps no files here")
-    writer.do("close")
-    for room in range(_DESCRIPTORS):
-        opener = ground.fork()
-        opener.do("descriptors", room)
-        answer = opener.ask("open", url, str(place))
+    writer.call("close")
+    for limit in range(_MAX_DESCRIPTORS):
+        opener = context.start_worker()
+        opener.call("descriptors", limit)
+        reply = opener.request("open", url, str(directory))
         opener.close()
-        if answer == "opened":
+        if reply == "opened":
             break
-        if not answer.startswith("refused"):
-            raise Broken(f"with room for {room} open files: {answer}")
-    reader = ground.fork()
-    expect(reader.read(seed, steps, url, place), steps, steps, "after too many open files")
+        if not reply.startswith("refused"):
+            raise RuleViolation(f"with room for {limit} open files: {reply}")
+    reader = context.start_worker()
+    expect_step(reader.read(seed, steps, url, directory), steps, steps, "after too many open files")
 
 
 @rule("ERR-07", "A directory or files without permission to write are refused with a typed error.")
-def no_permission(ground: Ground) -> None:
-    place, seed, steps = ground.quick("permission"), ground.seed, 12
-    made, empty = place / "made", place / "empty"
-    for path in (made, empty):
+def no_permission(context: RuleContext) -> None:
+    directory, seed, steps = context.make_fast_directory("permission"), context.seed, 12
+    created, empty = directory / "made", directory / "empty"
+    for path in (created, empty):
         path.mkdir()
-    writer = ground.fork()
-    writer.do("open", ground.subject.url(made), str(made))
+    writer = context.start_worker()
+    writer.call("open", context.backend.url(created), str(created))
     writer.run(seed, 1, steps)
-    if not ground.subject.files(made):
+    if not context.backend.files(created):
         raise NotApplicable("the store keeps no files here")
-    writer.do("close")
-    modes = {path: path.stat().st_mode for path in [place, *place.rglob("*")]}
+    writer.call("close")
+    modes = {path: path.stat().st_mode for path in [directory, *directory.rglob("*")]}
     for path, mode in modes.items():
         path.chmod((mode | 0o055) & ~0o222)
     try:
-        for path in (made, empty):
-            opener = ground.fork()
-            user = opener.ask("drop_privileges")
+        for path in (created, empty):
+            opener = context.start_worker()
+            user = opener.request("drop_privileges")
             if user == "user 0" or not user.startswith("user"):
-                raise NotAttested(f"nobody else can be become here: {user}")
-            answer = opener.ask("open", ground.subject.url(path), str(path))
-            if not answer.startswith("refused"):
-                raise Broken(f"without permission to write in {path.name}: {answer}")
+                raise NotVerifiable(f"nobody else can be become here: {user}")
+            reply = opener.request("open", context.backend.url(path), str(path))
+            if not reply.startswith("refused"):
+                raise RuleViolation(f"without permission to write in {path.name}: {reply}")
             opener.close()
     finally:
         for path, mode in modes.items():
             path.chmod(mode)
-    reader = ground.fork()
-    found = reader.read(seed, steps, ground.subject.url(made), made)
-    expect(found, steps, steps, "after it was opened without permission")
+    reader = context.start_worker()
+    observed = reader.read(seed, steps, context.backend.url(created), created)
+    expect_step(observed, steps, steps, "after it was opened without permission")
 
 
 @rule(
     "ERR-08",
     "A map that is full refuses a batch, keeps what there is, and serves again when it may grow.",
 )
-def map_full(ground: Ground) -> None:
+def map_full(context: RuleContext) -> None:
     small = "map_size=1MiB&max_map_size=1MiB"
     try:
-        store = ground.subject.open(ground.place, query=small)
+        store = context.backend.open(context.directory, query=small)
     except ConfigError as error:
         raise NotApplicable(f"the store has no map: {error}") from error
     try:
-        log = store.log(identity())
+        log = store.log(make_identity())
         try:
             for _ in range(64):
-                log.append(entries(1, log.last_id, size=50_000))
+                log.append(make_entries(1, log.last_id, size=50_000))
         except StorageFull:
             pass
         else:
-            raise Broken("64 entries of 50,000 bytes fit into a map of one MiB")
+            raise RuleViolation("64 entries of 50,000 bytes fit into a map of one MiB")
         kept = log.get_range(1, log.last_id.index)
     finally:
         store.close()
-    log = ground.log()
+    log = context.open_log()
     if not kept or log.get_range(1, log.last_id.index) != kept:
-        raise Broken(f"{len(kept)} entries were acknowledged, and the log ends at {log.last()}")
-    log.append(entries(1, log.last_id, size=50_000))
+        raise RuleViolation(
+            f"{len(kept)} entries were acknowledged, and the log ends at {log.last()}"
+        )
+    log.append(make_entries(1, log.last_id, size=50_000))
 
 
 @rule(
     "ERR-09",
     "An opening in which a sync fails is refused with a typed error, or what it shows is on the disk; the "
     "next one shows all that was acknowledged.",
-    Mark.POWER_SAFE,
+    Guarantee.POWER_SAFE,
 )
-def opening_fails_to_sync(ground: Ground) -> None:
-    strike = died_unheard(ground)  # so that there is something that is not yet on the disk
-    left = files(strike.place)
+def opening_fails_to_sync(context: RuleContext) -> None:
+    commit = crash_after_failed_sync(
+        context
+    )  # so that there is something that is not yet on the disk
+    tree = read_tree(commit.directory)
     tried = 0
     for name in FAILING_SYNCS:
         for number in count(1):
-            lay_out(left, strike.place)
-            if not _open_badly(ground, strike, f"{name}:error=EIO:when={number}"):
+            write_tree(tree, commit.directory)
+            if not _open_with_fault(context, commit, f"{name}:error=EIO:when={number}"):
                 break
             tried += 1
     if not tried:
         raise NotApplicable("an opening makes no sync that could fail")
 
 
-def _open_badly(ground: Ground, strike: Strike, fault: str) -> bool:
+def _open_with_fault(context: RuleContext, commit: FaultedCommit, fault: str) -> bool:
     """Opens the store with a fault, and then without; answers whether the fault happened."""
-    opener, reader, least = ground.fork(), ground.fork(), strike.acknowledged
-    url = ground.subject.url(strike.place)
-    with traced(opener, fault) as opening:
-        shown = opener.read(ground.seed, STEP, url, strike.place)
+    opener, reader, minimum = context.start_worker(), context.start_worker(), commit.acknowledged
+    url = context.backend.url(commit.directory)
+    with trace_syscalls(opener, fault) as opening:
+        served = opener.read(context.seed, STEP, url, commit.directory)
         opener.kill()
     if not any(call.injected for call in opening):
         return False
-    strike = strike._replace(fault=f"{strike.fault} and {fault}")
-    replay = strike.replay().process(opening)
-    if shown.outcome != "refused":
-        expect(shown, least, STEP, f"after {strike.fault}")
-        lose_power(ground, strike, [replay.disk.note("anything after it")], shown, shown.step)
-    with traced(reader) as reading:
-        again = reader.read(ground.seed, STEP, url, strike.place)
+    commit = commit._replace(fault=f"{commit.fault} and {fault}")
+    replay = commit.replay().add_process(opening)
+    if served.outcome != "refused":
+        expect_step(served, minimum, STEP, f"after {commit.fault}")
+        check_power_loss(
+            context, commit, [replay.disk.add_crash_point("anything after it")], served, served.step
+        )
+    with trace_syscalls(reader) as reading:
+        second = reader.read(context.seed, STEP, url, commit.directory)
         reader.kill()
-    expect(again, max(least, shown.step), STEP, f"after {strike.fault}, opened again")
-    end = replay.process(reading).disk.note("anything after the store was read")
-    lose_power(ground, strike, [end], again, again.step)
+    expect_step(second, max(minimum, served.step), STEP, f"after {commit.fault}, opened again")
+    end = replay.add_process(reading).disk.add_crash_point("anything after the store was read")
+    check_power_loss(context, commit, [end], second, second.step)
     return True

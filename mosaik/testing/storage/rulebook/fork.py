@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from mosaik.testing.storage.context import Ground
-from mosaik.testing.storage.rule import Broken, Mark, rule
-from mosaik.testing.storage.rulebook.kill import expect
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.rule import Guarantee, RuleViolation, rule
+from mosaik.testing.storage.rulebook.kill import expect_step
 
 __all__: list[str] = []
 
@@ -16,19 +16,21 @@ _STEPS = 8
     "FORK-01",
     "A forked child that ends as interpreters do comes to an end and changes nothing: after a SIGKILL of its "
     "parent all acknowledged batches are there.",
-    Mark.KILL_SAFE,
+    Guarantee.KILL_SAFE,
 )
-def child_ends(ground: Ground) -> None:
-    place, seed = ground.quick("fork"), ground.seed
-    url = ground.subject.url(place)
-    writer = ground.fork()
-    writer.do("open", url, str(place))
+def child_ends(context: RuleContext) -> None:
+    directory, seed = context.make_fast_directory("fork"), context.seed
+    url = context.backend.url(directory)
+    writer = context.start_worker()
+    writer.call("open", url, str(directory))
     writer.run(seed, 1, _STEPS)
-    writer.do("fork")
+    writer.call("fork")
     writer.run(seed, _STEPS + 1, _STEPS)
-    if (ended := writer.do("leave")) != "left 0":
-        raise Broken(f"a forked child was to end with status 0; it {ended}")
+    if (ended := writer.call("leave")) != "left 0":
+        raise RuleViolation(f"a forked child was to end with status 0; it {ended}")
     writer.run(seed, 2 * _STEPS + 1, _STEPS)
     writer.kill()
-    found = ground.fork().read(seed, 3 * _STEPS, url, place)
-    expect(found, 3 * _STEPS, 3 * _STEPS, "a forked child had ended, and its parent was killed")
+    observed = context.start_worker().read(seed, 3 * _STEPS, url, directory)
+    expect_step(
+        observed, 3 * _STEPS, 3 * _STEPS, "a forked child had ended, and its parent was killed"
+    )

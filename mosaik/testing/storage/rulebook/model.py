@@ -13,14 +13,14 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from mosaik.primitives.hard_state import LogId
-from mosaik.testing.storage.context import Ground, entries
-from mosaik.testing.storage.rule import Broken, Mark, NotAttested, rule
-from mosaik.testing.storage.workload import LOGS, LogView, Part, encode_part, fingerprint
+from mosaik.testing.storage.context import RuleContext, make_entries
+from mosaik.testing.storage.rule import Guarantee, NotVerifiable, RuleViolation, rule
+from mosaik.testing.storage.workload import LOG_NAMES, BatchSpec, LogView, encode_spec, fingerprint
 
 if TYPE_CHECKING:
     from hypothesis.stateful import RuleBasedStateMachine
 
-__all__ = ["EXAMPLES", "STEPS", "try_sequences"]
+__all__ = ["EXAMPLES", "STEPS", "check_sequences"]
 
 #: Sequences that are tried, and the steps of each.
 EXAMPLES: Final = 15
@@ -28,21 +28,21 @@ STEPS: Final = 15
 
 
 @rule("MODEL-01", "Any sequence of batches leaves what it would leave of a plain list.")
-def like_a_list(ground: Ground) -> None:
-    try_sequences(ground, survives=False)
+def like_a_list(context: RuleContext) -> None:
+    check_sequences(context, with_restarts=False)
 
 
 @rule(
     "MODEL-02",
     "So does any sequence in which the store is closed, opened and killed in between.",
-    Mark.KILL_SAFE,
+    Guarantee.KILL_SAFE,
 )
-def like_a_list_that_survives(ground: Ground) -> None:
-    try_sequences(ground, survives=True)
+def like_a_list_that_survives(context: RuleContext) -> None:
+    check_sequences(context, with_restarts=True)
 
 
-def try_sequences(
-    ground: Ground, *, survives: bool, examples: int = EXAMPLES, steps: int = STEPS
+def check_sequences(
+    context: RuleContext, *, with_restarts: bool, examples: int = EXAMPLES, steps: int = STEPS
 ) -> None:
     """Tries sequences of so many steps at most, which the ground's seed draws.
 
@@ -57,9 +57,9 @@ def try_sequences(
         from hypothesis import HealthCheck, Phase, seed, settings
         from hypothesis.stateful import run_state_machine_as_test
     except ImportError as error:
-        raise NotAttested("hypothesis is not installed; it is in mosaik-raft[testing]") from error
-    machine = _machine(ground, survives)
-    seed(ground.seed)(machine)
+        raise NotVerifiable("hypothesis is not installed; it is in mosaik-raft[testing]") from error
+    machine = _machine(context, with_restarts)
+    seed(context.seed)(machine)
     chosen = settings(
         max_examples=examples,
         stateful_step_count=steps,
@@ -81,37 +81,37 @@ class _Store:
 
     number: ClassVar[int] = 0
 
-    def __init__(self, ground: Ground) -> None:
+    def __init__(self, context: RuleContext) -> None:
         _Store.number += 1
-        self._ground = ground
-        self._place = ground.quick(f"model-{_Store.number}")
-        self._url = ground.subject.url(self._place)
-        self.logs = [LogView() for _ in LOGS]
+        self._context = context
+        self._directory = context.make_fast_directory(f"model-{_Store.number}")
+        self._url = context.backend.url(self._directory)
+        self.logs = [LogView() for _ in LOG_NAMES]
         self._drawn = 0
         self._begin()
 
     def _begin(self) -> None:
-        self._worker = self._ground.fork()
-        self._worker.do("open", self._url, str(self._place))
+        self._worker = self._context.start_worker()
+        self._worker.call("open", self._url, str(self._directory))
 
-    def write(self, make: Callable[[LogView, str], Part], *chosen: int) -> None:
+    def write(self, make: Callable[[LogView, str], BatchSpec], *chosen: int) -> None:
         """Commits a part for each of these logs."""
         self._drawn += 1
         parts = {at: make(self.logs[at], f"{self._drawn}.{at}:") for at in set(chosen)}
-        self._worker.do("write", *((at, encode_part(part)) for at, part in parts.items()))  # type: ignore[arg-type]  # JSON has no tuples, and `do` takes what JSON has
+        self._worker.call("write", *((at, encode_spec(part)) for at, part in parts.items()))  # type: ignore[arg-type]  # JSON has no tuples, and `do` takes what JSON has
         for at, part in parts.items():
-            self.logs[at] = part.applied(self.logs[at])
+            self.logs[at] = part.apply_to(self.logs[at])
 
     def compare(self, when: str = "") -> None:
         """Holds the store against the lists."""
         wanted = "shows " + " ".join(map(fingerprint, self.logs))
-        answer = self._worker.ask("show")
-        if answer != wanted:
-            raise Broken(f"{when}the logs should be {wanted[6:]}, and the store {answer}")
+        reply = self._worker.request("show")
+        if reply != wanted:
+            raise RuleViolation(f"{when}the logs should be {wanted[6:]}, and the store {reply}")
 
     def reopen(self) -> None:
-        self._worker.do("close")
-        self._worker.do("open", self._url, str(self._place))
+        self._worker.call("close")
+        self._worker.call("open", self._url, str(self._directory))
         self.compare("closed and opened again, ")
 
     def kill(self) -> None:
@@ -123,18 +123,20 @@ class _Store:
         self._worker.close()
 
 
-def _machine(ground: Ground, survives: bool) -> type[RuleBasedStateMachine]:
+def _machine(context: RuleContext, with_restarts: bool) -> type[RuleBasedStateMachine]:
     """The state machine; made here, since only it needs Hypothesis."""
     from hypothesis import strategies as st
     from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition
     from hypothesis.stateful import rule as step
 
     counts, sizes = st.integers(1, 6), st.sampled_from([0, 30, 2_000, 7_000])
-    logs, part_of_log = st.integers(0, len(LOGS) - 1), st.floats(0, 1)
+    logs, part_of_log = st.integers(0, len(LOG_NAMES) - 1), st.floats(0, 1)
 
     def run(view: LogView, tag: str, count: int, size: int) -> tuple[Any, ...]:
         return tuple(
-            entries(count, view.tail, term=max(1, view.tail.term, view.term), size=size, tag=tag)
+            make_entries(
+                count, view.tail, term=max(1, view.tail.term, view.term), size=size, tag=tag
+            )
         )
 
     def at(view: LogView, share: float) -> int:
@@ -143,52 +145,56 @@ def _machine(ground: Ground, survives: bool) -> type[RuleBasedStateMachine]:
     class Machine(RuleBasedStateMachine):
         def __init__(self) -> None:
             super().__init__()
-            self.store = _Store(ground)
+            self.store = _Store(context)
 
         @step(log=logs, count=counts, size=sizes)
         def append(self, log: int, count: int, size: int) -> None:
-            self.store.write(lambda v, tag: Part(entries=run(v, tag, count, size)), log)
+            self.store.write(lambda v, tag: BatchSpec(entries=run(v, tag, count, size)), log)
 
         @step(count=counts, size=sizes)
         def append_to_all(self, count: int, size: int) -> None:
-            everywhere = range(len(LOGS))
-            self.store.write(lambda v, tag: Part(entries=run(v, tag, count, size)), *everywhere)
+            everywhere = range(len(LOG_NAMES))
+            self.store.write(
+                lambda v, tag: BatchSpec(entries=run(v, tag, count, size)), *everywhere
+            )
 
         @step(log=logs, share=part_of_log)
         def truncate(self, log: int, share: float) -> None:
-            self.store.write(lambda v, _: Part(truncate_from=at(v, share) + 1), log)
+            self.store.write(lambda v, _: BatchSpec(truncate_from=at(v, share) + 1), log)
 
         @step(log=logs, share=part_of_log, count=counts)
         def overwrite(self, log: int, share: float, count: int) -> None:
-            def make(view: LogView, tag: str) -> Part:
-                part = Part(vote=tag.encode().ljust(32, b"v"), truncate_from=at(view, share) + 1)
-                return part._replace(entries=run(part.applied(view), tag, count, 100))
+            def make(view: LogView, tag: str) -> BatchSpec:
+                part = BatchSpec(
+                    vote=tag.encode().ljust(32, b"v"), truncate_from=at(view, share) + 1
+                )
+                return part._replace(entries=run(part.apply_to(view), tag, count, 100))
 
             self.store.write(make, log)
 
         @step(log=logs, share=part_of_log)
         def prune(self, log: int, share: float) -> None:
-            self.store.write(lambda v, _: Part(prune_to=at(v, share)), log)
+            self.store.write(lambda v, _: BatchSpec(prune_to=at(v, share)), log)
 
         @step(log=logs, index=st.integers(0, 1 << 40), count=counts)
         def reset(self, log: int, index: int, count: int) -> None:
-            def make(view: LogView, tag: str) -> Part:
-                anchor = LogId(view.tail.term if index else 0, index, index & 0xFFFF)
-                part = Part(reset_to=anchor)
-                return part._replace(entries=run(part.applied(view), tag, count, 50))
+            def make(view: LogView, tag: str) -> BatchSpec:
+                last_pruned = LogId(view.tail.term if index else 0, index, index & 0xFFFF)
+                part = BatchSpec(reset_to=last_pruned)
+                return part._replace(entries=run(part.apply_to(view), tag, count, 50))
 
             self.store.write(make, log)
 
         @step(log=logs)
         def vote(self, log: int) -> None:
-            self.store.write(lambda _, tag: Part(vote=tag.encode().ljust(32, b"v")), log)
+            self.store.write(lambda _, tag: BatchSpec(vote=tag.encode().ljust(32, b"v")), log)
 
-        @precondition(lambda _: survives)
+        @precondition(lambda _: with_restarts)
         @step()
         def close_and_open(self) -> None:
             self.store.reopen()
 
-        @precondition(lambda _: survives)
+        @precondition(lambda _: with_restarts)
         @step()
         def kill_and_open(self) -> None:
             self.store.kill()

@@ -15,21 +15,32 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mosaik.testing.storage.context import Ground
-from mosaik.testing.storage.harness.crash_states import Crash, crashes, prefixes, sample
-from mosaik.testing.storage.harness.disk import Disk
-from mosaik.testing.storage.harness.reopen import Survey, files
-from mosaik.testing.storage.harness.replay import Replay
-from mosaik.testing.storage.harness.strace import SYNCS, WRITES, Call, synchronous, traced
-from mosaik.testing.storage.rule import Broken, Mark, NotAttested, rule
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.harness.crash_states import (
+    CrashState,
+    crash_states,
+    prefix_states,
+    sample_states,
+)
+from mosaik.testing.storage.harness.disk import DiskModel
+from mosaik.testing.storage.harness.reopen import Reopener, read_tree
+from mosaik.testing.storage.harness.replay import SyscallReplay
+from mosaik.testing.storage.harness.strace import (
+    SYNCS,
+    WRITES,
+    Syscall,
+    synchronous_descriptors,
+    trace_syscalls,
+)
+from mosaik.testing.storage.rule import Guarantee, NotVerifiable, RuleViolation, rule
 
-__all__ = ["Recording", "record", "survive", "survives", "survives_holes"]
+__all__ = ["Recording", "check_crash_states", "power_loss", "power_loss_with_holes", "record"]
 
 #: How many steps are recorded before the store is closed, and in all.
-_HALF: Final = 8
+_STEPS_BEFORE_REOPEN: Final = 8
 STEPS: Final = 14
 #: Disks that one rule tries beside the prefixes, of the thousands that there may be, unless it is thorough.
-_TRIED: Final = 120
+_SAMPLE_SIZE: Final = 120
 
 
 class Recording(NamedTuple):
@@ -41,62 +52,62 @@ class Recording(NamedTuple):
         stores: the ids of the logs' stores.
     """
 
-    place: Path
-    calls: Sequence[Call]
-    disk: Disk
-    stores: tuple[str, ...]
+    directory: Path
+    calls: Sequence[Syscall]
+    disk: DiskModel
+    store_ids: tuple[str, ...]
 
     @property
     def synchronous(self) -> set[tuple[int, str]]:
         """Descriptors and paths whose writes return when the disk has them."""
-        return synchronous(self.calls)
+        return synchronous_descriptors(self.calls)
 
 
-def record(ground: Ground) -> Recording:
+def record(context: RuleContext) -> Recording:
     """Writes the first steps of a history in a process that is watched.
 
     Raises:
         NotAttested: there is no tracer, or the store keeps its files where it cannot look.
     """
-    place = ground.quick("power")
-    url = ground.subject.url(place)
-    worker = ground.fork()
-    with traced(worker) as calls:
-        worker.do("open", url, str(place))
-        if not ground.subject.files(place):
-            raise NotAttested("the store keeps no files here whose loss could be tried")
-        for first in range(1, _HALF + 1, 2):
-            worker.run(ground.seed, first, 2)
-            worker.do("idle")  # so that marks are written, and lowered by the next truncation
-        worker.do("close")
-        worker.do("open", url, str(place))
-        worker.run(ground.seed, _HALF + 1, STEPS - _HALF)
-        worker.do("idle")
-        stores = worker.read(ground.seed, STEPS, url, place).stores
-        left = files(place)
+    directory = context.make_fast_directory("power")
+    url = context.backend.url(directory)
+    worker = context.start_worker()
+    with trace_syscalls(worker) as calls:
+        worker.call("open", url, str(directory))
+        if not context.backend.files(directory):
+            raise NotVerifiable("the store keeps no files here whose loss could be tried")
+        for first in range(1, _STEPS_BEFORE_REOPEN + 1, 2):
+            worker.run(context.seed, first, 2)
+            worker.call("idle")  # so that marks are written, and lowered by the next truncation
+        worker.call("close")
+        worker.call("open", url, str(directory))
+        worker.run(context.seed, _STEPS_BEFORE_REOPEN + 1, STEPS - _STEPS_BEFORE_REOPEN)
+        worker.call("idle")
+        store_ids = worker.read(context.seed, STEPS, url, directory).store_ids
+        on_disk = read_tree(directory)
         worker.kill()
-    disk = Replay(place).process(calls).disk
-    end = disk.note("nothing more")
-    seen = end.tree({change.number for change in [*end.open, *end.careless]})
-    mapped = {path for path in left if (node := disk.find(path)) is not None and node.mapped}
-    if {path: seen[path] for path in seen.keys() - mapped} != {
-        path: left[path] for path in left.keys() - mapped
+    disk = SyscallReplay(directory).add_process(calls).disk
+    end = disk.add_crash_point("nothing more")
+    modelled = end.tree({change.number for change in [*end.unsynced, *end.never_synced]})
+    mapped = {path for path in on_disk if (node := disk.find(path)) is not None and node.mapped}
+    if {path: modelled[path] for path in modelled.keys() - mapped} != {
+        path: on_disk[path] for path in on_disk.keys() - mapped
     }:
-        raise NotAttested("the store changes its files in ways that the tracer does not see")
-    return Recording(place, calls, disk, stores)
+        raise NotVerifiable("the store changes its files in ways that the tracer does not see")
+    return Recording(directory, calls, disk, store_ids)
 
 
 @rule(
     "POWER-01",
     "A commit is synced after it was written and before it is acknowledged.",
-    Mark.POWER_SAFE,
+    Guarantee.POWER_SAFE,
 )
-def synced(ground: Ground) -> None:
-    run = record(ground)
-    for step, part in _commits(run):
-        if not _durable(part, run):
-            written = [str(call) for call in part if _writes(call, run.place)]
-            raise Broken(
+def sync_before_ack(context: RuleContext) -> None:
+    run = record(context)
+    for step, calls in _commits(run):
+        if not _durable_files(calls, run):
+            written = [str(call) for call in calls if _is_data_write(call, run.directory)]
+            raise RuleViolation(
                 f"step {step} was acknowledged after {', '.join(written) or 'no write at all'}, and no sync "
                 f"of that had completed"
             )
@@ -105,15 +116,15 @@ def synced(ground: Ground) -> None:
 @rule(
     "POWER-02",
     "The directories of files that an acknowledgement rests on are synced before it.",
-    Mark.POWER_SAFE,
+    Guarantee.POWER_SAFE,
 )
-def directories_synced(ground: Ground) -> None:
-    run = record(ground)
-    moments = {moment.said: moment for moment in run.disk.moments if moment.said}
-    for step, part in _commits(run):
-        for path in _durable(part, run):
-            if not moments[f"ack {step}"].certain(path):
-                raise Broken(
+def directories_synced(context: RuleContext) -> None:
+    run = record(context)
+    points = {point.reply: point for point in run.disk.points if point.reply}
+    for step, calls in _commits(run):
+        for path in _durable_files(calls, run):
+            if not points[f"ack {step}"].is_durable_path(path):
+                raise RuleViolation(
                     f"step {step} rests on {path}, which a power failure may remove or replace: a directory "
                     f"above it was not synced since a name in it changed"
                 )
@@ -123,33 +134,41 @@ def directories_synced(ground: Ground) -> None:
     "POWER-03",
     "Whenever the power fails, the store opens with a whole number of batches, all acknowledged ones "
     "among them, and shows the same ever after.",
-    Mark.POWER_SAFE,
+    Guarantee.POWER_SAFE,
 )
-def survives(ground: Ground) -> None:
-    run = record(ground)
-    rng = random.Random(ground.seed)
-    survive(ground, run, prefixes(run.disk.moments))
-    every = crashes(run.disk.moments, rng)
-    survive(ground, run, every if ground.thorough else sample(every, _TRIED, rng))
+def power_loss(context: RuleContext) -> None:
+    run = record(context)
+    rng = random.Random(context.seed)
+    check_crash_states(context, run, prefix_states(run.disk.points))
+    all_states = crash_states(run.disk.points, rng)
+    check_crash_states(
+        context,
+        run,
+        all_states if context.thorough else sample_states(all_states, _SAMPLE_SIZE, rng),
+    )
 
 
 @rule(
     "POWER-04",
     "The same where the file system makes files longer before their bytes are written, but for a refusal "
     "with a typed error.",
-    Mark.POWER_SAFE,
+    Guarantee.POWER_SAFE,
 )
-def survives_holes(ground: Ground) -> None:
-    run = record(ground)
-    rng = random.Random(ground.seed)
-    every = crashes(run.disk.moments, rng, holes=True)
-    torn = (crash for crash in every if crash.torn)
-    tried = every if ground.thorough else sample(torn, _TRIED // 3, rng)
-    survive(ground, run, tried, refusals=True)
+def power_loss_with_holes(context: RuleContext) -> None:
+    run = record(context)
+    rng = random.Random(context.seed)
+    all_states = crash_states(run.disk.points, rng, holes=True)
+    torn = (crash for crash in all_states if crash.torn)
+    states = all_states if context.thorough else sample_states(torn, _SAMPLE_SIZE // 3, rng)
+    check_crash_states(context, run, states, allow_refusal=True)
 
 
-def survive(
-    ground: Ground, run: Recording, tried: Iterable[Crash], *, refusals: bool = False
+def check_crash_states(
+    context: RuleContext,
+    run: Recording,
+    states: Iterable[CrashState],
+    *,
+    allow_refusal: bool = False,
 ) -> None:
     """Opens what each crash leaves, twice.
 
@@ -159,50 +178,52 @@ def survive(
     Raises:
         Broken: the store lost or mixed something, or refused to open.
     """
-    survey = Survey(ground, run.place, ground.seed, STEPS)
-    for crash in tried:
-        least = crash.moment.acknowledged
-        found = survey.found(crash.tree)
-        ground.disks += 1
-        if refusals and found.outcome == "refused":
+    reopener = Reopener(context, run.directory, context.seed, STEPS)
+    for crash in states:
+        minimum = crash.point.acknowledged
+        observed = reopener.observe(crash.tree)
+        context.crash_states += 1
+        if allow_refusal and observed.outcome == "refused":
             continue
-        right = found.outcome in {"state", "suspect"} and found.served >= least
-        if not right:
-            raise Broken(f"{crash}: step {least} was acknowledged, and the store gives: {found}")
-        if least >= 0 and found.stores != run.stores:
-            raise Broken(f"{crash}: the logs have other store ids, as if they were new")
-        again = survey.found_again()
-        if again != found:
-            raise Broken(f"{crash}: opened once it gives {found}, opened again {again}")
-    survey.close()
+        is_valid = observed.outcome in {"state", "suspect"} and observed.complete_step >= minimum
+        if not is_valid:
+            raise RuleViolation(
+                f"{crash}: step {minimum} was acknowledged, and the store gives: {observed}"
+            )
+        if minimum >= 0 and observed.store_ids != run.store_ids:
+            raise RuleViolation(f"{crash}: the logs have other store ids, as if they were new")
+        second = reopener.observe_after_kill()
+        if second != observed:
+            raise RuleViolation(f"{crash}: opened once it gives {observed}, opened again {second}")
+    reopener.close()
 
 
-def _commits(run: Recording) -> Iterator[tuple[int, list[Call]]]:
+def _commits(run: Recording) -> Iterator[tuple[int, list[Syscall]]]:
     """Each step, with the calls between its beginning and its acknowledgement."""
-    part: list[Call] = []
+    calls: list[Syscall] = []
     for call in run.calls:
-        word, _, number = call.said.partition(" ")
+        word, _, number = call.reply.partition(" ")
         if word == "begin":
-            part = []
+            calls = []
         elif word == "ack":
-            yield int(number), part
-        part.append(call)
+            yield int(number), calls
+        calls.append(call)
 
 
-def _writes(call: Call, place: Path) -> bool:
+def _is_data_write(call: Syscall, directory: Path) -> bool:
     if call.name not in WRITES or call.result < 0:
         return False
     path = Path(call.descriptors[0].path)
     # The framework's mark is synced, too, when a truncation lowers it; that makes no batch durable.
-    return path.is_relative_to(place) and not path.name.endswith("watermark")
+    return path.is_relative_to(directory) and not path.name.endswith("watermark")
 
 
-def _durable(part: Sequence[Call], run: Recording) -> set[str]:
+def _durable_files(calls: Sequence[Syscall], run: Recording) -> set[str]:
     """The files, below the place, that were written and then made durable, and not written since."""
     written: dict[str, int] = {}
     done: set[str] = set()
-    for call in part:
-        if _writes(call, run.place):
+    for call in calls:
+        if _is_data_write(call, run.directory):
             opened = call.descriptors[0]
             written[opened.path] = call.ended
             done.discard(opened.path)
@@ -215,4 +236,4 @@ def _durable(part: Sequence[Call], run: Recording) -> set[str]:
             if old in done:  # what it rests on has another name now, or none
                 done.remove(old)
                 done.update(new)
-    return {str(Path(path).relative_to(run.place)) for path in done}
+    return {str(Path(path).relative_to(run.directory)) for path in done}

@@ -8,9 +8,9 @@ from typing import Any, Final
 from mosaik.errors import StorageClosed, StorageError
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import StorageURL, Writer
-from mosaik.testing.storage.context import Ground, entries, identity
-from mosaik.testing.storage.rule import Broken, Mark, rule
-from mosaik.testing.storage.rulebook.assertions import must_raise, shown
+from mosaik.testing.storage.context import RuleContext, make_entries, make_identity
+from mosaik.testing.storage.rule import Guarantee, RuleViolation, rule
+from mosaik.testing.storage.rulebook.assertions import assert_raises, view_of
 
 __all__: list[str] = []
 
@@ -22,111 +22,113 @@ _EACH: Final = 7
 @rule(
     "READ-01", "Who reads between two commits sees whole batches, and all that were acknowledged."
 )
-def beside_the_writer(ground: Ground) -> None:
-    asyncio.run(_read_while_written(ground))
+def beside_the_writer(context: RuleContext) -> None:
+    asyncio.run(_read_while_written(context))
 
 
-async def _read_while_written(ground: Ground) -> None:
+async def _read_while_written(context: RuleContext) -> None:
     total = _BATCHES * _EACH
-    writer = await Writer.open(ground.open)
+    writer = await Writer.open(context.open)
     try:
-        log = await writer.call(lambda: writer.store.log(identity()))
+        log = await writer.call(lambda: writer.store.log(make_identity()))
         outcomes: list[StorageError | None] = []
-        written = entries(total, size=300)
+        written = make_entries(total, size=300)
         for at in range(0, total, _EACH):
             writer.write(log, WriteBatch(entries=written[at : at + _EACH]), outcomes.append)
-            least = len(outcomes) * _EACH
-            seen = len((await writer.call(lambda: shown(log))).entries)
-            if seen % _EACH or seen < least:
-                raise Broken(
-                    f"with {least} entries acknowledged in batches of {_EACH}, {seen} are seen"
+            minimum = len(outcomes) * _EACH
+            seen = len((await writer.call(lambda: view_of(log))).entries)
+            if seen % _EACH or seen < minimum:
+                raise RuleViolation(
+                    f"with {minimum} entries acknowledged in batches of {_EACH}, {seen} are seen"
                 )
     finally:
         await writer.close()
     if outcomes != [None] * _BATCHES:
-        raise Broken(f"{_BATCHES} batches were written, and their outcomes are {outcomes}")
+        raise RuleViolation(f"{_BATCHES} batches were written, and their outcomes are {outcomes}")
 
 
 @rule("READ-02", "A closed store says so, to every call; closing it twice is no mistake.")
-def closed(ground: Ground) -> None:
-    store = ground.open()
-    log = store.log(identity())
-    log.append(entries(3))
+def closed(context: RuleContext) -> None:
+    store = context.open()
+    log = store.log(make_identity())
+    log.append(make_entries(3))
     store.close()
     store.close()
     calls: dict[str, Any] = {
         "get": lambda: log.get(1),
         "get_range": lambda: log.get_range(1, 3),
-        "append": lambda: log.append(entries(1, log.last_id)),
+        "append": lambda: log.append(make_entries(1, log.last_id)),
         "commit": lambda: store.commit([(log, WriteBatch(truncate_from=1))]),
-        "log": lambda: store.log(identity("other")),
+        "log": lambda: store.log(make_identity("other")),
     }
     for name, call in calls.items():
-        with must_raise(StorageClosed, f"{name} of a closed store"):
+        with assert_raises(StorageClosed, f"{name} of a closed store"):
             call()
 
 
 @rule("READ-03", "verify reads a whole log, and tells on the way how far it is.")
-def verified(ground: Ground) -> None:
-    store = ground.open()
-    log = store.log(identity())
+def verified(context: RuleContext) -> None:
+    store = context.open()
+    log = store.log(make_identity())
     store.verify(log)
-    log.append(entries(3_000, size=500))
+    log.append(make_entries(3_000, size=500))
     log.prune_prefix(10)
-    told: list[int] = []
-    store.verify(log, told.append)
-    if told != sorted(told) or told[-1:] != [3_000]:
-        raise Broken(f"verifying entries 11 to 3000 it told of {told}")
+    reported: list[int] = []
+    store.verify(log, reported.append)
+    if reported != sorted(reported) or reported[-1:] != [3_000]:
+        raise RuleViolation(f"verifying entries 11 to 3000 it told of {reported}")
 
 
 @rule(
     "READ-04", "A store describes itself: where it is, without a password, its engine, its promise."
 )
-def described(ground: Ground) -> None:
-    store = ground.open()
+def described(context: RuleContext) -> None:
+    store = context.open()
     before = store.describe()
     if not (before.url and before.engine):
-        raise Broken(f"the store describes itself as {before}")
-    password = StorageURL.parse(ground.subject.url(ground.place)).password
+        raise RuleViolation(f"the store describes itself as {before}")
+    password = StorageURL.parse(context.backend.url(context.directory)).password
     if password and password in repr(before):
-        raise Broken("the password of its URL can be read in what the store says of itself")
-    store.log(identity()).append(entries(1))
+        raise RuleViolation("the password of its URL can be read in what the store says of itself")
+    store.log(make_identity()).append(make_entries(1))
     store.idle()
     if store.describe() != before:
-        raise Broken(f"{before} has become {store.describe()}")
+        raise RuleViolation(f"{before} has become {store.describe()}")
 
 
 @rule("READ-05", "Two openings of a store in one process show one store, or the second is refused.")
-def shared(ground: Ground) -> None:
-    first = ground.open()
-    log, held = first.log(identity()), entries(5)
-    log.append(held)
+def shared(context: RuleContext) -> None:
+    first = context.open()
+    log, expected = first.log(make_identity()), make_entries(5)
+    log.append(expected)
     try:
-        second = ground.open()
+        second = context.open()
     except StorageError:
         return
     if second.key != first.key:
         return  # another store, as each opening of one in memory is
-    twin = second.log(identity())
-    more = entries(2, log.last_id)
+    twin = second.log(make_identity())
+    more = make_entries(2, log.last_id)
     twin.append(more)
     second.close()
-    if shown(log).entries != (*held, *more):
-        raise Broken(
-            f"an entry appended through one opening is not seen by the other: {shown(log)}"
+    if view_of(log).entries != (*expected, *more):
+        raise RuleViolation(
+            f"an entry appended through one opening is not seen by the other: {view_of(log)}"
         )
-    log.append(entries(1, log.last_id))  # the first is still open
+    log.append(make_entries(1, log.last_id))  # the first is still open
 
 
 @rule(
     "READ-06",
     "What was written late is there after a clean close without anybody waiting.",
-    Mark.KILL_SAFE,
+    Guarantee.KILL_SAFE,
 )
-def closed_at_once(ground: Ground) -> None:
-    log, held = ground.log(), entries(50, size=2_000)
-    log.append(held)
+def closed_at_once(context: RuleContext) -> None:
+    log, expected = context.open_log(), make_entries(50, size=2_000)
+    log.append(expected)
     log.truncate(30)
-    log = ground.reopened()
-    if shown(log).entries != tuple(held[:29]):
-        raise Broken(f"closed right after a truncation to 29 entries, it shows {shown(log)}")
+    log = context.reopen()
+    if view_of(log).entries != tuple(expected[:29]):
+        raise RuleViolation(
+            f"closed right after a truncation to 29 entries, it shows {view_of(log)}"
+        )

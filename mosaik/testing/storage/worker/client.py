@@ -22,18 +22,18 @@ from weakref import WeakKeyDictionary, finalize
 
 import msgspec
 
-from mosaik.testing.storage.backend import Subject
-from mosaik.testing.storage.rule import Broken
-from mosaik.testing.storage.worker.server import PACKET
-from mosaik.testing.storage.workload import Reading
+from mosaik.testing.storage.backend import BackendUnderTest
+from mosaik.testing.storage.rule import RuleViolation
+from mosaik.testing.storage.worker.server import MAX_PACKET_SIZE
+from mosaik.testing.storage.workload import Observation
 
-__all__ = ["Ended", "Silent", "Worker", "fork"]
+__all__ = ["WorkerDied", "WorkerProcess", "WorkerTimeout", "start_worker"]
 
 #: Seconds in which a worker answers, or is taken to hang.
-PATIENCE: Final = 20.0
+REPLY_TIMEOUT: Final = 20.0
 
 
-class Ended(Broken):
+class WorkerDied(RuleViolation):
     """A worker died of something that it was not told to die of.
 
     Attributes:
@@ -45,11 +45,11 @@ class Ended(Broken):
         self.status = status
 
 
-class Silent(Broken):
+class WorkerTimeout(RuleViolation):
     """A worker did not answer in time; it was killed."""
 
 
-class Worker:
+class WorkerProcess:
     """A process with a store, opened or not; see `mosaik.testing.storage.worker.server.Worker`.
 
     Attributes:
@@ -57,33 +57,33 @@ class Worker:
         status: how it ended, once it has been waited for: an exit status, or minus a signal.
     """
 
-    def __init__(self, server: _Server, pid: int, channel: socket.socket) -> None:
+    def __init__(self, server: _ForkServerProcess, pid: int, channel: socket.socket) -> None:
         self._server = server
         self._channel = channel
         self.pid = pid
         self.status: int | None = None
 
-    def tell(self, name: str, *arguments: str | int) -> None:
+    def send(self, name: str, *arguments: str | int) -> None:
         """Gives it something to do; an answer has to be received."""
         with suppress(BrokenPipeError, ConnectionResetError):  # it has ended, as will be seen
             self._channel.send(json.dumps([name, *arguments]).encode())
 
-    def line(self, patience: float = PATIENCE) -> str:
+    def receive(self, timeout: float = REPLY_TIMEOUT) -> str:
         """The next thing it says; empty when it has ended.
 
         Raises:
             Silent: it says nothing.
         """
-        self._channel.settimeout(patience)
+        self._channel.settimeout(timeout)
         try:
-            return self._channel.recv(PACKET).decode()
+            return self._channel.recv(MAX_PACKET_SIZE).decode()
         except ConnectionResetError:
             return ""
         except TimeoutError as error:
             self.kill()
-            raise Silent(f"a process said nothing for {patience:.0f} s") from error
+            raise WorkerTimeout(f"a process said nothing for {timeout:.0f} s") from error
 
-    def until(self, *prefixes: str, patience: float = PATIENCE) -> list[str]:
+    def receive_until(self, *prefixes: str, timeout: float = REPLY_TIMEOUT) -> list[str]:
         """What it says up to and including the first thing that begins with one of these.
 
         Raises:
@@ -92,27 +92,27 @@ class Worker:
         """
         lines: list[str] = []
         while not (lines and lines[-1].startswith(prefixes)):
-            line = self.line(patience)
+            line = self.receive(timeout)
             if not line:
-                raise self.ended(f"after {lines[-1]!r}" if lines else "at once")
+                raise self._exit_error(f"after {lines[-1]!r}" if lines else "at once")
             lines.append(line)
         return lines
 
-    def ask(self, name: str, *arguments: str | int, patience: float = PATIENCE) -> str:
+    def request(self, name: str, *arguments: str | int, timeout: float = REPLY_TIMEOUT) -> str:
         """Gives it something to do and waits for the one answer."""
-        self.tell(name, *arguments)
-        return self.until("", patience=patience)[0]
+        self.send(name, *arguments)
+        return self.receive_until("", timeout=timeout)[0]
 
-    def do(self, name: str, *arguments: str | int) -> str:
+    def call(self, name: str, *arguments: str | int) -> str:
         """Gives it something that has to succeed.
 
         Raises:
             Broken: the store refused.
         """
-        answer = self.ask(name, *arguments)
-        if answer.startswith(("refused", "untyped")):
-            raise Broken(f"{name}: {answer}")
-        return answer
+        reply = self.request(name, *arguments)
+        if reply.startswith(("refused", "untyped")):
+            raise RuleViolation(f"{name}: {reply}")
+        return reply
 
     def run(self, seed: int | str, first: int, count: int) -> None:
         """Writes steps of a history, all of which have to be acknowledged.
@@ -120,36 +120,38 @@ class Worker:
         Raises:
             Broken: one was not.
         """
-        self.tell("run", seed, first, count)
-        lines = self.until("ran", "untyped")
+        self.send("run", seed, first, count)
+        lines = self.receive_until("ran", "untyped")
         if f"ack {first + count - 1}" not in lines:
-            raise Broken(f"of the steps {first} to {first + count - 1} of a history: {lines[-2:]}")
+            raise RuleViolation(
+                f"of the steps {first} to {first + count - 1} of a history: {lines[-2:]}"
+            )
 
     def read(
-        self, seed: int | str, limit: int, url: str, place: Path, patience: float = PATIENCE
-    ) -> Reading:
+        self, seed: int | str, limit: int, url: str, directory: Path, timeout: float = REPLY_TIMEOUT
+    ) -> Observation:
         """What the store holds, opened by this worker unless it has it open."""
-        answer = self.ask("read", seed, limit, url, str(place), patience=patience)
-        return msgspec.json.decode(answer.removeprefix("read "), type=Reading)
+        reply = self.request("read", seed, limit, url, str(directory), timeout=timeout)
+        return msgspec.json.decode(reply.removeprefix("read "), type=Observation)
 
-    def listen(self, seconds: float) -> None:
+    def wait_readable(self, seconds: float) -> None:
         """Waits until it says something, but no longer than this."""
         select.select([self._channel], [], [], seconds)
 
-    def rest(self) -> list[str]:
+    def drain(self) -> list[str]:
         """All that it still says of the steps that it writes: to their end, or to its own."""
         lines: list[str] = []
-        while line := self.line():
+        while line := self.receive():
             lines.append(line)
             if line == "ran":
                 break
         return lines
 
-    def ended(self, when: str) -> Ended:
+    def _exit_error(self, when: str) -> WorkerDied:
         """The error of a worker that has ended by itself."""
         status = self.wait()
         how = signal.Signals(-status).name if status < 0 else f"status {status}"
-        return Ended(status, f"the process ended with {how} {when}")
+        return WorkerDied(status, f"the process ended with {how} {when}")
 
     def kill(self) -> None:
         """SIGKILL, and waits for the end. What it said before can still be read."""
@@ -162,7 +164,7 @@ class Worker:
     def wait(self) -> int:
         """Waits for its end."""
         if self.status is None:
-            self.status = int(self._server.ask("wait", self.pid))
+            self.status = int(self._server.request("wait", self.pid))
         return self.status
 
     def close(self) -> None:
@@ -171,7 +173,7 @@ class Worker:
         self._channel.close()
 
 
-class _Server:
+class _ForkServerProcess:
     """The process of `mosaik.testing.storage.worker.server`, which forks workers."""
 
     def __init__(self) -> None:
@@ -191,61 +193,61 @@ class _Server:
                 },
             )
 
-    def ask(self, name: str, *arguments: Any, pass_: Sequence[int] = ()) -> Any:
+    def request(self, name: str, *arguments: Any, descriptors: Sequence[int] = ()) -> Any:
         packet = json.dumps([name, *arguments]).encode()
-        socket.send_fds(self._channel, [packet], pass_)
-        answer = self._channel.recv(PACKET)
-        if not answer:
+        socket.send_fds(self._channel, [packet], descriptors)
+        reply = self._channel.recv(MAX_PACKET_SIZE)
+        if not reply:
             raise RuntimeError(f"the server of forks ended with status {self._process.wait()}")
-        return json.loads(answer)
+        return json.loads(reply)
 
-    def fork(self) -> Worker:
+    def fork(self) -> WorkerProcess:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
-            pid = self.ask("fork", pass_=[theirs.fileno()])
-        return Worker(self, pid, ours)
+            pid = self.request("fork", descriptors=[theirs.fileno()])
+        return WorkerProcess(self, pid, ours)
 
     def close(self) -> None:
         self._channel.close()
         self._process.wait()
 
 
-_servers: Final[WeakKeyDictionary[Subject, _Server]] = WeakKeyDictionary()
+_servers: Final[WeakKeyDictionary[BackendUnderTest, _ForkServerProcess]] = WeakKeyDictionary()
 _lock: Final = RLock()
 
 
-def fork(subject: Subject) -> Worker:
+def start_worker(backend: BackendUnderTest) -> WorkerProcess:
     """A worker that has loaded what the subject's backend needs, and has opened nothing."""
     with _lock:
-        server = _servers.get(subject)
+        server = _servers.get(backend)
         if server is None:
-            server = _warm(subject)
-            _servers[subject] = server
-            finalize(subject, server.close)  # at the latest when this process ends
+            server = _start_warm_server(backend)
+            _servers[backend] = server
+            finalize(backend, server.close)  # at the latest when this process ends
         return server.fork()
 
 
-def _warm(subject: Subject) -> _Server:
+def _start_warm_server(backend: BackendUnderTest) -> _ForkServerProcess:
     """A server that has imported whatever a use of the store imports, unless that starts threads: a
     process with threads cannot be forked, so its workers then import for themselves."""
-    server = _Server()
+    server = _ForkServerProcess()
     with tempfile.TemporaryDirectory(prefix="mosaik-kit-") as scratch:
-        place = Path(scratch).resolve()
-        url = subject.url(place)
+        directory = Path(scratch).resolve()
+        url = backend.url(directory)
         scheme = url.partition(":")[0]
         worker = server.fork()
         try:
-            worker.ask("open", url, str(place))
-            worker.tell("run", 0, 1, 2)
-            worker.until("ran", "refused", "untyped")
-            worker.ask("close")
-            modules = worker.ask("modules").split()[1:]
-        except Broken:
+            worker.request("open", url, str(directory))
+            worker.send("run", 0, 1, 2)
+            worker.receive_until("ran", "refused", "untyped")
+            worker.request("close")
+            modules = worker.request("modules").split()[1:]
+        except RuleViolation:
             modules = []  # a store that kills its process is the rules' business
         finally:
             worker.close()
-            subject.remove(place)
-    if server.ask("import", scheme, *modules) == 1:
+            backend.remove(directory)
+    if server.request("import", scheme, *modules) == 1:
         return server
     server.close()
-    return _Server()
+    return _ForkServerProcess()

@@ -32,28 +32,35 @@ from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, Store, examine_storage, open_storage
 from mosaik.storage.registry import load_plugin
 from mosaik.testing.storage.backend import PEER, data_dir
-from mosaik.testing.storage.context import entries, identity
-from mosaik.testing.storage.workload import LOGS, History, decode_part, fingerprint, look, read
+from mosaik.testing.storage.context import make_entries, make_identity
+from mosaik.testing.storage.workload import (
+    LOG_NAMES,
+    Workload,
+    decode_spec,
+    fingerprint,
+    observe,
+    read_view,
+)
 
-__all__ = ["PACKET", "Server", "Worker"]
+__all__ = ["MAX_PACKET_SIZE", "ForkServer", "WorkerLoop"]
 
 #: No command and no answer is longer.
-PACKET: Final = 1 << 17
+MAX_PACKET_SIZE: Final = 1 << 17
 #: ``prctl`` by which a process says who may trace it, and "anybody of the same user".
 _PR_SET_PTRACER: Final = 0x59616D61
-_ANYBODY: Final = ctypes.c_ulong(-1)
-_NOBODY: Final = 65534
+_PR_SET_PTRACER_ANY: Final = ctypes.c_ulong(-1)
+_UNPRIVILEGED_ID: Final = 65534
 #: Seconds in which a child ends that was told to, or is taken to hang and killed.
-_LONGEST_END: Final = 8.0
+_CHILD_EXIT_TIMEOUT: Final = 8.0
 #: No history's terms reach this far.
-_LATE: Final = 1 << 30
+_HIGH_TERM: Final = 1 << 30
 
 
-class Leaving(SystemExit):
+class _ChildExit(SystemExit):
     """Ends a worker's child by way of the interpreter's own end: all objects are finalized."""
 
 
-class Worker:
+class WorkerLoop:
     """One process with one store, open or not.
 
     Args:
@@ -62,129 +69,134 @@ class Worker:
 
     def __init__(self, channel: socket.socket) -> None:
         self._channel = channel
-        self._environment: Store | None = None
+        self._store: Store | None = None
         self._logs: list[GroupLog[Any]] = []
-        self._history = History(0)
+        self._workload = Workload(0)
         self._child: tuple[int, socket.socket] | None = None
 
     def work(self) -> None:
         """Does what it is told until it is told no more."""
-        while packet := self._channel.recv(PACKET):
+        while packet := self._channel.recv(MAX_PACKET_SIZE):
             name, *arguments = json.loads(packet)
             try:
                 getattr(self, f"do_{name}")(*arguments)
             except StorageError as error:
-                self._say(f"refused {type(error).__name__}: {error}")
+                self._reply(f"refused {type(error).__name__}: {error}")
             except Exception as error:  # noqa: BLE001  # whatever a store raises is its answer
-                self._say(f"untyped {type(error).__name__}: {error}")
+                self._reply(f"untyped {type(error).__name__}: {error}")
 
-    def _say(self, line: str) -> None:
-        self._channel.send(line.encode(errors="replace")[: PACKET - 1])
+    def _reply(self, line: str) -> None:
+        self._channel.send(line.encode(errors="replace")[: MAX_PACKET_SIZE - 1])
 
     # -- the store ----------------------------------------------------------------------------------
 
-    def _open(self, url: str, place: str) -> Store:
-        self._environment = open_storage(url, peer=PEER, data_dir=data_dir(url, place))
-        return self._environment
+    def _open(self, url: str, directory: str) -> Store:
+        self._store = open_storage(url, peer=PEER, data_dir=data_dir(url, directory))
+        return self._store
 
-    def do_open(self, url: str, place: str) -> None:
+    def do_open(self, url: str, directory: str) -> None:
         """Opens the store, unless it is open, and its logs: ``opened``."""
-        store = self._environment or self._open(url, place)
-        self._logs = [store.log(identity(name)) for name in LOGS]
-        self._say("opened")
+        store = self._store or self._open(url, directory)
+        self._logs = [store.log(make_identity(name)) for name in LOG_NAMES]
+        self._reply("opened")
 
     def do_run(self, seed: int | str, first: int, count: int) -> None:
         """Writes the steps of a history, each one ``begin N`` and ``ack N`` or ``failed N``; ``ran``."""
-        self._be(seed)
-        assert self._environment is not None
+        self._select_workload(seed)
+        assert self._store is not None
         for number in range(first, first + count):
-            self._say(f"begin {number}")
+            self._reply(f"begin {number}")
             try:
-                self._history.commit(self._environment, self._logs, number)
+                self._workload.commit(self._store, self._logs, number)
             except Exception as error:  # noqa: BLE001  # whatever a store raises is its answer
                 kind = "" if isinstance(error, StorageError) else "untyped "
-                self._say(f"failed {number} {kind}{type(error).__name__}: {error}")
+                self._reply(f"failed {number} {kind}{type(error).__name__}: {error}")
                 break
-            self._say(f"ack {number}")
-        self._say("ran")
+            self._reply(f"ack {number}")
+        self._reply("ran")
 
     def do_append(self, tag: int | str, logs: int, count: int) -> None:
         """Commits so many times a batch of one entry for each of the first logs: ``appended``."""
-        assert self._environment is not None
+        assert self._store is not None
         for _ in range(count):
-            self._environment.commit(
+            self._store.commit(
                 [
-                    (log, WriteBatch(entries=entries(1, log.last_id, term=_LATE, tag=f"{tag}:")))
+                    (
+                        log,
+                        WriteBatch(
+                            entries=make_entries(1, log.last_id, term=_HIGH_TERM, tag=f"{tag}:")
+                        ),
+                    )
                     for log in self._logs[:logs]
                 ]
             )
-        self._say("appended")
+        self._reply("appended")
 
     def do_fill(self, size: int) -> None:
         """Commits an entry of so many bytes to a log that no history knows: ``filled``."""
-        assert self._environment is not None
-        log = self._environment.log(identity("fill"))
-        log.append(entries(1, log.last_id, size=size))
-        self._say("filled")
+        assert self._store is not None
+        log = self._store.log(make_identity("fill"))
+        log.append(make_entries(1, log.last_id, size=size))
+        self._reply("filled")
 
-    def do_write(self, *parts: tuple[int, str]) -> None:
+    def do_write(self, *specs: tuple[int, str]) -> None:
         """Commits parts of batches, each with the number of its log: ``written``."""
-        assert self._environment is not None
-        self._environment.commit(
-            [(self._logs[at], decode_part(text).batch(self._logs[at])) for at, text in parts]
+        assert self._store is not None
+        self._store.commit(
+            [(self._logs[at], decode_spec(text).batch(self._logs[at])) for at, text in specs]
         )
-        self._say("written")
+        self._reply("written")
 
     def do_show(self) -> None:
         """Says what the logs show, as `fingerprint` has it: ``shows …``."""
-        self._say("shows " + " ".join(fingerprint(look(log)) for log in self._logs))
+        self._reply("shows " + " ".join(fingerprint(read_view(log)) for log in self._logs))
 
-    def do_read(self, seed: int | str, limit: int, url: str, place: str) -> None:
+    def do_read(self, seed: int | str, limit: int, url: str, directory: str) -> None:
         """Opens the store unless it is open, reads everything: ``read`` and a `Reading`."""
-        self._be(seed)
-        held = self._environment
-        found = read(lambda: held or self._open(url, place), self._history, limit)
-        self._say(f"read {msgspec.json.encode(found).decode()}")
+        self._select_workload(seed)
+        store = self._store
+        observation = observe(lambda: store or self._open(url, directory), self._workload, limit)
+        self._reply(f"read {msgspec.json.encode(observation).decode()}")
 
-    def do_mend(self, seed: int | str, step: int) -> None:
+    def do_repair(self, seed: int | str, step: int) -> None:
         """Writes what should be there after a step over what the store suspects: ``mended``."""
-        self._be(seed)
-        for log, right in zip(self._logs, self._history.state(step), strict=True):
+        self._select_workload(seed)
+        for log, expected in zip(self._logs, self._workload.state(step), strict=True):
             if log.suspect is not None:
                 first = log.suspect.start
-                wanted = [entry for entry in right.entries if entry.index >= first]
-                log.write(WriteBatch(truncate_from=first, entries=wanted))
-        self._say("mended")
+                missing = [entry for entry in expected.entries if entry.index >= first]
+                log.write(WriteBatch(truncate_from=first, entries=missing))
+        self._reply("repaired")
 
-    def do_verify(self, url: str, place: str) -> None:
+    def do_verify(self, url: str, directory: str) -> None:
         """Examines the store, opens it and verifies its logs: ``at NAME INDEX`` on the way, and
         ``verified``."""
-        examine_storage(url, data_dir=data_dir(url, place))
-        store = self._open(url, place)
-        for name in LOGS:
-            self._say(f"at {name} 0")
-            store.verify(store.log(identity(name)), partial(self._say_at, name))
-        self._say("verified")
+        examine_storage(url, data_dir=data_dir(url, directory))
+        store = self._open(url, directory)
+        for name in LOG_NAMES:
+            self._reply(f"at {name} 0")
+            store.verify(store.log(make_identity(name)), partial(self._reply_progress, name))
+        self._reply("verified")
 
-    def _say_at(self, name: str, index: int) -> None:
-        self._say(f"at {name} {index}")
+    def _reply_progress(self, name: str, index: int) -> None:
+        self._reply(f"at {name} {index}")
 
     def do_idle(self) -> None:
         """Lets the store do what it does late: ``idle``."""
-        assert self._environment is not None
-        self._environment.idle()
-        self._say("idle")
+        assert self._store is not None
+        self._store.idle()
+        self._reply("idle")
 
     def do_close(self) -> None:
         """Closes the store: ``closed``."""
-        if self._environment is not None:
-            self._environment.close()
-            self._environment = None
-        self._say("closed")
+        if self._store is not None:
+            self._store.close()
+            self._store = None
+        self._reply("closed")
 
-    def _be(self, seed: int | str) -> None:
-        if self._history.seed != seed:
-            self._history = History(seed)
+    def _select_workload(self, seed: int | str) -> None:
+        if self._workload.seed != seed:
+            self._workload = Workload(seed)
 
     # -- the process --------------------------------------------------------------------------------
 
@@ -196,10 +208,10 @@ class Worker:
             ours.close()
             theirs.recv(1)
             theirs.detach()  # it is closed by the kernel, when the process has ended
-            raise Leaving
+            raise _ChildExit
         theirs.close()
         self._child = pid, ours
-        self._say("forked")
+        self._reply("forked")
 
     def do_leave(self) -> None:
         """Lets that child end, as a program does that has come to its end: ``left STATUS``."""
@@ -207,44 +219,44 @@ class Worker:
         pid, channel = self._child
         with channel:
             channel.shutdown(socket.SHUT_WR)
-            ended, _, _ = select.select([channel], [], [], _LONGEST_END)
+            ended, _, _ = select.select([channel], [], [], _CHILD_EXIT_TIMEOUT)
         if not ended:
             os.kill(pid, signal.SIGKILL)
-        self._say(f"left {os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])}")
+        self._reply(f"left {os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])}")
 
     def do_modules(self) -> None:
         """Says which modules are loaded, in the order in which they were: ``modules …``."""
-        self._say(f"modules {' '.join(sys.modules)}")
+        self._reply(f"modules {' '.join(sys.modules)}")
 
     def do_traceable(self) -> None:
         """Allows a process that is no ancestor to trace this one, where the kernel asks: ``traceable``."""
         with suppress(OSError, AttributeError):
-            ctypes.CDLL(None).prctl(_PR_SET_PTRACER, _ANYBODY, 0, 0, 0)
-        self._say("traceable")
+            ctypes.CDLL(None).prctl(_PR_SET_PTRACER, _PR_SET_PTRACER_ANY, 0, 0, 0)
+        self._reply("traceable")
 
     def do_descriptors(self, count: int) -> None:
         """Leaves room for so many more open files: ``limited``."""
         free = os.dup(self._channel.fileno())
         os.close(free)
-        most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-        resource.setrlimit(resource.RLIMIT_NOFILE, (free + count, most))
-        self._say("limited")
+        maximum = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        resource.setrlimit(resource.RLIMIT_NOFILE, (free + count, maximum))
+        self._reply("limited")
 
     def do_file_size(self, size: int) -> None:
         """Lets no file grow beyond so many bytes: ``limited``."""
         resource.setrlimit(resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
-        self._say("limited")
+        self._reply("limited")
 
     def do_drop_privileges(self) -> None:
         """Becomes nobody, where it is root: ``user UID``."""
         if os.getuid() == 0:
             os.setgroups([])
-            os.setgid(_NOBODY)
-            os.setuid(_NOBODY)
-        self._say(f"user {os.getuid()}")
+            os.setgid(_UNPRIVILEGED_ID)
+            os.setuid(_UNPRIVILEGED_ID)
+        self._reply(f"user {os.getuid()}")
 
 
-class Server:
+class ForkServer:
     """Forks workers.
 
     Args:
@@ -257,12 +269,12 @@ class Server:
     def serve(self) -> None:
         """Answers until the other end closes."""
         while True:
-            packet, descriptors, _, _ = socket.recv_fds(self._channel, PACKET, 1)
+            packet, descriptors, _, _ = socket.recv_fds(self._channel, MAX_PACKET_SIZE, 1)
             if not packet:
                 return
             name, *arguments = json.loads(packet)
-            answer = getattr(self, f"do_{name}")(*arguments, *descriptors)
-            self._channel.send(json.dumps(answer).encode())
+            reply = getattr(self, f"do_{name}")(*arguments, *descriptors)
+            self._channel.send(json.dumps(reply).encode())
 
     def do_import(self, scheme: str, *names: str) -> int:
         """Loads a backend and imports modules, so that workers have them; answers how many threads there are
@@ -287,8 +299,8 @@ class Server:
         # As a SIGKILL would: nothing is closed, flushed or unlocked by anybody but the kernel.
         try:
             self._channel.close()
-            Worker(socket.socket(fileno=descriptor)).work()
-        except Leaving:
+            WorkerLoop(socket.socket(fileno=descriptor)).work()
+        except _ChildExit:
             raise
         except BaseException:  # noqa: BLE001  # the other end sees that it has ended
             os._exit(1)
@@ -306,7 +318,7 @@ def main() -> None:
         signal.SIGINT, signal.SIG_IGN
     )  # whoever started it ends it, by closing the socket
     logging.disable()
-    Server(socket.socket(fileno=os.dup(0))).serve()
+    ForkServer(socket.socket(fileno=os.dup(0))).serve()
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ import pytest
 from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.storage import examine_storage, open_storage
 from mosaik.storage.backends.rocksdb.wal import _checksum, check_records
-from mosaik.testing.storage import PEER, entries, identity
+from mosaik.testing.storage import PEER, make_entries, make_identity
 
 BLOCK = 32 * 1024
 
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.skipif(not find_spec("rocksdict"), reason="rocksdict is
 def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
     place = tmp_path_factory.mktemp("rocksdb") / "store"
     with_entries = open_storage(f"rocksdb://{place}", peer=PEER)
-    with_entries.log(identity()).append(entries(20, size=500))
+    with_entries.log(make_identity()).append(make_entries(20, size=500))
     with_entries.close()
     return place
 
@@ -106,7 +106,7 @@ def test_so_is_one_in_the_write_ahead_log(tmp_path: Path) -> None:
             open_storage(f"rocksdb://{place}", peer=PEER)
     path.write_bytes(content)
     sound = open_storage(f"rocksdb://{place}", peer=PEER)
-    assert sound.log(identity()).last().index == 200
+    assert sound.log(make_identity()).last().index == 200
     sound.close()
 
 
@@ -123,7 +123,7 @@ def test_a_damaged_length_is_not_taken_for_the_end(tmp_path: Path) -> None:
         assert path.read_bytes() == damaged
     path.write_bytes(content)
     with closing(open_storage(f"rocksdb://{place}", peer=PEER)) as sound:
-        assert sound.log(identity()).last().index == 200
+        assert sound.log(make_identity()).last().index == 200
 
 
 def batch_of(number: int) -> bytes:
@@ -166,12 +166,12 @@ def test_a_refused_opening_leaves_what_is_behind_a_damaged_length(tmp_path: Path
                 suppress(CorruptEntry),
                 closing(open_storage(f"rocksdb://{place}", peer=PEER)) as store,
             ):
-                assert store.log(identity()).last().index == 200
+                assert store.log(make_identity()).last().index == 200
                 return  # nothing depended on it
             assert path.read_bytes() == damaged
     path.write_bytes(content)
     with closing(open_storage(f"rocksdb://{place}", peer=PEER)) as sound:
-        assert sound.log(identity()).last().index == 200
+        assert sound.log(make_identity()).last().index == 200
 
 
 @pytest.mark.slow
@@ -197,11 +197,11 @@ def test_what_an_opening_dropped_outlives_a_kill(tmp_path: Path, written: bool) 
         assert (place / "set-aside-1" / path.name).read_bytes() == damaged
         return
     with pytest.raises(CorruptEntry), closing(open_storage(f"rocksdb://{place}", peer=PEER)) as it:
-        it.log(identity())
+        it.log(make_identity())
     assert path.read_bytes() == damaged
     path.write_bytes(content)
     with closing(open_storage(f"rocksdb://{place}", peer=PEER)) as sound:
-        assert sound.log(identity()).last().index == 200
+        assert sound.log(make_identity()).last().index == 200
 
 
 def test_a_tail_whose_sectors_did_not_all_reach_the_disk_is_rocksdbs_to_judge(
@@ -270,7 +270,7 @@ def test_a_rocksdb_store_without_its_first_file_is_not_taken_for_an_empty_one(
     """RocksDB makes a new database there, and at the opening after that removes what was in the old one."""
     url = f"rocksdb://{tmp_path / 'store'}"
     with closing(open_storage(url, peer=PEER)) as store:
-        store.log(identity()).append(entries(100))
+        store.log(make_identity()).append(make_entries(100))
     current = tmp_path / "store" / "CURRENT"
     content = current.read_bytes()
     current.unlink()
@@ -279,7 +279,7 @@ def test_a_rocksdb_store_without_its_first_file_is_not_taken_for_an_empty_one(
             open_storage(url, peer=PEER)
     current.write_bytes(content)
     with closing(open_storage(url, peer=PEER)) as store:
-        assert store.log(identity()).last_id.index == 100
+        assert store.log(make_identity()).last_id.index == 100
 
 
 def test_what_a_command_holds_is_no_batch(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ import pytest
 from mosaik.errors import CorruptEntry
 from mosaik.storage import open_storage
 from mosaik.storage.backends.rocksdb.wal import _checksum, torn_at
-from mosaik.testing.storage import PEER, identity
+from mosaik.testing.storage import PEER, make_identity
 from tests.storage.stores import ROOT
 
 pytestmark = pytest.mark.skipif(not find_spec("rocksdict"), reason="rocksdict is not installed")
@@ -75,7 +75,7 @@ def test_a_last_write_with_gaps_is_cut_off(tmp_path: Path, writing: int, missing
     erase(log, *spans[missing])
     for _ in range(2):
         store = open_storage(f"rocksdb://{tmp_path / 'store'}", peer=PEER)
-        held = store.log(identity())
+        held = store.log(make_identity())
         assert (held.last_id.index, held.suspect) == (30, None)
         store.close()
     assert not list((tmp_path / "store").glob("set-aside*")), "all that was acknowledged is there"
@@ -87,7 +87,7 @@ def test_an_empty_log_behind_the_torn_one_hides_nothing(tmp_path: Path) -> None:
     erase(log, before, log.stat().st_size)
     log.with_name(f"{int(log.stem) + 4:06}.log").touch()
     store = open_storage(f"rocksdb://{tmp_path / 'store'}", peer=PEER)
-    assert store.log(identity()).last_id.index == 30
+    assert store.log(make_identity()).last_id.index == 30
     store.close()
 
 

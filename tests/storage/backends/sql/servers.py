@@ -27,7 +27,7 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.exc import SQLAlchemyError
 
-from mosaik.testing.storage import Subject
+from mosaik.testing.storage import BackendUnderTest
 
 __all__ = [
     "KINDS",
@@ -332,7 +332,7 @@ def as_engine_store(store: Any) -> Any:
     return store.shared._engine
 
 
-class ServerSubject(Subject):
+class ServerSubject(BackendUnderTest):
     """Stores on a server, in a schema or database of this subject's own.
 
     Args:

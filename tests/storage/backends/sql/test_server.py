@@ -22,7 +22,7 @@ from mosaik.errors import (
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.storage import Capability, StorageURL, open_existing, open_storage
 from mosaik.storage.registry import storage_format
-from mosaik.testing.storage import Outcome, Rule, rules, try_rule
+from mosaik.testing.storage import Rule, RuleOutcome, rules, run_rule
 from mosaik.testing.storage.backend import PEER
 from tests.storage.support import OTHER, entries, identity
 
@@ -45,10 +45,10 @@ from tests.storage.backends.sql.servers import ServerSubject, as_engine_store
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", rules(), ids=[each.id for each in rules()])
 def test_every_rule_is_kept(rule: Rule, subject: ServerSubject) -> None:
-    result = try_rule(rule, subject)
-    if result.outcome in {Outcome.NOT_ATTESTED, Outcome.NOT_APPLICABLE}:
+    result = run_rule(rule, subject)
+    if result.outcome in {RuleOutcome.NOT_VERIFIED, RuleOutcome.NOT_APPLICABLE}:
         pytest.skip(f"{rule}: {result.outcome}: {result.detail}")
-    assert result.outcome is Outcome.KEPT, f"{rule}\n{result.detail}"
+    assert result.outcome is RuleOutcome.PASSED, f"{rule}\n{result.detail}"
 
 
 # -- one writer -----------------------------------------------------------------------------------------

@@ -17,7 +17,7 @@ from mosaik.storage import Capability, open_storage
 from mosaik.storage.backends.sql import mariadb
 from mosaik.storage.backends.sql.mariadb import MariaDBDialect
 from mosaik.storage.backends.sql.postgres import PostgresDialect
-from mosaik.testing.storage import Outcome, rules, try_rule
+from mosaik.testing.storage import RuleOutcome, rules, run_rule
 from mosaik.testing.storage.backend import PEER
 from tests.storage.support import entries, identity
 
@@ -88,8 +88,8 @@ def test_what_is_set_for_everybody_is_overruled(mine: ServerSubject, tmp_path: P
 def test_a_killed_server_has_what_it_acknowledged(own: Own) -> None:
     subject = ServerSubject(own.kind, own.url, own)
     try:
-        result = try_rule(next(each for each in rules() if each.id == "KILL-04"), subject)
-        assert result.outcome is Outcome.KEPT, result.detail
+        result = run_rule(next(each for each in rules() if each.id == "KILL-04"), subject)
+        assert result.outcome is RuleOutcome.PASSED, result.detail
     finally:
         subject.drop()
 

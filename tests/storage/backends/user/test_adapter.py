@@ -38,7 +38,7 @@ from mosaik.storage import (
 )
 from mosaik.storage.backends.user import adapter
 from mosaik.storage.offline import as_engine_store
-from mosaik.testing.storage import Outcome, Rule, Subject, rules, try_rule
+from mosaik.testing.storage import BackendUnderTest, Rule, RuleOutcome, rules, run_rule
 from tests.storage.backends.example_plugin import ROOT
 from tests.storage.backends.user.stores import DictStore, NeverSyncs
 from tests.storage.support import OTHER, PEER, entries, identity
@@ -452,7 +452,7 @@ def test_tools_create_nothing_where_there_is_no_store(tmp_path: Path) -> None:
 
 # -- the conformance kit ----------------------------------------------------------------------------
 
-JOURNAL = Subject.of(Journal)
+JOURNAL = BackendUnderTest.for_class(Journal)
 QUICK = {"BATCH-01", "GROUP-01", "GROUP-03", "GROUP-04", "LOG-07", "LOG-09", "LOG-10", "LOG-13"}
 
 
@@ -464,20 +464,21 @@ QUICK = {"BATCH-01", "GROUP-01", "GROUP-03", "GROUP-04", "LOG-07", "LOG-09", "LO
     ],
 )
 def test_documented_store_keeps_the_rule(rule: Rule) -> None:
-    result = try_rule(rule, JOURNAL)
-    if result.outcome is Outcome.NOT_ATTESTED:
+    result = run_rule(rule, JOURNAL)
+    if result.outcome is RuleOutcome.NOT_VERIFIED:
         pytest.skip(result.detail)
-    assert result.outcome in {Outcome.KEPT, Outcome.NOT_APPLICABLE}, result.detail
+    assert result.outcome in {RuleOutcome.PASSED, RuleOutcome.NOT_APPLICABLE}, result.detail
 
 
 @pytest.mark.slow
 def test_kit_finds_a_store_that_does_not_sync() -> None:
-    result = try_rule(
-        next(each for each in rules() if each.id == "POWER-01"), Subject.of(NeverSyncs)
+    result = run_rule(
+        next(each for each in rules() if each.id == "POWER-01"),
+        BackendUnderTest.for_class(NeverSyncs),
     )
-    if result.outcome is Outcome.NOT_ATTESTED:
+    if result.outcome is RuleOutcome.NOT_VERIFIED:
         pytest.skip(result.detail)
-    assert result.outcome is Outcome.BROKEN
+    assert result.outcome is RuleOutcome.FAILED
     assert "sync" in result.detail
     assert "import" not in result.detail
 
@@ -492,6 +493,6 @@ def test_check_command_takes_a_class_from_the_working_directory() -> None:
         check=True,
     )
     kept = [
-        each["rule"] for each in json.loads(done.stdout)["results"] if each["outcome"] == "kept"
+        each["rule"] for each in json.loads(done.stdout)["results"] if each["outcome"] == "passed"
     ]
     assert kept == ["IDENT-01"]
