@@ -192,5 +192,5 @@ def test_base64url_has_one_text_for_each_bytes(raw: bytes) -> None:
     "text", ["A", "AB", "AAB", "AA==", "AA=", "A A", "A+A/", "AAAA\n", "é", "AAAAA"]
 )
 def test_base64url_is_strict(text: str) -> None:
-    with pytest.raises(ValueError, match="encode_base64url"):
+    with pytest.raises(ValueError, match="base64url"):
         decode_base64url(text)

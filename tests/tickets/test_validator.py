@@ -146,7 +146,7 @@ def test_a_bug_is_logged_with_its_traceback_and_an_expected_refusal_is_not(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     peer_entry = entry(*tickets(b"x"))
-    with pytest.raises(InvalidTicket, match="Sloppy raised ZeroDivisionError"):
+    with pytest.raises(InvalidTicket, match="Buggy raised ZeroDivisionError"):
         ticket_expiration(Buggy(raising(ZeroDivisionError("oh"))), peer_entry, NOW)
     (record,) = caplog.records
     assert record.name == "mosaik.tickets"
