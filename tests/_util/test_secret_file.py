@@ -89,7 +89,7 @@ def test_unreadable_or_uncreatable_path_raises_config_error(tmp_path: Path, name
     with pytest.raises(ConfigError, match="cannot be read"):
         read_secret_file(tmp_path / name, "test key", limit=100)
     if name != "nowhere":
-        with pytest.raises(ConfigError, match="cannot be made"):
+        with pytest.raises(ConfigError, match="cannot be created"):
             write_new_file(tmp_path / name, "test key", b"secret")
 
 

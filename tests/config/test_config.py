@@ -103,12 +103,12 @@ def test_variable_is_converted_to_the_type_of_the_setting() -> None:
             "[storage]\nulr = 'x'",
             r"mosaik\.toml: there is no setting 'ulr' in \[storage\]; did you mean url\?",
         ),
-        ("[storage]\nzzz = 'x'", r"there are: url"),
+        ("[storage]\nzzz = 'x'", r"known names: url"),
         (
             "[consensus]\nmax_voters = 'x'",
             r"mosaik\.toml: \[consensus\] max_voters: Expected `int \| null`",
         ),
-        ("url = 'x'", r"'url' stands outside a section"),
+        ("url = 'x'", r"'url' is outside a section"),
         ("[storage", r"is not TOML"),
         pytest.param("[storage]\nurl = " + "[" * 5000, r"brackets in one another", id="deep"),
     ],
@@ -163,7 +163,7 @@ def test_list_of_paths_in_file_is_relative_to_the_file(path: Path) -> None:
 )
 def test_empty_setting_is_refused(variable: str) -> None:
     """Otherwise an unset shell variable would turn a durable node into a volatile one."""
-    with pytest.raises(ConfigError, match=rf"{variable}: .* is empty; give it a value"):
+    with pytest.raises(ConfigError, match=rf"{variable}: .* is empty; set a value"):
         Config.load(environ={variable: ""})
 
 

@@ -23,7 +23,7 @@ FIRST_RELEASE = {
     "bootstrap_expect": "1",
     "max_voters": "5",
     "dead_voter_timeout": "60.0",
-    "on_state_loss": "block",
+    "on_lost_history": "block",
 }
 
 

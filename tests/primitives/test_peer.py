@@ -131,7 +131,7 @@ def test_version_increases_when_the_clock_does_not() -> None:
 def test_secret_key_is_hidden_from_repr_and_pickle() -> None:
     text = repr(SECRET) + str(SECRET)
     assert SECRET.reveal().hex()[:8] not in text
-    with pytest.raises(TypeError, match="not pickled"):
+    with pytest.raises(TypeError, match="cannot be pickled"):
         pickle.dumps(SECRET)
     with pytest.raises(IdentityError, match="32 bytes"):
         SecretKey.from_bytes(b"short")

@@ -254,7 +254,7 @@ def test_a_damaged_log_leaves_no_backup_behind(tmp_path: Path, capsys: Capsys) -
     place.mkdir()
     damage(tmp_path, 500)
     assert main(["log", "backup", url, str(place / "file")]) == 1
-    assert "entry 500 is damaged" in capsys.readouterr().err
+    assert "entry 500 is corrupt" in capsys.readouterr().err
     assert not list(place.iterdir())
 
 

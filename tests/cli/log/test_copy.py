@@ -175,7 +175,7 @@ def test_a_damaged_entry_leaves_a_copy_that_takes_no_part(tmp_path: Path, capsys
     source, target = made("sqlite", tmp_path), url_of("lmdb", tmp_path)
     damage(tmp_path, 500)
     message = refused(capsys, source, target)
-    assert "entry 500 is damaged" in message
+    assert "entry 500 is corrupt" in message
     assert "is not finished" in message
     assert is_quarantined(target, capsys)
 
