@@ -36,6 +36,7 @@ from zlib import crc32
 import msgspec
 from blake3 import blake3
 
+from mosaik._util.fs import sync_directory
 from mosaik.admin.copy import LogHeader, ProgressCallback, follow
 from mosaik.errors import (
     CodecError,
@@ -162,11 +163,7 @@ def _publish(descriptor: int, partial: Path, path: Path) -> None:
         partial.rename(path)
     else:
         partial.unlink()
-    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    sync_directory(path.parent)
 
 
 T = TypeVar("T")

@@ -31,7 +31,7 @@ def rebind(store: Store, identity: LogIdentity) -> LogIdentity:
     for held in inner.logs():
         if held.key == identity.key:
             if held.group != identity.group:
-                inner.move(held.group, identity)
+                inner.move_log(held.group, identity)
             return held
     raise ConfigError(
         f"the store {inner.url} holds no log under this group key (its logs: "

@@ -17,8 +17,14 @@ from mosaik.errors import CorruptEntry
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.maintenance import (
+    clear_faulty,
+    inspect_log,
+    scan_inspected_log,
+    survey_logs,
+)
 from mosaik.storage.store.store import EngineStore
-from mosaik.storage.store.verify import Finding, scan_inspected_log
+from mosaik.storage.store.verify import Finding
 from mosaik.storage.url import StorageURL
 
 __all__ = ["RepairResult", "repair_stores"]
@@ -62,7 +68,7 @@ def repair_stores(urls: Iterable[str], report: ProgressCallback) -> list[RepairR
                 StorageURL.parse(url).text(),
                 as_engine_store(stack.enter_context(open_offline(url))),
             )
-            for group, found in engine.survey():
+            for group, found in survey_logs(engine):
                 if isinstance(found, CorruptEntry):
                     lost.append(RepairResult(shown, group, 0, [Finding(0, 0, found.reason)]))
                 else:
@@ -100,11 +106,11 @@ class _Log:
 
     def trust(self) -> None:
         """Has the log count again as a whole, if its node went on without what is there now."""
-        if self._engine.trust(self._group):
+        if clear_faulty(self._engine, self._group):
             self._left = self._read()
 
     def _read(self) -> list[Finding]:
-        look = self._engine.look(self._group)
+        look = inspect_log(self._engine, self._group)
         return [*scan_inspected_log(look, index_reporter(look.log.last_pruned.index, self._report))]
 
     def _fill(self, gap: int, other: _Log) -> bool:

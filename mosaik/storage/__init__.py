@@ -19,14 +19,14 @@ from mosaik.storage.contract import (
     Store,
     SyncMode,
 )
-from mosaik.storage.engine import SEGMENT_SIZE, Change, Engine
+from mosaik.storage.engine import SEGMENT_SIZE, Change, Engine, Layout, Location
 from mosaik.storage.log_stores import (
     InMemoryLogStore,
     LmdbLogStore,
     RocksDbLogStore,
     SqliteLogStore,
 )
-from mosaik.storage.plugin import EnginePlugin, Layout, Location, Plugin, WrapperPlugin
+from mosaik.storage.plugin import EnginePlugin, Plugin, WrapperPlugin
 from mosaik.storage.protocol import Batch, Storage
 from mosaik.storage.registry import (
     Backend,

@@ -18,16 +18,85 @@ is its own business.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, Protocol, runtime_checkable
+from enum import StrEnum
+from pathlib import Path
+from typing import Final, NamedTuple, Protocol, runtime_checkable
 
 import msgspec
 
 from mosaik.storage.contract import Description
+from mosaik.storage.url import StorageURL
 
-__all__ = ["SEGMENT_SIZE", "Change", "Engine", "Fenced", "SavesCopy"]
+__all__ = [
+    "SEGMENT_SIZE",
+    "Change",
+    "Engine",
+    "Fenced",
+    "Layout",
+    "Location",
+    "Probe",
+    "SavesCopy",
+    "Schema",
+]
 
 #: Entries are packed into rows of at most this many bytes, unless a single entry is larger.
 SEGMENT_SIZE: Final = 64 * 1024
+
+
+class Layout(StrEnum):
+    """Where a backend keeps its bytes, and with it where the framework's own two files lie.
+
+    ``DIRECTORY``: a directory of its own, which also takes ``mosaik.lock`` and ``mosaik.watermark``;
+    ``FILE``: one file, with the two beside it; ``NO_FILES``: no files here (memory, or a server that
+    has a lock of its own).
+    """
+
+    DIRECTORY = "directory"
+    FILE = "file"
+    NO_FILES = "no-files"
+
+
+class Schema(NamedTuple):
+    """Versions of a store.
+
+    Attributes:
+        found: the one that it has; empty when it has none.
+        newest: the one that this mosaik writes.
+    """
+
+    current: str
+    latest: str
+
+
+class Probe(NamedTuple):
+    """What can be told about a store without opening or creating it.
+
+    Attributes:
+        url: the store's complete URL, with any password hidden.
+        missing: why there is no store; empty if there is one.
+        dangling: the path leads through a symbolic link whose target does not exist.
+        unsynced: it was open with ``sync=os`` when the machine stopped, so opening will empty it.
+        watermark: where its watermark belongs.
+    """
+
+    url: str
+    missing: str = ""
+    dangling: bool = False
+    unsynced: bool = False
+    watermark: Path | None = None
+
+
+class Location(msgspec.Struct, frozen=True, kw_only=True):
+    """Where an engine is to open its store.
+
+    Attributes:
+        url: as it was given.
+        path: the absolute directory or file; the directory (of the file) exists and is locked for
+            this process. None for ``Layout.NO_FILES``.
+    """
+
+    url: StorageURL
+    path: Path | None = None
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True, gc=False):

@@ -14,156 +14,22 @@ one wrote.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
-from importlib import import_module
 from pathlib import Path
-from typing import Any, ClassVar, Final
 
-from mosaik._util.descriptors import track_files
-from mosaik._util.fs import make_directory
-from mosaik.errors import ConfigError, StorageClosed, StorageMismatch
+from mosaik.errors import ConfigError
 from mosaik.storage.backends.memory import MemoryEngine
-from mosaik.storage.backends.user.adapter import WINDOW
+from mosaik.storage.backends.user.builtin import LogStore
 from mosaik.storage.contract import SyncMode
-from mosaik.storage.engine import Change, Engine
-from mosaik.storage.plugin import EnginePlugin, Location
-from mosaik.storage.protocol import METHODS, Batch
-from mosaik.storage.store.fork_safety import store_file_matcher
-from mosaik.storage.store.format.metadata import STORE_KEY
-from mosaik.storage.store.open import SidecarFiles, StoreLock, require_driver
-from mosaik.storage.url import Size, StorageURL, read_options
+from mosaik.storage.engine import Engine
+from mosaik.storage.url import Size, StorageURL
 
 __all__ = [
     "InMemoryLogStore",
     "LmdbLogStore",
-    "LogStore",
     "RocksDbLogStore",
     "SqliteLogStore",
-    "native_url",
 ]
-
-_PREFIX: Final = b"mosaik.storage.Storage\0\0"
-_STATE_KEY: Final = _PREFIX + b"\xff" * 8
-_ALL: Final = 1 << 62
-
-
-class LogStore:
-    """Implements `Storage` on an `Engine`. The base class of the built-in stores.
-
-    Attributes:
-        url: the URL that names the same store.
-    """
-
-    durable: bool = True
-    #: The backend's module and the name of its plugin there. Imported on first use.
-    _plugin: ClassVar[tuple[str, str]]
-
-    def __init__(self, url: StorageURL) -> None:
-        self.url: Final = url
-        self._engine: Engine | None = None
-        self._resources = ExitStack()
-
-    @property
-    def path(self) -> Path | None:
-        """The store's file or directory; None for memory."""
-        return self.url.file_path()
-
-    @property
-    def plugin(self) -> EnginePlugin[Any]:
-        """The backend that opens `url`."""
-        module, name = self._plugin
-        found: EnginePlugin[Any] = getattr(import_module(module), name)
-        return found
-
-    def open(self) -> None:
-        """See `Storage.open`.
-
-        Raises:
-            StorageMismatch: the store was written through its URL.
-            StorageLocked, StorageUnavailable: as for `open_storage`.
-            ConfigError: ``sync="os"`` was asked for, which `Storage.write` does not allow.
-        """
-        with ExitStack() as resources:
-            engine = self._connect(resources)
-            engine.sync()
-            if engine.meta(STORE_KEY) is not None:
-                raise StorageMismatch(
-                    f"this store was written through its URL or a plain {self.plugin.scheme} store class. "
-                    "A wrapper or a subclass uses another layout; give it a new path and move the log "
-                    "with `mosaik log copy`",
-                    url=self.url.text(),
-                )
-            self._engine, self._resources = engine, resources.pop_all()
-
-    def state(self) -> bytes | None:
-        """See `Storage.state`."""
-        return self._opened().meta(_STATE_KEY)
-
-    def read(self, first: int, last: int) -> list[tuple[int, bytes]]:
-        """See `Storage.read`."""
-        engine = self._opened()
-        return [
-            (index, data)
-            for key, start, end in _windows(first, last)
-            for index, data in engine.segments(key, start, end, _ALL)
-            if start <= index <= end
-        ]
-
-    def write(self, batch: Batch) -> None:
-        """See `Storage.write`."""
-        deletions = [
-            self._deletion(*window, batch.delete)
-            for first, last in batch.delete
-            for window in _windows(first, last)
-        ]
-        rows: dict[bytes, list[tuple[int, bytes]]] = {}
-        for index, data in batch.entries:
-            rows.setdefault(_key(index // WINDOW), []).append((index, data))
-        puts = [Change(log=key, segments=each) for key, each in rows.items()]
-        self._opened().commit([*deletions, *puts, Change(log=_STATE_KEY, meta=batch.state)])
-
-    def close(self) -> None:
-        """See `Storage.close`."""
-        self._engine = None
-        self._resources.close()
-
-    def _connect(self, resources: ExitStack) -> Engine:
-        plugin, path = self.plugin, self.path
-        assert path is not None, "the in-memory store overrides this"
-        if self.url.query.get("sync") == SyncMode.OS:
-            raise ConfigError(f'a wrapped or subclassed {plugin.scheme} store needs sync="full"')
-        lock = SidecarFiles.of(path, plugin.layout).lock
-        make_directory(lock.parent)
-        resources.callback(StoreLock(lock).release)
-        resources.callback(track_files(store_file_matcher(path, plugin.files)))
-        options = read_options(self.url, plugin.options)
-        with require_driver(plugin, self.url.text()):
-            engine = plugin.connect(Location(url=self.url, path=path), options)
-        resources.callback(engine.close)
-        return engine
-
-    def _opened(self) -> Engine:
-        if self._engine is None:
-            raise StorageClosed("the store is not open; call open() first", url=self.url.text())
-        return self._engine
-
-    def _deletion(
-        self, key: bytes, first: int, last: int, deleted: Sequence[tuple[int, int]]
-    ) -> Change:
-        """An engine deletes a prefix or a suffix. For a range in the middle the rest is written again."""
-        engine = self._opened()
-        if all(index >= first for index, _ in engine.segments(key, 0, 0, 1)):
-            return Change(log=key, delete_below=last + 1)
-        rest = [
-            (index, data)
-            for index, data in engine.segments(key, last, last | (WINDOW - 1), _ALL)
-            if index > last and not any(start <= index <= end for start, end in deleted)
-        ]
-        return Change(log=key, delete_from=first, segments=rest)
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.url}>"
 
 
 class InMemoryLogStore(LogStore):
@@ -248,16 +114,6 @@ class RocksDbLogStore(LogStore):
         super().__init__(_url("rocksdb", path, sync, write_buffer=write_buffer))
 
 
-def native_url(store: object) -> StorageURL | None:
-    """Returns the URL of a built-in store, or None if it is none or overrides a `Storage` method."""
-    if isinstance(store, LogStore) and all(
-        getattr(getattr(store, name), "__func__", None) is getattr(LogStore, name)
-        for name in METHODS
-    ):
-        return store.url
-    return None
-
-
 def _url(
     scheme: str, path: str | os.PathLike[str], sync: str, **sizes: int | str | None
 ) -> StorageURL:
@@ -281,13 +137,3 @@ def _is_path(path: object) -> bool:
     return isinstance(path, os.PathLike) or (
         isinstance(path, str) and path != "" and "://" not in path
     )
-
-
-def _key(window: int) -> bytes:
-    return _PREFIX + window.to_bytes(8, "big")
-
-
-def _windows(first: int, last: int) -> Iterator[tuple[bytes, int, int]]:
-    """Splits a range by engine log. With one log per window, mosaik deletes only prefixes and suffixes."""
-    for window in range(first // WINDOW, last // WINDOW + 1):
-        yield _key(window), max(first, window * WINDOW), min(last, (window + 1) * WINDOW - 1)

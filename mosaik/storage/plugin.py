@@ -17,25 +17,29 @@ Then ``mosaik storage list`` can show a backend whose driver is missing, with th
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from enum import StrEnum
 from pathlib import Path
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar, runtime_checkable
+from typing import Any, Final, Generic, Protocol, TypeVar, runtime_checkable
 
 import msgspec
 
 from mosaik.storage.contract import Capability, Store
-from mosaik.storage.engine import Engine
+from mosaik.storage.engine import Engine, Layout, Location, Probe, Schema
+from mosaik.storage.store.open import (
+    examine_store,
+    measure_store,
+    open_store,
+    probe_store,
+    read_store_format,
+    read_store_owner,
+)
 from mosaik.storage.url import StorageURL
 
 __all__ = [
+    "AnyPlugin",
     "API_VERSION",
     "ENTRY_POINTS",
     "EnginePlugin",
-    "Layout",
-    "Location",
     "Plugin",
-    "Probe",
-    "Schema",
     "WrapperPlugin",
 ]
 
@@ -107,62 +111,6 @@ class WrapperPlugin(Plugin[O], Protocol[O]):
         ...
 
 
-class Layout(StrEnum):
-    """Where a backend keeps its bytes, and with it where the framework's own two files lie.
-
-    ``DIRECTORY``: a directory of its own, which also takes ``mosaik.lock`` and ``mosaik.watermark``;
-    ``FILE``: one file, with the two beside it; ``NO_FILES``: no files here (memory, or a server that
-    has a lock of its own).
-    """
-
-    DIRECTORY = "directory"
-    FILE = "file"
-    NO_FILES = "nowhere"
-
-
-class Schema(NamedTuple):
-    """Versions of a store.
-
-    Attributes:
-        found: the one that it has; empty when it has none.
-        newest: the one that this mosaik writes.
-    """
-
-    current: str
-    latest: str
-
-
-class Probe(NamedTuple):
-    """What can be told about a store without opening or creating it.
-
-    Attributes:
-        url: the store's complete URL, with any password hidden.
-        missing: why there is no store; empty if there is one.
-        dangling: the path leads through a symbolic link whose target does not exist.
-        unsynced: it was open with ``sync=os`` when the machine stopped, so opening will empty it.
-        watermark: where its watermark belongs.
-    """
-
-    url: str
-    missing: str = ""
-    dangling: bool = False
-    unsynced: bool = False
-    watermark: Path | None = None
-
-
-class Location(msgspec.Struct, frozen=True, kw_only=True):
-    """Where an engine is to open its store.
-
-    Attributes:
-        url: as it was given.
-        path: the absolute directory or file; the directory (of the file) exists and is locked for
-            this process. None for ``Layout.NO_FILES``.
-    """
-
-    url: StorageURL
-    path: Path | None = None
-
-
 class EnginePlugin(Generic[O]):
     """A plugin made of an engine: lock, watermark, identity and the contract come from the framework.
 
@@ -221,10 +169,6 @@ class EnginePlugin(Generic[O]):
             StorageUnavailable: no permission, or the engine cannot be opened.
             StorageMismatch: the store belongs to another node.
         """
-        from mosaik.storage.store.open import (
-            open_store,
-        )  # it loads more than a plugin's table needs
-
         return open_store(self, url, options, data_dir=data_dir, peer=peer)
 
     def probe(
@@ -235,8 +179,6 @@ class EnginePlugin(Generic[O]):
         Raises:
             StorageUnavailable: its location cannot be read.
         """
-        from mosaik.storage.store.open import probe_store
-
         del options
         return probe_store(self, url, data_dir=data_dir, peer=peer)
 
@@ -247,8 +189,6 @@ class EnginePlugin(Generic[O]):
             CorruptEntry: the engine's own structures are damaged.
             StorageLocked: it is open.
         """
-        from mosaik.storage.store.open import examine_store
-
         examine_store(self, url, data_dir=data_dir)
 
     def owner(self, url: StorageURL, options: O, *, data_dir: Path | None) -> bytes:
@@ -259,8 +199,6 @@ class EnginePlugin(Generic[O]):
             StorageLocked: it is open.
             CorruptEntry: whose it is cannot be read.
         """
-        from mosaik.storage.store.open import read_store_owner
-
         return read_store_owner(self, url, options, data_dir=data_dir)
 
     def format(self, url: StorageURL, options: O, *, data_dir: Path | None) -> Schema:
@@ -270,14 +208,10 @@ class EnginePlugin(Generic[O]):
             StorageUnavailable: there is no store.
             StorageLocked: it is open.
         """
-        from mosaik.storage.store.open import read_store_format
-
         return read_store_format(self, url, options, data_dir=data_dir)
 
     def size(self, url: StorageURL, *, data_dir: Path | None) -> int:
         """The bytes that a store's files take on the disk; 0 for one without files, or that is not there."""
-        from mosaik.storage.store.open import measure_store
-
         return measure_store(self, url, data_dir=data_dir)
 
     def watermark_path(self, url: StorageURL, data_dir: Path | None) -> Path | None:

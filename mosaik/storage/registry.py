@@ -27,7 +27,8 @@ from mosaik.storage.backends.user.plugin import (
     probe_instance,
 )
 from mosaik.storage.contract import GroupLog, Store
-from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, AnyPlugin, Probe, Schema
+from mosaik.storage.engine import Probe, Schema
+from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, AnyPlugin
 from mosaik.storage.protocol import Storage
 from mosaik.storage.url import StorageURL, check_option_names, option_names, read_options
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from mosaik._util.file_lock import FileLock, LockHeld
+from mosaik._util.fs import sync_directory
 from mosaik._util.secret_file import FileAccess
 from mosaik.errors import IdentityError
 from mosaik.primitives.ids import DIGEST_SIZE, PeerId
@@ -188,21 +189,13 @@ def write_key_file(path: Path, secret: SecretKey) -> None:
         finally:
             os.close(descriptor)
         os.link(temporary, path)  # unlike a rename it fails where a key exists
-        _sync_directory(path.parent)
+        sync_directory(path.parent)
     except FileExistsError as error:
         raise IdentityError(f"{path} exists; a key is never overwritten") from error
     except OSError as error:
         raise IdentityError(f"the key file {path} cannot be written: {error.strerror}") from error
     finally:
         temporary.unlink(missing_ok=True)
-
-
-def _sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 class DirectoryLock(FileLock):

@@ -14,7 +14,7 @@ from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.storage import Change, Description, LogIdentity, SyncMode
 from mosaik.storage.backends.memory import MemoryEngine
-from mosaik.storage.plugin import Layout
+from mosaik.storage.engine import Layout
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.open import SidecarFiles, open_engine_store
 from mosaik.storage.store.store import EngineStore
@@ -168,4 +168,4 @@ def open_disk(
 
 def abandon(store: EngineStore) -> None:
     """What a SIGKILL leaves: nothing is flushed, and the kernel lets go of the files."""
-    store._poisoned_by(KeyboardInterrupt("killed"))
+    store._mark_poisoned(KeyboardInterrupt("killed"))

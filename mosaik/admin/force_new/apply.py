@@ -18,6 +18,7 @@ from mosaik.admin.restore import force_new_cluster
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.maintenance import inspect_log, reset_log, start_new_cluster, survey_logs
 from mosaik.storage.store.store import EngineStore
 
 __all__ = ["apply_plan", "identify_store"]
@@ -55,15 +56,15 @@ def apply_plan(plan: RecoveryPlan, url: str, report: ProgressCallback = ignore_p
         if done:
             if plan.is_chosen(survivor) or not _is_missed(engine, group):
                 return False
-            _ = engine.empty(group)
+            _ = reset_log(engine, group)
             return True
         if survivor.store:
             _require_unchanged(engine, group, survivor)
         if not plan.is_chosen(survivor):
-            _ = engine.empty(group)
+            _ = reset_log(engine, group)
             return True
         # The plan may have read a copy, and the others are given up for this one.
-        look = engine.look(group)
+        look = inspect_log(engine, group)
         if trouble := find_problem(look) or find_corruption(look, report):
             raise CorruptEntry(0, f"{trouble}; make a new plan", url=engine.url)
         _go_on(engine, group, bytes.fromhex(plan.new_store))
@@ -101,10 +102,10 @@ def _replica(engine: EngineStore, group: bytes) -> tuple[str | None, bool]:
 
     The id is None where there is no log, and empty where it cannot be read, as the plan has it then.
     """
-    if group not in {held for held, _ in engine.survey()}:
+    if group not in {held for held, _ in survey_logs(engine)}:
         return None, True
     try:
-        hard = engine.look(group).log.hard_state
+        hard = inspect_log(engine, group).log.hard_state
     except CorruptEntry:
         return "", False
     return hard.store.hex(), not hard.cluster_id
@@ -112,14 +113,14 @@ def _replica(engine: EngineStore, group: bytes) -> tuple[str | None, bool]:
 
 def _is_missed(engine: EngineStore, group: bytes) -> bool:
     """Whether a log was emptied and is still expected to hold something, since that was cut short."""
-    if group not in {held for held, _ in engine.survey()}:
+    if group not in {held for held, _ in survey_logs(engine)}:
         return False
-    look = engine.look(group)
+    look = inspect_log(engine, group)
     return bool(look.mark.index or look.loss)
 
 
 def _require_unchanged(engine: EngineStore, group: bytes, survivor: SurvivingStore) -> None:
-    log = engine.look(group).log
+    log = inspect_log(engine, group).log
     hard, tail = log.hard_state, log.last_id
     seen = (
         hard.store.hex(),
@@ -147,7 +148,7 @@ def _require_unchanged(engine: EngineStore, group: bytes, survivor: SurvivingSto
 
 
 def _go_on(engine: EngineStore, group: bytes, store: bytes) -> None:
-    look = engine.look(group)
+    look = inspect_log(engine, group)
     log = look.log
     # What stood in a damaged end is named no more.
     head = truncate_header(intact_header(log.identity, log), log.last_id)
@@ -162,4 +163,4 @@ def _go_on(engine: EngineStore, group: bytes, store: bytes) -> None:
     reborn = msgspec.structs.replace(head, hard_state=alone)
     made, entry = force_new_cluster(reborn, last.time_ms if last is not None else 0)
     assert made.tail == LogId(entry.term, entry.index, entry.checksum)
-    engine.refound(group, made.hard_state, entry)
+    start_new_cluster(engine, group, made.hard_state, entry)

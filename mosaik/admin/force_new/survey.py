@@ -14,9 +14,13 @@ from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.membership import Configuration, Replica, configuration_codec
 from mosaik.primitives.position import Cursor
 from mosaik.storage.offline import as_engine_store, open_offline
-from mosaik.storage.store.log import InspectedLog
+from mosaik.storage.store.maintenance import (
+    InspectedLog,
+    inspect_log,
+    scan_inspected_log,
+    survey_logs,
+)
 from mosaik.storage.store.store import EngineStore
-from mosaik.storage.store.verify import scan_inspected_log
 from mosaik.storage.url import StorageURL
 
 __all__ = [
@@ -104,7 +108,7 @@ def survey_store(
     try:
         with open_offline(url) as store:
             engine = as_engine_store(store)
-            groups = choose([group for group, _ in engine.survey()])
+            groups = choose([group for group, _ in survey_logs(engine)])
             if len(groups) != 1:
                 raise ConfigError(f"{shown} holds {len(groups)} logs; say which --group is meant")
             return _read(shown, engine, groups[0], report)
@@ -117,7 +121,7 @@ def survey_store(
 def _read(shown: str, engine: EngineStore, group: bytes, report: ProgressCallback) -> SurveyedLog:
     configurations: Sequence[Configuration] = ()
     try:
-        look = engine.look(group)
+        look = inspect_log(engine, group)
     except CorruptEntry as error:
         peer, trouble = engine.record.peer.hex(), f"damaged: {error.reason}"
         return SurveyedLog(SurvivingStore(url=shown, peer=peer, problem=trouble), group)

@@ -27,8 +27,8 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import GroupLog, Store
 from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.maintenance import inspect_log, scan_inspected_log, survey_logs
 from mosaik.storage.store.store import EngineStore
-from mosaik.storage.store.verify import scan_inspected_log
 
 __all__ = ["backup"]
 
@@ -78,8 +78,8 @@ def _before_damage(engine: EngineStore) -> list[tuple[LogHeader, GroupLog[Any]]]
         CorruptEntry: a log has lost more than entries, or has nothing before its damage.
     """
     logs: list[tuple[LogHeader, GroupLog[Any]]] = []
-    for group, _ in engine.survey():
-        look = engine.look(group)
+    for group, _ in survey_logs(engine):
+        look = inspect_log(engine, group)
         head, url = intact_header(look.log.identity, look.log), engine.describe().url
         findings = list(scan_inspected_log(look))
         if look.error is not None or (look.loss and not look.repair_end):

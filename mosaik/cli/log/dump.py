@@ -16,7 +16,7 @@ from mosaik.cli.options import chosen, data_dir_option, group_option, json_optio
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import short
 from mosaik.storage.offline import as_engine_store, open_offline
-from mosaik.storage.store.log import InspectedLog
+from mosaik.storage.store.maintenance import InspectedLog, inspect_log, survey_logs
 from mosaik.storage.store.verify import Finding, read_past_corruption
 
 __all__ = ["dump"]
@@ -53,9 +53,9 @@ def dump(
     good = True
     with open_offline(url, data_dir=data_dir) as store:
         engine = as_engine_store(store)
-        found = engine.survey()
+        found = survey_logs(engine)
         for each in chosen([name for name, _ in found], group):
-            for piece in _pieces(engine.look(each), first, last):
+            for piece in _pieces(inspect_log(engine, each), first, last):
                 good &= not isinstance(piece, Finding)
                 if as_json:
                     line = json.dumps({"group": each.hex(), **_fields(piece)})

@@ -17,7 +17,7 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.registry import storage_size
-from mosaik.storage.store.log import InspectedLog
+from mosaik.storage.store.maintenance import InspectedLog, inspect_log, survey_logs
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
@@ -157,7 +157,7 @@ def _report(store: EngineStore, size: int) -> StoreReport:
         capabilities=tuple(sorted(described.capabilities)),
         settings=described.settings,
         boot=header.boot.hex() if header is not None and any(header.boot) else "",
-        logs=tuple(_log_report(store, group, found) for group, found in store.survey()),
+        logs=tuple(_log_report(store, group, found) for group, found in survey_logs(store)),
     )
 
 
@@ -166,7 +166,7 @@ def _log_report(
 ) -> LogReport:
     if isinstance(identity, CorruptEntry):
         return LogReport(group=group.hex(), corruption=identity.reason)
-    look = store.look(group)
+    look = inspect_log(store, group)
     log, hard = look.log, look.log.hard_state
     return LogReport(
         group=group.hex(),

@@ -14,6 +14,7 @@ from mosaik.primitives.ids import DIGEST_SIZE, short
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.registry import load_plugin, probe_storage
+from mosaik.storage.store.maintenance import reset_log
 from mosaik.storage.url import StorageURL, is_memory_url
 
 __all__ = ["reset"]
@@ -58,7 +59,7 @@ def reset(
         if url is not None and groups:
             with open_offline(url, data_dir=data_dir) as store:
                 for each in groups:
-                    fresh = as_engine_store(store).empty(each)
+                    fresh = reset_log(as_engine_store(store), each)
                     stores[each.hex()] = fresh.store.hex() if fresh is not None else None
         if manifest is not None:
             for entry in entries:

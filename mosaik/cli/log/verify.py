@@ -14,8 +14,9 @@ from mosaik.cli.output import counting
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.ids import short
 from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.maintenance import inspect_log, scan_inspected_log, survey_logs
 from mosaik.storage.store.store import EngineStore
-from mosaik.storage.store.verify import Finding, scan_inspected_log
+from mosaik.storage.store.verify import Finding
 from mosaik.storage.url import StorageURL
 
 __all__ = ["LogFindings", "StoreFindings", "find_all", "verify"]
@@ -71,7 +72,7 @@ def find_all(url: str, data_dir: Path | None) -> StoreFindings:
                 LogFindings(group.hex(), 0, (Finding(0, 0, found.reason),))
                 if isinstance(found, CorruptEntry)
                 else _verified(engine, group)
-                for group, found in engine.survey()
+                for group, found in survey_logs(engine)
             ]
     except CorruptEntry as error:
         return StoreFindings(shown, False, corruption=str(error))
@@ -79,7 +80,7 @@ def find_all(url: str, data_dir: Path | None) -> StoreFindings:
 
 
 def _verified(store: EngineStore, group: bytes) -> LogFindings:
-    look = store.look(group)
+    look = inspect_log(store, group)
     start = look.log.last_pruned.index
     total = max(look.log.last_id.index, look.mark.index) - start
     with counting(f"verifying {short(group)}", total) as count:

@@ -13,8 +13,8 @@ from typing import Final
 import msgspec
 
 from mosaik.storage.contract import Description, SyncMode
-from mosaik.storage.engine import Change
-from mosaik.storage.plugin import EnginePlugin, Layout, Location
+from mosaik.storage.engine import Change, Layout, Location
+from mosaik.storage.plugin import EnginePlugin
 
 __all__ = ["MemoryEngine", "MemoryOptions", "plugin"]
 

@@ -47,8 +47,8 @@ from mosaik.storage.backends.user.plugin import opens_by_url
 from mosaik.storage.contract import Capability, GroupLog, LogIdentity, Store
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
 from mosaik.storage.data_dir.unlisted_logs import check_unlisted_logs
+from mosaik.storage.engine import Probe
 from mosaik.storage.offline import as_engine_store
-from mosaik.storage.plugin import Probe
 from mosaik.storage.protocol import Storage
 from mosaik.storage.registry import open_storage, probe_storage
 from mosaik.storage.store.fork_safety import ForkSafeLock
@@ -352,7 +352,7 @@ def _may_hold(store: Store, identity: LogIdentity) -> bool:
         with suppress(
             ConfigError
         ):  # only stores over an engine can answer without reading every log
-            if as_engine_store(store).holds(identity.group):
+            if as_engine_store(store).has_log(identity.group):
                 return True
         return any(held.key == identity.key for held in store.logs())
     except CorruptEntry:

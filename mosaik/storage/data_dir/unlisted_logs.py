@@ -15,8 +15,8 @@ from mosaik.errors import MosaikError, StorageError, UnexpectedStore
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, same_location
+from mosaik.storage.engine import Probe
 from mosaik.storage.offline import open_offline
-from mosaik.storage.plugin import Probe
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.url import StorageURL
 

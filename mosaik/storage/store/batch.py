@@ -44,13 +44,13 @@ from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.repair import overwrite_entries
 from mosaik.storage.store.state import LogState, starts_before, starts_from
 
-__all__ = ["STORE_ID_SIZE", "Plan", "plan"]
+__all__ = ["STORE_ID_SIZE", "BatchPlan", "plan_batch"]
 
 STORE_ID_SIZE: Final = 16
 _MAX_CHECKSUM: Final = (1 << 32) - 1
 
 
-class Plan(NamedTuple):
+class BatchPlan(NamedTuple):
     """A batch that fits.
 
     Attributes:
@@ -61,11 +61,11 @@ class Plan(NamedTuple):
     """
 
     change: Change
-    after: LogState
-    cut: Mark | None
+    new_state: LogState
+    lowered_mark: Mark | None
 
 
-def plan(
+def plan_batch(
     batch: WriteBatch[Any],
     state: LogState,
     rows: ReadSegments,
@@ -73,7 +73,7 @@ def plan(
     store: bytes,
     identity: LogIdentity,
     url: str = "",
-) -> Plan:
+) -> BatchPlan:
     """Checks a batch and says what it does.
 
     Raises:
@@ -94,7 +94,7 @@ def plan(
             draft.prune(batch.prune_to)
         if batch.snapshot is not None and batch.snapshot != state.snapshot:
             draft.snapshot = batch.snapshot
-            draft.recorded = False
+            draft.record_is_current = False
     except _BatchError as misfit:
         raise InvalidBatch(
             f"a batch for group {identity.group[:5].hex()} does not fit its log, nothing was written: "
@@ -104,9 +104,9 @@ def plan(
     except Corruption as damage:
         raise CorruptEntry(damage.index, damage.reason, url=url) from damage
     after = draft.state()
-    meta = None if draft.recorded else log_record.encode(after.record(store, identity))
+    meta = None if draft.record_is_current else log_record.encode(after.record(store, identity))
     cut = Mark(draft.cut, state.revision) if draft.cut is not None else None
-    return Plan(draft.change(identity.group, meta), after, cut)
+    return BatchPlan(draft.change(identity.group, meta), after, cut)
 
 
 class _BatchError(Exception):
@@ -128,7 +128,7 @@ class _Draft:
         "damaged",
         "faulty_index",
         "hard_state",
-        "recorded",
+        "record_is_current",
         "revision",
         "snapshot",
         "starts",
@@ -149,7 +149,7 @@ class _Draft:
         self.suspect_term = state.suspect_term
         self.damaged = state.damaged
         self.faulty_index = state.faulty_index
-        self.recorded = True
+        self.record_is_current = True
         self.revision = state.revision
         self.cut: LogId | None = None
         self._read = rows
@@ -179,7 +179,7 @@ class _Draft:
         if reborn and not emptied and (self.last_id.index or self.suspect):
             raise _BatchError("a new life begins with an empty log: reset_to is missing")
         self.hard_state = new
-        self.recorded = False
+        self.record_is_current = False
 
     def reset(self, anchor: LogId) -> None:
         """Forgets every entry."""
@@ -194,7 +194,7 @@ class _Draft:
         self.starts = ()
         self.suspect = None
         self.damaged = False
-        self.recorded = False
+        self.record_is_current = False
 
     def truncate(self, at: int) -> None:
         """Removes the entries from ``at`` on; at or below the anchor, all there are."""
@@ -210,7 +210,7 @@ class _Draft:
         """Adds entries that continue the log."""
         if self.damaged and not self._is_continued(entries[-1]):
             self._cut_rows(self.last_id.index + 1)
-        sealed, starts = self._follow(entries)
+        sealed, starts = self._validate_entries(entries)
         last = entries[-1]
         if self.damaged:
             self._rows.extend(overwrite_entries(self._read, entries))
@@ -224,11 +224,11 @@ class _Draft:
         self.time = last.time_ms
         if starts:
             self.starts = (*self.starts, *starts)
-            self.recorded = False
+            self.record_is_current = False
         if self.suspect is not None:
             end = self.suspect.end
             self.suspect = IndexRange(last.index + 1, end) if last.index < end else None
-            self.recorded = False
+            self.record_is_current = False
 
     def prune(self, up_to: int) -> None:
         """Removes the entries up to ``up_to``; beyond the end, all there are."""
@@ -237,7 +237,7 @@ class _Draft:
         up_to = min(up_to, self.last_id.index)
         if up_to <= self.last_pruned.index:
             return
-        self.recorded = False
+        self.record_is_current = False
         whole = up_to == self.last_id.index
         if whole and not self.damaged:
             self.last_pruned = self.last_id
@@ -264,7 +264,7 @@ class _Draft:
             suspect_term=self.suspect_term if self.suspect is not None else 0,
             damaged=self.damaged,
             faulty_index=self.faulty_index if self.damaged else 0,
-            revision=self.revision if self.recorded else self.revision + 1,
+            revision=self.revision if self.record_is_current else self.revision + 1,
         )
 
     def change(self, log: bytes, meta: bytes | None) -> Change:
@@ -307,9 +307,11 @@ class _Draft:
             self.cut = self.last_id
         self.damaged = False
         self.starts = starts_before(self.starts, self.last_id.index + 1)
-        self.recorded = False
+        self.record_is_current = False
 
-    def _follow(self, entries: Sequence[Entry[Any]]) -> tuple[list[bytes], list[tuple[int, int]]]:
+    def _validate_entries(
+        self, entries: Sequence[Entry[Any]]
+    ) -> tuple[list[bytes], list[tuple[int, int]]]:
         """Checks that the entries continue the log; gives their bytes and the terms that start.
 
         Column by column: in a large batch that costs a third of what a loop over the entries would,

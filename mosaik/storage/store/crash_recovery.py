@@ -26,15 +26,15 @@ from mosaik.storage.store.format.watermark import Mark, Watermark
 from mosaik.storage.store.state import LogState, TermStarts, starts_before
 
 __all__ = [
-    "continues",
+    "is_readable_after_fault",
     "describe_stale_record",
-    "is_damaged",
+    "is_corrupt",
     "is_complete",
     "has_other_voters",
     "last_stored_index",
     "recover",
     "rebuild_term_starts",
-    "unrecovered",
+    "state_from_record",
 ]
 
 _CURE: Final = (
@@ -111,7 +111,7 @@ def recover(
     )
 
 
-def unrecovered(record: LogRecord) -> LogState:
+def state_from_record(record: LogRecord) -> LogState:
     """What a log's record alone says, when its end cannot be read: no entry counts as good."""
     return LogState(
         hard_state=record.hard_state,
@@ -197,7 +197,7 @@ def rebuild_term_starts(record: LogRecord, rows: ReadSegments, reach: int) -> Te
     return starts
 
 
-def continues(record: LogRecord, rows: ReadSegments, reach: int) -> bool:
+def is_readable_after_fault(record: LogRecord, rows: ReadSegments, reach: int) -> bool:
     """Whether what lies behind an entry that is not trusted can all be read, and continues what is before."""
     anchor = record.last_pruned
     first = max(record.faulty_index - 1, anchor.index + 1)
@@ -210,7 +210,7 @@ def continues(record: LogRecord, rows: ReadSegments, reach: int) -> bool:
         return False
 
 
-def is_damaged(rows: ReadSegments, index: int) -> bool:
+def is_corrupt(rows: ReadSegments, index: int) -> bool:
     """Whether an entry is missing or is not what was sealed. One that is merely another than was acknowledged
     is not: the engine has lost more than that then."""
     try:

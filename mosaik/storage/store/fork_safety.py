@@ -26,7 +26,7 @@ from typing import Final
 
 from mosaik.storage.engine import Engine
 
-__all__ = ["ForkSafeLock", "close", "keep", "store_file_matcher"]
+__all__ = ["ForkSafeLock", "close_engine", "register_engine", "store_file_matcher"]
 
 #: What engines append to the name of a store's file for the files that they keep open.
 _SIDECARS: Final = ("", "-wal", "-shm", "-journal", ".wal", ".db")
@@ -56,13 +56,13 @@ class ForkSafeLock:
 _guards: Final[weakref.WeakSet[ForkSafeLock]] = weakref.WeakSet()
 
 
-def keep(engine: Engine) -> Engine:
+def register_engine(engine: Engine) -> Engine:
     """Notes that an engine is open; returns it."""
     _open[id(engine)] = engine
     return engine
 
 
-def close(engine: Engine) -> None:
+def close_engine(engine: Engine) -> None:
     """Closes an engine."""
     try:
         engine.close()

@@ -4,62 +4,37 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from contextlib import AbstractContextManager
+from typing import Any, Generic, Protocol, TypeVar
 
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.entry import Corruption, Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.position import Cursor, IndexRange
-from mosaik.storage.contract import LogIdentity
+from mosaik.storage.contract import LogIdentity, Store
 from mosaik.storage.store.format import segments
-from mosaik.storage.store.state import LogState, term_at
+from mosaik.storage.store.state import LogSlot, term_at
 
-if TYPE_CHECKING:
-    from mosaik.storage.store.store import EngineStore
-
-__all__ = ["EngineLog", "LogSlot", "InspectedLog"]
+__all__ = ["EngineLog", "LogHost"]
 
 C = TypeVar("C")
 
 
-class LogSlot:
-    """A log's place in an environment; what every `EngineLog` of it shares.
+class LogHost(Store, Protocol):
+    """What an `EngineLog` needs from its store beyond the `Store` contract."""
 
-    Attributes:
-        identity: whose log it is.
-        state: as of the last commit.
-        deleted: the log was forgotten; its handles are of no more use.
-        view: for looking only; it takes no batch.
-        released: the group that opened the log last has stopped.
-    """
+    @property
+    def url(self) -> str:
+        """The store's URL, for messages."""
+        ...
 
-    __slots__ = ("identity", "released", "deleted", "state", "view")
+    def reading(self, slot: LogSlot) -> AbstractContextManager[segments.ReadSegments]:
+        """Lock the engine and yield a reader of one log's segments."""
+        ...
 
-    def __init__(self, identity: LogIdentity, state: LogState, *, view: bool = False) -> None:
-        self.identity = identity
-        self.state = state
-        self.deleted = False
-        self.released = False
-        self.view = view
-
-
-class InspectedLog(NamedTuple):
-    """A log that was not opened, but looked at.
-
-    Attributes:
-        log: as far as its end is good.
-        mark: what the watermark says was acknowledged; all zero when it says nothing.
-        error: why the log's end cannot be read at all; None when it can.
-        loss: what else was acknowledged and is missing, such as a vote; empty when nothing is.
-        repair_end: that is entries alone, which a leader is to supply: the last one that lies there, readable or
-            not; else 0.
-    """
-
-    log: EngineLog[Any]
-    mark: LogId
-    error: CorruptEntry | None
-    loss: str
-    repair_end: int
+    def delete_log(self, slot: LogSlot) -> None:
+        """See `GroupLog.delete`."""
+        ...
 
 
 class EngineLog(Generic[C]):
@@ -67,7 +42,7 @@ class EngineLog(Generic[C]):
 
     def __init__(
         self,
-        store: EngineStore,
+        store: LogHost,
         slot: LogSlot,
         decode: Callable[[bytes], C] | None,
     ) -> None:
@@ -76,7 +51,7 @@ class EngineLog(Generic[C]):
         self._decode = decode
 
     @property
-    def store(self) -> EngineStore:
+    def store(self) -> LogHost:
         return self._store
 
     @property

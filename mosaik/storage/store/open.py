@@ -18,7 +18,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from glob import escape
 from itertools import count
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -34,10 +34,9 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.storage.contract import Store, SyncMode
-from mosaik.storage.engine import Engine, Fenced, SavesCopy
-from mosaik.storage.plugin import EnginePlugin, Layout, Location, Probe, Schema
+from mosaik.storage.engine import Engine, Fenced, Layout, Location, Probe, SavesCopy, Schema
 from mosaik.storage.store.crash_recovery import is_complete
-from mosaik.storage.store.fork_safety import close, keep, store_file_matcher
+from mosaik.storage.store.fork_safety import close_engine, register_engine, store_file_matcher
 from mosaik.storage.store.format.metadata import FORMAT
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.ownership import (
@@ -53,6 +52,7 @@ from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
 __all__ = [
+    "EngineSpec",
     "SidecarFiles",
     "StoreLock",
     "probe_missing_path",
@@ -67,9 +67,37 @@ __all__ = [
 ]
 
 
+O_contra = TypeVar("O_contra", bound=msgspec.Struct, contravariant=True)  # options
+
+_logger = logging.getLogger(__name__)
+_numbers: Final = count(1)
+
 #: The locks of the stores that were open when this process was forked. Engines keep tables of what a process
 #: has open, such as SQLite of its locks, and the fork copied them: here these stores are in use for ever.
 _left: Final[set[Path]] = set()
+
+
+class EngineSpec(Protocol[O_contra]):
+    """What this module needs to know about a backend. `EnginePlugin` implements and documents it."""
+
+    @property
+    def scheme(self) -> str: ...
+    @property
+    def layout(self) -> Layout: ...
+    @property
+    def suffix(self) -> str: ...
+    @property
+    def files(self) -> Sequence[str]: ...
+    @property
+    def install(self) -> str: ...
+    @property
+    def connect(self) -> Callable[[Location, O_contra], Engine]: ...
+    @property
+    def inspect(self) -> Callable[[Location], None] | None: ...
+    @property
+    def schema(self) -> Callable[[Location, O_contra], Schema] | None: ...
+    def watermark_path(self, url: StorageURL, data_dir: Path | None) -> Path | None: ...
+    def address(self, url: StorageURL) -> str: ...
 
 
 class StoreLock(FileLock):
@@ -112,11 +140,6 @@ class StoreLock(FileLock):
         super().release()
 
 
-O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
-_logger = logging.getLogger(__name__)
-_numbers: Final = count(1)
-
-
 class SidecarFiles(NamedTuple):
     """The framework's own files of a store."""
 
@@ -137,37 +160,37 @@ class SidecarFiles(NamedTuple):
 
 
 def open_store(
-    plugin: EnginePlugin[O],
+    spec: EngineSpec[O_contra],
     url: StorageURL,
-    options: O,
+    options: O_contra,
     *,
     data_dir: Path | None,
     peer: bytes,
 ) -> Store:
     """See `EnginePlugin.open`."""
-    remote_watermark = plugin.watermark_path(url, data_dir)
-    if plugin.layout is Layout.NO_FILES:
+    remote_watermark = spec.watermark_path(url, data_dir)
+    if spec.layout is Layout.NO_FILES:
         place = Location(url=url)
         # Memory without a name is a store of its own; a server's database is known by its address.
-        key = plugin.address(url) if url.host or url.path else f"{plugin.scheme}#{next(_numbers)}"
+        key = spec.address(url) if url.host or url.path else f"{spec.scheme}#{next(_numbers)}"
         sidecars = None
     else:
-        path = _locate(plugin, url, data_dir)
-        place = Location(url=StorageURL.from_path(plugin.scheme, path, url.query), path=path)
-        key = f"{plugin.scheme}:{path}"
-        sidecars = _beside(plugin, url, data_dir)
-    shown = url.text() if place.path is None else f"{plugin.scheme}://{place.path}"
+        path = _locate(spec, url, data_dir)
+        place = Location(url=StorageURL.from_path(spec.scheme, path, url.query), path=path)
+        key = f"{spec.scheme}:{path}"
+        sidecars = _beside(spec, url, data_dir)
+    shown = url.text() if place.path is None else f"{spec.scheme}://{place.path}"
 
     def connect() -> Engine:
         if place.path and sidecars and is_invalidated_by_reboot(sidecars.watermark, peer, shown):
             _logger.warning(RECREATED_WARNING, shown)
-            _remove(place.path, sidecars, plugin.files)
-        return _connect(plugin, place, options, shown)
+            _remove(place.path, sidecars, spec.files)
+        return _connect(spec, place, options, shown)
 
     def open_() -> Store:
         if sidecars is not None:
             _make_directory(sidecars.lock.parent)
-            _require_ours(place, sidecars, plugin.files, shown)
+            _require_ours(place, sidecars, spec.files, shown)
         if remote_watermark is not None:
             _make_directory(remote_watermark.parent)
         try:
@@ -178,7 +201,7 @@ def open_store(
                 peer=peer,
                 sidecars=sidecars,
                 remote_watermark=remote_watermark,
-                is_engine_file=store_file_matcher(place.path, plugin.files),
+                is_engine_file=store_file_matcher(place.path, spec.files),
             )
         except MosaikError:
             raise
@@ -189,15 +212,15 @@ def open_store(
 
 
 def probe_store(
-    plugin: EnginePlugin[O], url: StorageURL, *, data_dir: Path | None, peer: bytes
+    spec: EngineSpec[O_contra], url: StorageURL, *, data_dir: Path | None, peer: bytes
 ) -> Probe | None:
     """See `EnginePlugin.probe`."""
-    if plugin.layout is Layout.NO_FILES:
+    if spec.layout is Layout.NO_FILES:
         return None
-    named, path = _named_path(plugin, url, data_dir), _locate(plugin, url, data_dir)
-    shown = StorageURL.from_path(plugin.scheme, named, url.query).text()
+    named, path = _named_path(spec, url, data_dir), _locate(spec, url, data_dir)
+    shown = StorageURL.from_path(spec.scheme, named, url.query).text()
     try:
-        sidecars = _beside(plugin, url, data_dir)
+        sidecars = _beside(spec, url, data_dir)
         probe = Probe(shown, watermark=sidecars.watermark)
         if not path.exists():
             return probe_missing_path(probe, named)
@@ -205,7 +228,7 @@ def probe_store(
             if is_invalidated_by_reboot(sidecars.watermark, peer, shown):
                 return probe._replace(unsynced=True)
         if path.is_dir():
-            empty = all(each in sidecars for pattern in plugin.files for each in path.glob(pattern))
+            empty = all(each in sidecars for pattern in spec.files for each in path.glob(pattern))
         else:
             empty = not path.stat().st_size
     except OSError as error:
@@ -222,17 +245,17 @@ def probe_missing_path(probe: Probe, path: Path) -> Probe:
     return probe._replace(missing=f"{path} does not exist")
 
 
-def examine_store(plugin: EnginePlugin[O], url: StorageURL, *, data_dir: Path | None) -> None:
+def examine_store(spec: EngineSpec[O_contra], url: StorageURL, *, data_dir: Path | None) -> None:
     """See `EnginePlugin.examine`."""
-    if plugin.inspect is None or plugin.layout is Layout.NO_FILES:
+    if spec.inspect is None or spec.layout is Layout.NO_FILES:
         return
-    path = _locate(plugin, url, data_dir)
-    sidecars = _beside(plugin, url, data_dir)
+    path = _locate(spec, url, data_dir)
+    sidecars = _beside(spec, url, data_dir)
     if not (path.exists() and sidecars.exists):
         return
     lock = StoreLock(sidecars.lock)
     try:
-        plugin.inspect(Location(url=url, path=path))
+        spec.inspect(Location(url=url, path=path))
     except OSError as error:
         raise StorageUnavailable(f"the store cannot be read: {error}", url=str(url)) from error
     finally:
@@ -240,31 +263,31 @@ def examine_store(plugin: EnginePlugin[O], url: StorageURL, *, data_dir: Path | 
 
 
 def read_store_owner(
-    plugin: EnginePlugin[O], url: StorageURL, options: O, *, data_dir: Path | None
+    spec: EngineSpec[O_contra], url: StorageURL, options: O_contra, *, data_dir: Path | None
 ) -> bytes:
     """See `EnginePlugin.owner`."""
-    with _held(plugin, url, data_dir) as (place, shown):
-        engine = keep(_connect(plugin, place, options, shown))
+    with _held(spec, url, data_dir) as (place, shown):
+        engine = register_engine(_connect(spec, place, options, shown))
         try:
             return read_owner(engine, shown)
         finally:
-            close(engine)
+            close_engine(engine)
 
 
 def read_store_format(
-    plugin: EnginePlugin[O], url: StorageURL, options: O, *, data_dir: Path | None
+    spec: EngineSpec[O_contra], url: StorageURL, options: O_contra, *, data_dir: Path | None
 ) -> Schema:
     """See `EnginePlugin.format`."""
-    with _held(plugin, url, data_dir) as (place, _):
-        if plugin.schema is not None:
-            return plugin.schema(place, options)
+    with _held(spec, url, data_dir) as (place, _):
+        if spec.schema is not None:
+            return spec.schema(place, options)
         # An older one would have to be written anew; there is none yet.
         return Schema(str(FORMAT), str(FORMAT))
 
 
 @contextmanager
 def _held(
-    plugin: EnginePlugin[O], url: StorageURL, data_dir: Path | None
+    spec: EngineSpec[O_contra], url: StorageURL, data_dir: Path | None
 ) -> Generator[tuple[Location, str]]:
     """A closed store's place, and its URL for messages, while nobody else may open it.
 
@@ -273,12 +296,12 @@ def _held(
         StorageLocked: it is open.
     """
     with ExitStack() as held:
-        if plugin.layout is Layout.NO_FILES:
+        if spec.layout is Layout.NO_FILES:
             place, shown = Location(url=url), url.text()
         else:
-            path = _locate(plugin, url, data_dir)
-            place, shown = Location(url=url, path=path), f"{plugin.scheme}://{path}"
-            sidecars = _beside(plugin, url, data_dir)
+            path = _locate(spec, url, data_dir)
+            place, shown = Location(url=url, path=path), f"{spec.scheme}://{path}"
+            sidecars = _beside(spec, url, data_dir)
             if not path.exists():
                 raise StorageUnavailable("there is no store", url=shown)
             if not sidecars.exists:
@@ -288,7 +311,7 @@ def _held(
                     url=shown,
                 )
             held.callback(StoreLock(sidecars.lock).release)
-            held.callback(track_files(store_file_matcher(path, plugin.files)))
+            held.callback(track_files(store_file_matcher(path, spec.files)))
             require_not_invalidated(sidecars.watermark, shown)
         try:
             yield place, shown
@@ -322,12 +345,12 @@ def _require_ours(
         )
 
 
-def measure_store(plugin: EnginePlugin[O], url: StorageURL, *, data_dir: Path | None) -> int:
+def measure_store(spec: EngineSpec[O_contra], url: StorageURL, *, data_dir: Path | None) -> int:
     """See `EnginePlugin.size`."""
-    if plugin.layout is Layout.NO_FILES:
+    if spec.layout is Layout.NO_FILES:
         return 0
-    path = _locate(plugin, url, data_dir)
-    if plugin.layout is Layout.DIRECTORY:
+    path = _locate(spec, url, data_dir)
+    if spec.layout is Layout.DIRECTORY:
         files = [each for each in path.rglob("*") if each.is_file()]
     else:
         # What engines put beside their file begins with its name, as ours do.
@@ -352,13 +375,13 @@ def _remove(path: Path, sidecars: SidecarFiles, files: Sequence[str]) -> None:
     sidecars.watermark.unlink()
 
 
-def _connect(plugin: EnginePlugin[O], place: Location, options: O, shown: str) -> Engine:
-    with require_driver(plugin, shown):
-        return plugin.connect(place, options)
+def _connect(spec: EngineSpec[O_contra], place: Location, options: O_contra, shown: str) -> Engine:
+    with require_driver(spec, shown):
+        return spec.connect(place, options)
 
 
 @contextmanager
-def require_driver(plugin: EnginePlugin[O], shown: str) -> Generator[None]:
+def require_driver(spec: EngineSpec[O_contra], shown: str) -> Generator[None]:
     """Whatever is done here needs the backend's driver.
 
     Raises:
@@ -367,9 +390,9 @@ def require_driver(plugin: EnginePlugin[O], shown: str) -> Generator[None]:
     try:
         yield
     except ImportError as error:
-        hint = f"; to add it: {plugin.install}" if plugin.install else ""
+        hint = f"; to add it: {spec.install}" if spec.install else ""
         raise StorageUnavailable(
-            f"the {plugin.scheme} backend needs the module {error.name!r}, which cannot be imported"
+            f"the {spec.scheme} backend needs the module {error.name!r}, which cannot be imported"
             f"{hint}",
             url=shown,
         ) from error
@@ -404,8 +427,8 @@ def open_engine_store(
         lock = StoreLock(sidecars.lock) if sidecars is not None else None
         if lock is not None:
             undo.callback(lock.release)
-        engine = keep(connect())
-        undo.callback(close, engine)
+        engine = register_engine(connect())
+        undo.callback(close_engine, engine)
         engine.sync()
         watermark: Watermark | None
         if remote_watermark is not None and isinstance(engine, Fenced):
@@ -447,15 +470,15 @@ def _release(
             lock.release()
 
 
-def _beside(plugin: EnginePlugin[O], url: StorageURL, data_dir: Path | None) -> SidecarFiles:
+def _beside(spec: EngineSpec[O_contra], url: StorageURL, data_dir: Path | None) -> SidecarFiles:
     """Where a store's lock and watermark are. They stay with the link if only the store's file was moved.
 
     Raises:
         StorageUnavailable: files of the engine, such as a write-ahead log, stayed with the link too.
     """
-    named, path = _named_path(plugin, url, data_dir), _locate(plugin, url, data_dir)
-    at_target, at_link = SidecarFiles.of(path, plugin.layout), SidecarFiles.of(named, plugin.layout)
-    if plugin.layout is not Layout.FILE or not os.path.islink(named):
+    named, path = _named_path(spec, url, data_dir), _locate(spec, url, data_dir)
+    at_target, at_link = SidecarFiles.of(path, spec.layout), SidecarFiles.of(named, spec.layout)
+    if spec.layout is not Layout.FILE or not os.path.islink(named):
         return at_target
     if at_target.watermark.exists() or not at_link.watermark.exists():
         return at_target
@@ -469,21 +492,21 @@ def _beside(plugin: EnginePlugin[O], url: StorageURL, data_dir: Path | None) -> 
     return at_link
 
 
-def _named_path(plugin: EnginePlugin[O], url: StorageURL, data_dir: Path | None) -> Path:
+def _named_path(spec: EngineSpec[O_contra], url: StorageURL, data_dir: Path | None) -> Path:
     """The store's path before symbolic links are resolved."""
     path = url.file_path()
     if path is None:
         if data_dir is None:
             raise ConfigError(
-                f"{plugin.scheme!r} names a store without saying where; name the node's data directory "
-                f"(data_dir, or --data-dir), or a URL such as {plugin.scheme}:///var/lib/app/raft{plugin.suffix}"
+                f"{spec.scheme!r} names a store without saying where; name the node's data directory "
+                f"(data_dir, or --data-dir), or a URL such as {spec.scheme}:///var/lib/app/raft{spec.suffix}"
             )
-        path = data_dir / (plugin.scheme + plugin.suffix)
+        path = data_dir / (spec.scheme + spec.suffix)
     return path
 
 
-def _locate(plugin: EnginePlugin[O], url: StorageURL, data_dir: Path | None) -> Path:
-    path = _named_path(plugin, url, data_dir)
+def _locate(spec: EngineSpec[O_contra], url: StorageURL, data_dir: Path | None) -> Path:
+    path = _named_path(spec, url, data_dir)
     try:
         return path.resolve()
     except (OSError, RuntimeError) as error:

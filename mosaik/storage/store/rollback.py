@@ -54,7 +54,7 @@ from mosaik.storage.store.format.metadata import STORE_KEY, StoreRecord, log_rec
 from mosaik.storage.store.format.watermark import Header, Watermark
 from mosaik.storage.store.ownership import claim
 
-__all__ = ["claim_remote_store", "logs_of", "succeeded"]
+__all__ = ["claim_remote_store", "logs_of", "successor_store"]
 
 
 def claim_remote_store(
@@ -214,7 +214,7 @@ def logs_of(engine: Engine, store: bytes, url: str) -> list[bytes]:
     return sorted(group for group, named in _stores(engine, url) if named in {None, store})
 
 
-def succeeded(
+def successor_store(
     engine: Engine, record: StoreRecord, group: bytes, url: str
 ) -> tuple[bytes, StoreRecord]:
     """What changes when a log is begun anew.

@@ -13,7 +13,7 @@ from mosaik.storage.contract import LogIdentity
 from mosaik.storage.store.format.metadata import LogRecord
 from mosaik.storage.store.format.watermark import Mark
 
-__all__ = ["LogState", "TermStarts", "starts_before", "starts_from", "term_at"]
+__all__ = ["LogSlot", "LogState", "TermStarts", "starts_before", "starts_from", "term_at"]
 
 TermStarts = tuple[tuple[int, int], ...]
 _MAX: Final = 1 << 63
@@ -63,6 +63,27 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
             revision=self.revision,
             faulty_index=self.faulty_index,
         )
+
+
+class LogSlot:
+    """A log's place in an environment; what every `EngineLog` of it shares.
+
+    Attributes:
+        identity: whose log it is.
+        state: as of the last commit.
+        deleted: the log was forgotten; its handles are of no more use.
+        read_only: for looking only; it takes no batch.
+        released: the group that opened the log last has stopped.
+    """
+
+    __slots__ = ("identity", "deleted", "read_only", "released", "state")
+
+    def __init__(self, identity: LogIdentity, state: LogState, *, read_only: bool = False) -> None:
+        self.identity = identity
+        self.state = state
+        self.deleted = False
+        self.released = False
+        self.read_only = read_only
 
 
 def term_at(state: LogState, index: int) -> int | None:

@@ -1,20 +1,23 @@
-"""An engine while an environment holds it: what a failure does to it, and how it is let go.
-
-An exception from a write other than `StorageFull` means that nobody knows what the disk holds: the opening
-is *poisoned* (rule 6). It serves nothing more, and the engine is released at once, so that the store can be
-opened anew. So it is when the connection to a store on a server was lost, whoever noticed that.
-
-An environment over any engine: the one place where a store is changed.
+"""`EngineStore`: the implementation of `Store` on top of any `Engine`.
 
 Theory of operation
 -------------------
-`commit` plans every batch against the state in memory (`mosaik.storage.store.batch`), lowers watermarks below
-what the plans remove, hands all changes to the engine as one transaction, and only then lets the new
-states be seen. An exception from the engine other than `StorageFull` means that nobody knows what the disk
-holds: the environment is *poisoned* (rule 6). It serves nothing more, and can be opened anew at once.
+`EngineStore.commit` is the write path. It takes four steps:
 
-Opening comes in `mosaik.storage.store.ownership` and `mosaik.storage.store.crash_recovery`. A lock serialises callers,
-since an engine is used by one thread at a time; in a running node there is only the writer thread.
+1. Validate every batch against the log's state in memory (`mosaik.storage.store.batch`).
+2. Lower the watermark of each log that loses entries from its end.
+3. Pass all changes to the engine as one transaction.
+4. Publish the new states, and record them for the next flush of the watermark.
+
+If the engine raises anything but `StorageFull` from a write, the contents of the disk are unknown. The store
+is then *poisoned*: it refuses every further call, and it releases the engine at once so that the store can
+be reopened. Losing the connection to a remote store has the same effect, whichever call detects it.
+
+An engine is used by one thread at a time, so a lock serializes all calls. In a running node the writer
+thread is the only caller.
+
+`mosaik.storage.store.open` constructs the store. `mosaik.storage.store.maintenance` has the operations that
+only offline tools use.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ import errno
 import logging
 import os
 from collections.abc import Callable, Generator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, TypeVar, overload
 
@@ -37,209 +40,51 @@ from mosaik.errors import (
     StorageFull,
     StorageLocked,
     StorageLost,
-    StorageMismatch,
     StoragePoisoned,
     StorageUnavailable,
 )
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import Description, GroupLog, LogIdentity, SyncMode
 from mosaik.storage.engine import Change, Engine, Fenced
-from mosaik.storage.store.batch import Plan, plan
-from mosaik.storage.store.catalog import Catalog, noted
-from mosaik.storage.store.fork_safety import ForkSafeLock, close
-from mosaik.storage.store.format.metadata import (
-    STORE_KEY,
-    LogRecord,
-    StoreRecord,
-    log_record,
-    store_record,
-)
+from mosaik.storage.store.batch import BatchPlan, plan_batch
+from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
+from mosaik.storage.store.fork_safety import ForkSafeLock, close_engine
+from mosaik.storage.store.format.metadata import LogRecord, StoreRecord, log_record
 from mosaik.storage.store.format.segments import ReadSegments, all_segments
 from mosaik.storage.store.format.watermark import Header, Mark, Watermark
-from mosaik.storage.store.log import EngineLog, InspectedLog, LogSlot
+from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.ownership import (
     check_components,
     check_identity,
     new_log_record,
     plain_identity,
-    reset_log_record,
 )
-from mosaik.storage.store.rollback import succeeded
+from mosaik.storage.store.state import LogSlot
 from mosaik.storage.store.verify import verify
 
-__all__ = ["EngineStore", "HeldEngine"]
+__all__ = ["EngineStore"]
 
+C = TypeVar("C")
 
 _logger = logging.getLogger(__name__)
 
 
-class HeldEngine:
-    """Holds an engine until it is closed or poisoned. The base of `EngineStore`, which says what is
-    done with it."""
-
-    def __init__(
-        self,
-        engine: Engine,
-        *,
-        url: str,
-        watermark: Watermark | None,
-        released: Callable[[bool], None],
-    ) -> None:
-        self._engine: Engine | None = engine
-        self.url: Final = url
-        self._watermark = watermark
-        self._released = released
-        self._description = engine.describe()
-        self._poison: BaseException | None = None
-        self._lock = ForkSafeLock()
-        self._pid = os.getpid()
-
-    @property
-    def poisoned(self) -> BaseException | None:
-        """What poisoned this opening, if anything did."""
-        return self._poison
-
-    @property
-    def closed(self) -> bool:
-        """Nothing can be done with it any more, whoever closed it."""
-        return self._engine is None
-
-    @property
-    def is_remote(self) -> bool:
-        """Whether it may be lost without notice, so that it has to be looked after; see `check`."""
-        return isinstance(self._engine, Fenced)
-
-    def check(self) -> None:
-        """Makes sure that the store is still this opening's, which ends otherwise.
-
-        Raises:
-            StorageLost, StorageLocked: it is not. StoragePoisoned, StorageClosed.
-        """
-        with self._lock, self._mapped():
-            engine = self._usable()
-            if isinstance(engine, Fenced):
-                try:
-                    engine.check()
-                except StorageLocked as error:
-                    self._poisoned_by(error)
-                    raise
-
-    # -- writing ----------------------------------------------------------------------------------
-
-    def transact(self, engine: Engine, changes: list[Change]) -> None:
-        try:
-            engine.commit(changes)
-        except StorageFull:
-            raise
-        except BaseException as error:  # an interrupted commit, too, may or may not be on the disk
-            self._poisoned_by(error)
-            if isinstance(error, StorageLocked):
-                raise  # nothing was written: the store is somebody else's now
-            if isinstance(error, Exception):
-                raise self._unknown() from error
-            raise
-        if self._watermark is not None:
-            self._watermark.committed()
-
-    def _guard_mark(self, action: Callable[[], None]) -> None:
-        """Watermark writes are writes: one that fails poisons too, unless there was merely no room."""
-        try:
-            action()
-        except OSError as error:
-            if error.errno in {errno.ENOSPC, errno.EDQUOT}:
-                raise StorageFull("no space for the watermark", url=self.url) from error
-            self._poisoned_by(error)
-            raise self._unknown() from error
-
-    # -- poison and release -------------------------------------------------------------------------
-
-    def _usable(self, slot: LogSlot | None = None) -> Engine:
-        if self._poison is not None:
-            raise self._unknown() from self._poison
-        if self._engine is None:
-            raise StorageClosed("the store is closed", url=self.url)
-        if self._pid != os.getpid():
-            raise StorageClosed("a store does not pass to a forked process", url=self.url)
-        if slot is not None and slot.deleted:
-            raise StorageClosed(
-                f"the log of group {slot.identity.group[:5].hex()} was retired", url=self.url
-            )
-        return self._engine
-
-    def _unknown(self) -> StoragePoisoned:
-        if isinstance(self._poison, StorageLost):
-            return StorageLost(
-                "the connection to the server was lost; open the store again to see what it holds",
-                url=self.url,
-            )
-        return StoragePoisoned(
-            "a write or sync failed, so what the disk holds is unknown; open the store again to see",
-            url=self.url,
-        )
-
-    def _poisoned_by(self, error: BaseException) -> None:
-        self._poison = error
-        _logger.error("%s is poisoned: %s: %s", self.url, type(error).__name__, error)
-        try:
-            self._release(clean=False)
-        except Exception as release:  # noqa: BLE001
-            # The first failure is what matters; the second says nothing new of the disk.
-            error.add_note(f"closing the engine then failed, too: {release!r}")
-
-    def _let_go(self) -> None:
-        """Releases the store; a driver's own error becomes `StorageUnavailable`."""
-        try:
-            self._release(clean=self._poison is None)
-        except MosaikError:
-            raise
-        except Exception as error:  # a driver may raise anything
-            raise StorageUnavailable(f"closing failed: {error}", url=self.url) from error
-
-    def _release(self, *, clean: bool) -> None:
-        engine, self._engine = self._engine, None
-        if engine is None:
-            return
-        durable = False
-        try:
-            try:
-                if clean and self._description.sync is SyncMode.OS:
-                    engine.sync()
-            finally:
-                close(engine)
-            durable = clean
-        finally:
-            self._released(durable)
-
-    @contextmanager
-    def _mapped(self) -> Generator[None]:
-        try:
-            yield
-        except StoragePoisoned as error:
-            # The connection was lost: nobody else is to be given this opening.
-            if self._poison is None:
-                self._poisoned_by(error)
-            raise
-        except MosaikError:
-            raise
-        except Exception as error:  # as above
-            raise StorageUnavailable(f"reading failed: {error}", url=self.url) from error
-
-
-C = TypeVar("C")
-
-
-class EngineStore(HeldEngine):
-    """Implements `Store` over an engine that is open and settled.
+class EngineStore:
+    """A `Store` that is also `Repairable`, implemented on an open and synced engine.
 
     Args:
-        engine: what this now owns.
-        key: equal for two openings of the same store.
-        url: for messages.
-        record: whose store it is.
-        watermark: the store's, if it has files.
-        released: called once when the engine has been let go; the argument says whether cleanly.
+        engine: The engine. The store closes it.
+        key: See `Store.key`.
+        url: The store's URL, for messages.
+        record: The store's own record.
+        watermark: The store's watermark, or None if it has none.
+        released: Called once after the engine is closed, with True if everything was synced.
+
+    Attributes:
+        record: The store's own record, which holds its id and its owner.
+        catalog: Read access to the records of the store's logs.
     """
 
     def __init__(
@@ -252,17 +97,30 @@ class EngineStore(HeldEngine):
         watermark: Watermark | None,
         released: Callable[[bool], None],
     ) -> None:
-        super().__init__(engine, url=url, watermark=watermark, released=released)
+        self.url: Final = url
+        self.record = record
+        self.catalog: Final = LogCatalog(engine, watermark, url)
+        self._engine: Engine | None = engine
         self._key = key
-        self._record = record
-        self.catalog: Final = Catalog(engine, watermark, url)
+        self._watermark = watermark
+        self._on_release = released
+        self._description = engine.describe()
         self._slots: dict[bytes, LogSlot] = {}
+        self._poison: BaseException | None = None
+        self._lock = ForkSafeLock()
+        self._pid = os.getpid()
 
-    # -- the contract -------------------------------------------------------------------------------
+    # -- Store --------------------------------------------------------------------------------------
 
     @property
     def key(self) -> str:
+        """See `Store.key`."""
         return self._key
+
+    @property
+    def poisoned(self) -> BaseException | None:
+        """See `Store.poisoned`."""
+        return self._poison
 
     @overload
     def log(self, identity: LogIdentity, decode: None = None) -> EngineLog[Any]: ...
@@ -271,350 +129,231 @@ class EngineStore(HeldEngine):
     def log(
         self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None
     ) -> EngineLog[Any]:
+        """See `Store.log`."""
         with self._lock:
-            engine = self._usable()
-            check_identity(identity, self._record, self.url)
+            engine = self._require_usable()
+            check_identity(identity, self.record, self.url)
             identity = plain_identity(identity)
             slot = self._slots.get(identity.group)
             if slot is None:
-                with self._mapped():
-                    self._upgrade(identity, identity)
+                with self.translate_errors():
+                    self._upgrade_group_id(identity, identity)
                     slot = self._open(engine, identity)
                 self._slots[identity.group] = slot
             check_components(identity, slot.identity, self.url)
             slot.released = False
             return EngineLog(self, slot, decode)
 
+    def logs(self) -> list[LogIdentity]:
+        """See `Store.logs`."""
+        with self._lock, self.translate_errors():
+            self._require_usable()
+            return [self.catalog.identity(group) for group in self.catalog.groups()]
+
+    def commit(self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
+        """See `Store.commit`."""
+        with self._lock:
+            engine = self._require_usable()
+            if self._watermark is not None and self._watermark.is_overdue:
+                self.flush_watermark()
+            with self.translate_errors():
+                plans = self._plan(batches)
+            if plans:
+                self._apply(engine, plans)
+
+    def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
+        """See `Store.verify`."""
+        self._slot_of(log)
+        verify(log, self.url, report)
+
+    def describe(self) -> Description:
+        """See `Store.describe`."""
+        return self._description
+
+    def idle(self) -> None:
+        """Flush the watermark. See `Store.idle`."""
+        with self._lock:
+            self._require_usable()
+            self.flush_watermark()
+
+    def close(self) -> None:
+        """See `Store.close`."""
+        with self._lock:
+            if self._engine is None or self._pid != os.getpid():
+                return
+            try:
+                self.flush_watermark()
+            finally:
+                self._close_engine()
+
+    # -- Repairable ---------------------------------------------------------------------------------
+
     def first_corrupt(self, identity: LogIdentity, index: int) -> int:
-        with self._lock, self._mapped():
-            self._usable()
-            check_identity(identity, self._record, self.url)
+        """See `Repairable.first_corrupt`."""
+        with self._lock, self.translate_errors():
+            self._require_usable()
+            check_identity(identity, self.record, self.url)
             return self.catalog.first_corrupt(bytes(identity.group), index)
 
     def repair(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
+        """See `Repairable.repair`."""
         with self._lock:
-            engine = self._usable()
-            check_identity(identity, self._record, self.url)
-            with self._mapped():
-                change = self.catalog.repair(bytes(identity.group), entries)
+            engine = self._require_usable()
+            check_identity(identity, self.record, self.url)
+            with self.translate_errors():
+                change = self.catalog.plan_repair(bytes(identity.group), entries)
             if change is not None:
                 self.transact(engine, [change])
             return change is not None
 
     def read_for_repair(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
-        with self._lock, self._mapped():
-            self._usable()
-            check_identity(identity, self._record, self.url)
+        """See `Repairable.read_for_repair`."""
+        with self._lock, self.translate_errors():
+            self._require_usable()
+            check_identity(identity, self.record, self.url)
             return self.catalog.read_for_repair(bytes(identity.group), first, limit)
 
     def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
+        """See `Repairable.mark_faulty`."""
         with self._lock:
-            engine, group = self._usable(), bytes(identity.group)
-            check_identity(identity, self._record, self.url)
-            with self._mapped():
+            engine, group = self._require_usable(), bytes(identity.group)
+            check_identity(identity, self.record, self.url)
+            with self.translate_errors():
                 if first <= self.catalog.get(group).last_pruned.index:
-                    return True  # pruned since it was read: nobody misses it
-                if (found := self.catalog.mark_faulty(group, first)) is None:
+                    return True  # The entry was pruned after the failed read, so it is not needed.
+                if (marked := self.catalog.plan_mark_faulty(group, first)) is None:
                     return False
-            record, state = found
+            record, state = marked
             self.transact(engine, [Change(log=group, meta=log_record.encode(record))])
             slot = self._slots.setdefault(group, LogSlot(record.identity, state))
-            slot.state = state  # for every handle that there is
+            slot.state = state  # Every open handle of the log shares the slot.
             return True
 
-    def trust(self, group: bytes) -> bool:
-        """Ends what `mark_faulty` began, if all that lies there can be read again by now.
+    # -- Status -------------------------------------------------------------------------------------
 
-        Returns:
-            Whether there was anything to end, and it could be.
+    @property
+    def closed(self) -> bool:
+        """True once the engine is released, by `close` or by a failure."""
+        return self._engine is None
+
+    @property
+    def is_remote(self) -> bool:
+        """True if another process can take the store over unnoticed; see `check`."""
+        return isinstance(self._engine, Fenced)
+
+    @property
+    def header(self) -> Header | None:
+        """The watermark's header, or None if the store has no watermark."""
+        return self._watermark.header if self._watermark is not None else None
+
+    def check(self) -> None:
+        """Confirm that this process still owns a remote store, and poison the store if it does not.
 
         Raises:
-            StorageLocked: the log is open.
+            StorageLost: The session with the server has ended.
+            StorageLocked: Another process has opened the store.
+            StoragePoisoned, StorageClosed: The store was unusable already.
         """
-        with self._lock:
-            engine = self._unopened(group)
-            with self._mapped():
-                record = self.catalog.trust(group)
-            if record is not None:
-                self.transact(engine, [Change(log=group, meta=log_record.encode(record))])
-            return record is not None
+        with self._lock, self.translate_errors():
+            engine = self._require_usable()
+            if isinstance(engine, Fenced):
+                try:
+                    engine.check()
+                except StorageLocked as error:
+                    self._mark_poisoned(error)
+                    raise
 
-    def holds(self, group: bytes) -> bool:
+    def has_log(self, group: bytes) -> bool:
         """Return True if the store holds this group's log.
 
         Raises:
-            CorruptEntry: the log's record is corrupt, or was lost.
+            CorruptEntry: The log's record is corrupt or lost.
         """
-        with self._lock, self._mapped():
-            self._usable()
+        with self._lock, self.translate_errors():
+            self._require_usable()
             return self.catalog.find(bytes(group)) is not None
 
-    def logs(self) -> list[LogIdentity]:
-        with self._lock, self._mapped():
-            self._usable()
-            return [self.catalog.identity(key) for key in self.catalog.groups()]
-
-    def commit(self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
-        with self._lock:
-            engine = self._usable()
-            if (watermark := self._watermark) is not None and watermark.overdue:
-                self._guard_mark(watermark.flush)
-            with self._mapped():
-                plans = self._plan(batches, engine)
-            if plans:
-                self._apply(engine, plans)
-
-    def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
-        self._slot_of(log)
-        verify(log, self.url, report)
-
-    def describe(self) -> Description:
-        return self._description
-
-    def idle(self) -> None:
-        with self._lock:
-            self._usable()
-            if self._watermark is not None:
-                self._guard_mark(self._watermark.flush)
-
-    def close(self) -> None:
-        with self._lock:
-            if self._engine is None or self._pid != os.getpid():
-                return
-            try:
-                if self._watermark is not None:
-                    self._guard_mark(self._watermark.flush)
-            finally:
-                self._let_go()
-
-    # -- for logs -----------------------------------------------------------------------------------
+    # -- Used by EngineLog --------------------------------------------------------------------------
 
     @contextmanager
     def reading(self, slot: LogSlot) -> Generator[ReadSegments]:
-        """Holds the engine for reads of one log; a driver's own error becomes `StorageUnavailable`."""
-        with self._lock, self._mapped():
-            self._usable(slot)
-            yield self.catalog.rows(slot.identity.group)
+        """Lock the engine and yield a reader of one log's segments."""
+        with self._lock, self.translate_errors():
+            self._require_usable(slot)
+            yield self.catalog.segments(slot.identity.group)
 
     def delete_log(self, slot: LogSlot) -> None:
         """See `GroupLog.delete`."""
         with self._lock:
-            engine = self._usable(slot)
-            log = slot.identity.group
-            with self._remarked((log, slot.state.mark)):
-                if self._watermark is not None:
-                    self._guard_mark(partial(self._watermark.forget, log))
-                self.transact(engine, [Change(log=log, drop=True, meta=b"")])
+            engine = self._require_usable(slot)
+            group = slot.identity.group
+            with self._restore_marks_if_full((group, slot.state.mark)):
+                self.remove_mark(group)
+                self.transact(engine, [Change(log=group, drop=True, meta=b"")])
             slot.deleted = True
-            del self._slots[log]
+            del self._slots[group]
 
-    def move(self, old: bytes, identity: LogIdentity) -> None:
-        """Gives the log ``old`` another identity; see `mosaik.admin.rebind`. It must not be open.
+    # -- Changing a log's identity ------------------------------------------------------------------
+
+    def move_log(self, old: bytes, identity: LogIdentity) -> None:
+        """Move the closed log of the group ``old`` to a new identity; see `mosaik.admin.rebind`.
 
         Raises:
-            StorageLocked: the log is open. `StorageMismatch`: the store is another node's.
-            CorruptEntry: it lacks what was acknowledged; nothing was done.
+            StorageLocked: The log is open.
+            StorageMismatch: The store belongs to another node.
+            CorruptEntry: The log lacks acknowledged data. Nothing was changed.
         """
         with self._lock:
-            check_identity(identity, self._record, self.url)
+            check_identity(identity, self.record, self.url)
             new = bytes(identity.group)
-            engine = self._unopened(old, new)
+            engine = self._require_logs_closed(old, new)
             record = self.catalog.get(old)
-            # Cut short, a move of a damaged log would lose the mark that tells of the damage.
+            # Refuse a corrupt log: an interrupted move would lose the mark that reveals the corruption.
             _ = self.catalog.state(record)
             meta = log_record.encode(replace(record, identity=plain_identity(identity)))
-            # Rows without a record are no log yet. What an interrupted move left is dropped first.
+            # Segments without a record are not a log yet. An interrupted move may have left some.
             self.transact(engine, [Change(log=new, drop=True)])
-            for rows in all_segments(self.catalog.rows(old)):
-                self.transact(engine, [Change(log=new, segments=rows)])
-            watermark, mark = self._watermark, self.catalog.mark(old)
-            with self._remarked((old, mark)):
-                if watermark is not None:
-                    self._guard_mark(partial(watermark.forget, old))
+            for segments in all_segments(self.catalog.segments(old)):
+                self.transact(engine, [Change(log=new, segments=segments)])
+            mark = self.catalog.mark(old)
+            with self._restore_marks_if_full((old, mark)):
+                self.remove_mark(old)
                 self.transact(
                     engine, [Change(log=new, meta=meta), Change(log=old, drop=True, meta=b"")]
                 )
-            if watermark is not None:
-                watermark.acknowledge(new, mark)
-                self._guard_mark(watermark.flush)
-
-    def refound(self, group: bytes, hard_state: HardState, entry: Entry[Any]) -> None:
-        """Makes what is good of a log the beginning of another history; see `mosaik.admin.force_new.plan`.
-
-        Raises:
-            StorageLocked: the log is open. `CorruptEntry`: its end is damaged.
-            StorageMismatch: it does not end where the entry begins.
-        """
-        with self._lock:
-            engine = self._unopened(group)
-            record = self.catalog.get(group)
-            state, rows = self.catalog.state(record), self.catalog.rows(group)
-            if state.last_id != LogId(entry.term, entry.index - 1, entry.previous):
-                raise StorageMismatch("the log ends elsewhere by now", url=self.url)
-            batch: WriteBatch[Any] = WriteBatch(truncate_from=entry.index, entries=[entry])
-            state, whose = replace(state, hard_state=hard_state), record.identity
-            store, ours = self._succeeded(engine, group)
-            made = plan(batch, state, rows, store=store, identity=whose, url=self.url)
-            after = replace(made.after, revision=record.revision + 1)
-            meta = log_record.encode(after.record(store, whose))
-            self._begin_anew(engine, replace(made.change, meta=meta), ours)
-            if self._watermark is not None:
-                self._watermark.acknowledge(group, after.mark)
-                self._guard_mark(self._watermark.flush)
-
-    # -- for tools ----------------------------------------------------------------------------------
-
-    @property
-    def record(self) -> StoreRecord:
-        """Whose store it is, and its id."""
-        return self._record
-
-    @property
-    def header(self) -> Header | None:
-        """What the watermark says of the store's last opening; None without a watermark."""
-        return self._watermark.header if self._watermark is not None else None
-
-    def survey(self) -> list[tuple[bytes, LogIdentity | CorruptEntry]]:
-        """The groups whose logs the store holds or should hold, each with its identity or what is wrong."""
-        with self._lock, self._mapped():
-            self._usable()
-            return self.catalog.survey()
-
-    def look(self, group: bytes) -> InspectedLog:
-        """A log as it lies there, damaged or not; nothing is written to it.
-
-        Raises:
-            CorruptEntry: there is no such log, or its record is damaged.
-            StorageLocked: the log is open.
-        """
-        with self._lock, self._mapped():
-            self._unopened(group)
-            slot, mark, trouble, lost, awaited = self.catalog.look(group)
-            return InspectedLog(EngineLog(self, slot, None), mark.last_id, trouble, lost, awaited)
-
-    def empty(self, group: bytes) -> HardState | None:
-        """Gives a log up, damaged or not, for one that never held anything, with a new store id.
-
-        Returns:
-            What the new log remembers; None when nobody can say whose it was: its node makes it anew.
-
-        Raises:
-            StorageLocked: the log is open.
-        """
-        with self._lock:
-            engine, fresh = self._unopened(group), None
-            store, ours = self._succeeded(engine, group)
-            with suppress(CorruptEntry):
-                old = self.catalog.get(group)
-                fresh = reset_log_record(old, store, old.hard_state.store)
-            meta = log_record.encode(fresh) if fresh is not None else b""
-            self._begin_anew(engine, Change(log=group, drop=True, meta=meta), ours)
-            # Not before: should this be cut short, a damaged log without its mark would pass for whole.
-            if self._watermark is not None:
-                self._guard_mark(partial(self._watermark.forget, group))
-            return fresh.hard_state if fresh is not None else None
-
-    def _succeeded(self, engine: Engine, group: bytes) -> tuple[bytes, StoreRecord]:
-        """The store that the record of a log which is begun anew names, and this store's own record then."""
-        if self._watermark is None and isinstance(engine, Fenced):
-            return succeeded(engine, self._record, group, self.url)
-        return self._record.store, self._record
-
-    def _begin_anew(self, engine: Engine, change: Change, ours: StoreRecord) -> None:
-        renamed = ours != self._record
-        own = [Change(log=STORE_KEY, meta=store_record.encode(ours))] if renamed else []
-        self.transact(engine, [change, *own])
-        self._record = ours
-
-    # -- writing ------------------------------------------------------------------------------------
-
-    def _plan(
-        self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]], engine: Engine
-    ) -> list[tuple[LogSlot, Plan]]:
-        plans: list[tuple[LogSlot, Plan]] = []
-        seen: set[bytes] = set()
-        for log, batch in batches:
-            slot = self._slot_of(log)
-            self._usable(slot)
-            group = slot.identity.group
-            if slot.view:
-                raise InvalidBatch(f"{log!r} is a view of a log; open it to write", url=self.url)
-            if group in seen:
-                raise InvalidBatch(
-                    f"two batches for group {group[:5].hex()} in one commit; join them into one",
-                    url=self.url,
-                )
-            seen.add(group)
-            if not batch.is_empty:
-                read = self.catalog.rows(group)
-                store, identity = self._record.store, slot.identity
-                made = plan(batch, slot.state, read, store=store, identity=identity, url=self.url)
-                plans.append((slot, made))
-        return plans
-
-    def _apply(self, engine: Engine, plans: list[tuple[LogSlot, Plan]]) -> None:
-        with self._remarked(*[(slot.identity.group, slot.state.mark) for slot, _ in plans]):
-            for slot, made in plans:
-                if made.cut is not None and self._watermark is not None:
-                    self._guard_mark(partial(self._watermark.lower, slot.identity.group, made.cut))
-            self.transact(engine, [made.change for _, made in plans])
-        for slot, made in plans:
-            slot.state = made.after
-            self._acknowledge(slot)
-
-    @contextmanager
-    def _remarked(self, *marks: tuple[bytes, Mark]) -> Generator[None]:
-        """For want of room logs stay as they are; their marks, which may have been lowered, are to follow."""
-        try:
-            yield
-        except StorageFull:
-            if self._watermark is not None:
-                for log, mark in marks:
-                    self._watermark.acknowledge(log, mark)
-            raise
-
-    def _acknowledge(self, slot: LogSlot) -> None:
-        if self._watermark is not None:
-            self._watermark.acknowledge(slot.identity.group, slot.state.mark)
-
-    def _unopened(self, *groups: bytes) -> Engine:
-        engine = self._usable()
-        if any(group in self._slots for group in groups):
-            raise StorageLocked("the log is open; close its group first", url=self.url)
-        return engine
-
-    # -- opening a log ------------------------------------------------------------------------------
+            self.acknowledge(new, mark)
+            self.flush_watermark()
 
     def upgrade_machine(self, identity: LogIdentity, former: bytes) -> None:
-        """Gives this identity to a log that an earlier version stored under the machine signature ``former``.
+        """Move a log that an earlier version stored under the machine signature ``former``.
 
-        Does nothing if there is no such log, or if it differs in anything else.
+        Does nothing if there is no such log, or if its identity differs in anything else.
         """
-        with self._lock, self._mapped():
-            self._usable()
-            check_identity(identity, self._record, self.url)
+        with self._lock, self.translate_errors():
+            self._require_usable()
+            check_identity(identity, self.record, self.url)
             identity = plain_identity(identity)
-            self._upgrade(
-                identity,
-                replace(identity, components={**identity.components, "machine": former.hex()}),
-            )
+            components = {**identity.components, "machine": former.hex()}
+            self._upgrade_group_id(identity, replace(identity, components=components))
 
     def rebind_unused(
         self, identity: LogIdentity, require: Callable[[GroupLog[Any]], None] | None
     ) -> None:
-        """Gives this identity to a never used log that differs only in parameters or validators.
+        """Move an unused log to this identity, if it differs only in parameters or validators.
 
-        Such a log has promised nothing; a join that its peers refused leaves one behind. It keeps its store
-        id, so the data directory's manifest stays right. Does nothing if there is none, or if it is in use.
+        A join that the peers refused leaves such a log behind, and it has promised nothing. It keeps its
+        store id, so the data directory's manifest stays correct. Does nothing if there is no such log or
+        a running group has it open.
 
         Args:
-            require: is shown the log first, and raises if it must be left alone.
+            identity: The new identity.
+            require: Called with the old log before the move. It raises to prevent the move.
         """
         with self._lock:
-            self._usable()
-            check_identity(identity, self._record, self.url)
-            with self._mapped():
-                old = self.catalog.unused(plain_identity(identity))
+            self._require_usable()
+            check_identity(identity, self.record, self.url)
+            with self.translate_errors():
+                old = self.catalog.find_unused(plain_identity(identity))
             if old is None:
                 return
             if (slot := self._slots.get(old)) is not None:
@@ -623,20 +362,23 @@ class EngineStore(HeldEngine):
                 slot.deleted = True
                 del self._slots[old]
             if require is not None:
-                require(self.look(old).log)
-            self.move(old, identity)
-        what = "%s: the log of group %s was never used, and now is that of group %s"
-        _logger.info(what, self.url, short(old), short(identity.group))
+                with self.translate_errors():
+                    record = self.catalog.get(old)
+                    state = self.catalog.state(record)
+                require(EngineLog(self, LogSlot(record.identity, state, read_only=True), None))
+            self.move_log(old, identity)
+        message = "%s: the log of group %s was never used, and now is that of group %s"
+        _logger.info(message, self.url, short(old), short(identity.group))
 
-    def _upgrade(self, identity: LogIdentity, stored_as: LogIdentity) -> None:
-        """Moves a log that an earlier version stored under another group id to the present id."""
+    def _upgrade_group_id(self, identity: LogIdentity, stored_as: LogIdentity) -> None:
+        """Move a log that an earlier version stored under another group id to the current id."""
         if self.catalog.find(identity.group) is not None:
             return
-        former = self.catalog.former(stored_as)
+        former = self.catalog.find_former_id(stored_as)
         if former is None:
             return
         try:
-            self.move(former, identity)
+            self.move_log(former, identity)
         except CorruptEntry as error:
             # Index 0: entries cannot be repaired from peers under an id that the log does not have yet.
             raise CorruptEntry(
@@ -646,31 +388,33 @@ class EngineStore(HeldEngine):
                 "or run `mosaik log reset` to rejoin as a new member",
                 url=self.url,
             ) from error
-        what = "%s: moved the log of group %s to its new group id %s"
-        _logger.info(what, self.url, short(former), short(identity.group))
+        message = "%s: moved the log of group %s to its new group id %s"
+        _logger.info(message, self.url, short(former), short(identity.group))
+
+    # -- Opening a log ------------------------------------------------------------------------------
 
     def _open(self, engine: Engine, identity: LogIdentity) -> LogSlot:
-        record = self.catalog.find(identity.group) or self._make(engine, identity)
+        record = self.catalog.find(identity.group) or self._create_log(engine, identity)
         state = self.catalog.state(record)
         if state.suspect is not None and state.suspect.end > record.suspect:
-            after, since = noted(record, state)
+            new_record, new_state = record_suspect_range(record, state)
+            meta = log_record.encode(new_record)
             try:
-                self.transact(engine, [Change(log=identity.group, meta=log_record.encode(after))])
+                self.transact(engine, [Change(log=identity.group, meta=meta)])
             except StorageFull:
-                # The first batch notes it. Until then mark and rows stay as they are, and tell it again.
+                # The first batch will record the range. Until then the mark and the segments do not
+                # change, so the next open would derive the same range.
                 return LogSlot(record.identity, state)
-            state = since
-        slot = LogSlot(record.identity, state)
-        # What is shown is durable and will be counted on, acknowledged before or not.
-        self._acknowledge(slot)
-        return slot
+            state = new_state
+        # Consensus relies on everything that the log returns, even if it was never acknowledged.
+        self.acknowledge(record.identity.group, state.mark)
+        return LogSlot(record.identity, state)
 
-    def _make(self, engine: Engine, identity: LogIdentity) -> LogRecord:
-        """Makes a log; returns its record."""
-        self.catalog.require_empty(identity)
-        record = new_log_record(identity, self._record.store)
+    def _create_log(self, engine: Engine, identity: LogIdentity) -> LogRecord:
+        self.catalog.check_new_log(identity)
+        record = new_log_record(identity, self.record.store)
         meta = log_record.encode(record)
-        # Rows without a record are what a move that was cut short has left.
+        # An interrupted move may have left segments without a record.
         self.transact(engine, [Change(log=identity.group, drop=True, meta=meta)])
         return record
 
@@ -678,6 +422,195 @@ class EngineStore(HeldEngine):
         if not isinstance(log, EngineLog) or log.store is not self:
             raise InvalidBatch(f"{log!r} is not a log of this store", url=self.url)
         return log.slot
+
+    # -- Committing batches -------------------------------------------------------------------------
+
+    def _plan(
+        self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]
+    ) -> list[tuple[LogSlot, BatchPlan]]:
+        """Validate every batch, and return the plans of those that are not empty."""
+        plans: list[tuple[LogSlot, BatchPlan]] = []
+        seen: set[bytes] = set()
+        for log, batch in batches:
+            slot = self._slot_of(log)
+            self._require_usable(slot)
+            group = slot.identity.group
+            if slot.read_only:
+                raise InvalidBatch(
+                    f"{log!r} is a read-only view; open the log to write", url=self.url
+                )
+            if group in seen:
+                raise InvalidBatch(
+                    f"two batches for group {group[:5].hex()} in one commit; join them into one",
+                    url=self.url,
+                )
+            seen.add(group)
+            if not batch.is_empty:
+                plan = plan_batch(
+                    batch,
+                    slot.state,
+                    self.catalog.segments(group),
+                    store=self.record.store,
+                    identity=slot.identity,
+                    url=self.url,
+                )
+                plans.append((slot, plan))
+        return plans
+
+    def _apply(self, engine: Engine, plans: list[tuple[LogSlot, BatchPlan]]) -> None:
+        marks = [(slot.identity.group, slot.state.mark) for slot, _ in plans]
+        with self._restore_marks_if_full(*marks):
+            for slot, plan in plans:
+                if plan.lowered_mark is not None and self._watermark is not None:
+                    lower = partial(self._watermark.lower, slot.identity.group, plan.lowered_mark)
+                    self._write_watermark(lower)
+            self.transact(engine, [plan.change for _, plan in plans])
+        for slot, plan in plans:
+            slot.state = plan.new_state
+            self.acknowledge(slot.identity.group, plan.new_state.mark)
+
+    @contextmanager
+    def _restore_marks_if_full(self, *marks: tuple[bytes, Mark]) -> Generator[None]:
+        """Undo the lowering of these marks on `StorageFull`, which leaves the logs unchanged."""
+        try:
+            yield
+        except StorageFull:
+            for group, mark in marks:
+                self.acknowledge(group, mark)
+            raise
+
+    # -- Low-level access, shared with the maintenance module ---------------------------------------
+
+    @contextmanager
+    def exclusive(self, *groups: bytes) -> Generator[Engine]:
+        """Lock the store and yield its engine. The other methods of this section need that lock.
+
+        Raises:
+            StorageLocked: The log of one of these groups is open.
+        """
+        with self._lock:
+            yield self._require_logs_closed(*groups)
+
+    @contextmanager
+    def translate_errors(self) -> Generator[None]:
+        """Convert a driver's exception from a read into `StorageUnavailable`."""
+        try:
+            yield
+        except StoragePoisoned as error:
+            # The engine lost its connection. Poison the store so that the pool stops sharing it.
+            if self._poison is None:
+                self._mark_poisoned(error)
+            raise
+        except MosaikError:
+            raise
+        except Exception as error:  # A driver may raise anything.
+            raise StorageUnavailable(f"reading failed: {error}", url=self.url) from error
+
+    def transact(self, engine: Engine, changes: list[Change]) -> None:
+        """Commit changes as one transaction. Any failure but `StorageFull` poisons the store."""
+        try:
+            engine.commit(changes)
+        except StorageFull:
+            raise
+        except BaseException as error:  # The outcome of an interrupted commit is unknown, too.
+            self._mark_poisoned(error)
+            if isinstance(error, StorageLocked):
+                raise  # Nothing was written: another process owns the store now.
+            if isinstance(error, Exception):
+                raise self._poisoned_error() from error
+            raise
+        if self._watermark is not None:
+            self._watermark.record_commit()
+
+    def acknowledge(self, group: bytes, mark: Mark) -> None:
+        """Set a log's mark in memory. The next flush writes it."""
+        if self._watermark is not None:
+            self._watermark.acknowledge(group, mark)
+
+    def flush_watermark(self) -> None:
+        """Write the marks that were set since the last flush."""
+        if self._watermark is not None:
+            self._write_watermark(self._watermark.flush)
+
+    def remove_mark(self, group: bytes) -> None:
+        """Remove a log's mark durably."""
+        if self._watermark is not None:
+            self._write_watermark(partial(self._watermark.remove, group))
+
+    def _write_watermark(self, write: Callable[[], None]) -> None:
+        """Run a write to the watermark. Like any write, it poisons the store unless the disk is full."""
+        try:
+            write()
+        except OSError as error:
+            if error.errno in {errno.ENOSPC, errno.EDQUOT}:
+                raise StorageFull("no space for the watermark", url=self.url) from error
+            self._mark_poisoned(error)
+            raise self._poisoned_error() from error
+
+    # -- Poisoning and closing ----------------------------------------------------------------------
+
+    def _require_usable(self, slot: LogSlot | None = None) -> Engine:
+        if self._poison is not None:
+            raise self._poisoned_error() from self._poison
+        if self._engine is None:
+            raise StorageClosed("the store is closed", url=self.url)
+        if self._pid != os.getpid():
+            raise StorageClosed("a store cannot be used in a forked process", url=self.url)
+        if slot is not None and slot.deleted:
+            raise StorageClosed(
+                f"the log of group {slot.identity.group[:5].hex()} was deleted", url=self.url
+            )
+        return self._engine
+
+    def _require_logs_closed(self, *groups: bytes) -> Engine:
+        engine = self._require_usable()
+        if any(group in self._slots for group in groups):
+            raise StorageLocked("the log is open; close its group first", url=self.url)
+        return engine
+
+    def _poisoned_error(self) -> StoragePoisoned:
+        if isinstance(self._poison, StorageLost):
+            return StorageLost(
+                "the connection to the server was lost; open the store again to see what it holds",
+                url=self.url,
+            )
+        return StoragePoisoned(
+            "a write or sync failed, so what the disk holds is unknown; open the store again",
+            url=self.url,
+        )
+
+    def _mark_poisoned(self, error: BaseException) -> None:
+        self._poison = error
+        _logger.error("%s is poisoned: %s: %s", self.url, type(error).__name__, error)
+        try:
+            self._release(clean=False)
+        except Exception as close_error:  # noqa: BLE001
+            # The first failure is the one to report. The second adds nothing about the disk.
+            error.add_note(f"closing the engine then failed, too: {close_error!r}")
+
+    def _close_engine(self) -> None:
+        """Release the engine, and convert a driver's exception into `StorageUnavailable`."""
+        try:
+            self._release(clean=self._poison is None)
+        except MosaikError:
+            raise
+        except Exception as error:  # A driver may raise anything.
+            raise StorageUnavailable(f"closing failed: {error}", url=self.url) from error
+
+    def _release(self, *, clean: bool) -> None:
+        engine, self._engine = self._engine, None
+        if engine is None:
+            return
+        durable = False
+        try:
+            try:
+                if clean and self._description.sync is SyncMode.OS:
+                    engine.sync()
+            finally:
+                close_engine(engine)
+            durable = clean
+        finally:
+            self._on_release(durable)
 
     def __repr__(self) -> str:
         state = "poisoned" if self._poison else "open" if self._engine else "closed"

@@ -1,10 +1,7 @@
-"""What is wrong with a log: every bad entry by name, not the first only.
+"""Verification of a whole log: checksums, the chain between entries, and terms.
 
-`Store.verify` stops at the first damage, which is all that a node needs to know. Whoever has to
-decide what to do about it wants to see all of it, so this goes on behind each bad entry, and looks at a log
-that a node could not even open because it ends before what was acknowledged.
-
-Reading a whole log, to see that it is what was written.
+`verify` raises at the first corrupt entry, which is all that a node needs to know. `find_corruption`
+continues past each one, because an operator who must choose a remedy needs to see all of them.
 """
 
 from __future__ import annotations
@@ -18,24 +15,33 @@ from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.contract import GroupLog
-from mosaik.storage.store.log import InspectedLog
 
-__all__ = ["Finding", "find_corruption", "scan_inspected_log", "read_past_corruption", "verify"]
+__all__ = [
+    "Finding",
+    "find_corruption",
+    "read_past_corruption",
+    "scan_entries",
+    "suspect_finding",
+    "verify",
+]
 
-
-_CHUNK: Final = 1 << 20
+#: Bytes to read at a time.
+_CHUNK_SIZE: Final = 1 << 20
 _MISSING: Final = "it is missing"
-#: Called now and then with the index that was reached.
-Report = Callable[[int], None]
+_BROKEN_CHAIN: Final = "it does not continue the entry before it"
+
+#: Called periodically with the index reached.
+_Report = Callable[[int], None]
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """A run of bad entries, all for the same reason.
+    """A run of consecutive entries that are corrupt for the same reason.
 
     Attributes:
-        first, last: their indices; 0 where it is no entry that is damaged.
-        reason: what is wrong with them.
-        suspect: nobody can have been told that they were written: they lie beyond the watermark.
+        first: The index of the first entry, or 0 if the finding is not about entries.
+        last: The index of the last entry, or 0 likewise.
+        reason: What is wrong.
+        suspect: The entries lie beyond the watermark, so they may never have been acknowledged.
     """
 
     first: int
@@ -46,70 +52,76 @@ class Finding(msgspec.Struct, frozen=True):
     def __str__(self) -> str:
         if not self.first:
             return self.reason
-        one = self.first == self.last
-        which = f"entry {self.first}" if one else f"entries {self.first} to {self.last}"
-        return f"{which}: {self.reason}"
+        if self.first == self.last:
+            return f"entry {self.first}: {self.reason}"
+        return f"entries {self.first} to {self.last}: {self.reason}"
 
 
-def find_corruption(log: GroupLog[Any], report: Report | None = None) -> Iterator[Finding]:
-    """Reads every entry of an opened log; gives each run of bad ones, ascending."""
+def verify(log: GroupLog[Any], url: str, report: _Report | None = None) -> None:
+    """Implement `Store.verify` for any `GroupLog`."""
+    previous = log.last_pruned
+    index, end = previous.index + 1, log.last_id
+    while index <= end.index:
+        entries = log.get_range(index, end.index, limit=_CHUNK_SIZE)
+        if not entries or entries[0].index != index:
+            raise CorruptEntry(index, _MISSING, url=url)
+        if not _continues(entries[0], previous):
+            raise CorruptEntry(index, _BROKEN_CHAIN, url=url)
+        for entry in entries:
+            if reason := _term_mismatch(log, entry):
+                raise CorruptEntry(entry.index, reason, url=url)
+        previous = _log_id(entries[-1])
+        index = previous.index + 1
+        if report is not None:
+            report(previous.index)
+    if previous != end:
+        raise CorruptEntry(end.index, "the log does not end as its state says", url=url)
+
+
+def find_corruption(log: GroupLog[Any], report: _Report | None = None) -> Iterator[Finding]:
+    """Read every entry of an open log, and yield each run of corrupt ones in ascending order."""
     last = log.last_id.index
-    yield from _joined(_walk(log, last, last, report))
+    yield from scan_entries(log, last, last, report)
     if (suspect := log.suspect) is not None:
-        yield _suspect(suspect.start, suspect.end)
+        yield suspect_finding(suspect.start, suspect.end)
 
 
-def scan_inspected_log(look: InspectedLog, report: Report | None = None) -> Iterator[Finding]:
-    """Reads every entry of a log that was only looked at, as far as it was acknowledged."""
-    log, mark = look.log, look.mark
-    good, suspect = log.last_id.index, log.suspect
-    last = max(good, mark.index, look.repair_end)
-    if look.error is not None:
-        yield Finding(0, 0, f"the end of the log cannot be read: {look.error.reason}")
-    if look.loss:
-        yield Finding(0, 0, look.loss)
-    if last > good:
-        # Each of these was acknowledged, so each is asked for by its name.
-        log.slot.state = msgspec.structs.replace(log.slot.state, last_id=mark._replace(index=last))
-    yield from _joined(_walk(log, last, good, report))
-    if log.last_pruned.index < mark.index and _is_other(log, mark):
-        yield Finding(mark.index, mark.index, "it is not the entry that was acknowledged")
-    if suspect is not None and suspect.end > last:
-        yield _suspect(last + 1, suspect.end)
-
-
-def _suspect(first: int, last: int) -> Finding:
-    reason = "damaged beyond what was certainly acknowledged: a torn write, or rot"
+def suspect_finding(first: int, last: int) -> Finding:
+    """Return the finding for a suspect range."""
+    reason = "corrupt beyond what was certainly acknowledged: a torn write, or a media error"
     return Finding(first, last, reason, suspect=True)
 
 
-def _is_other(log: GroupLog[Any], mark: LogId) -> bool:
-    try:
-        entry = log.get(mark.index)
-    except (CorruptEntry, StorageUnavailable):
-        return False  # damaged, and named as such
-    return entry is not None and (entry.term, entry.checksum) != (mark.term, mark.checksum)
+def scan_entries(
+    log: GroupLog[Any], last: int, last_known_term: int, report: _Report | None
+) -> Iterator[Finding]:
+    """Yield each run of corrupt entries up to the index ``last``.
+
+    Args:
+        log: The log.
+        last: The last index to read.
+        last_known_term: The last index for which the log's record has the term.
+        report: Called periodically with the index reached.
+    """
+    return _merge_adjacent(_scan(log, last, last_known_term, report))
 
 
-def _walk(log: GroupLog[Any], last: int, recorded: int, report: Report | None) -> Iterator[Finding]:
-    """Every bad entry up to ``last``, one by one; up to ``recorded`` the log's record knows their terms."""
-    # What the next entry must continue; None behind a bad one, where nobody can tell.
-    before: LogId | None = log.last_pruned
-    for found in read_past_corruption(log, log.last_pruned.index + 1, last):
-        if isinstance(found, Finding):
-            yield found
-            reached, before = found.last, None
+def _scan(
+    log: GroupLog[Any], last: int, last_known_term: int, report: _Report | None
+) -> Iterator[Finding]:
+    # The entry that the next one must continue. It is unknown after a corrupt entry.
+    previous: LogId | None = log.last_pruned
+    for run in read_past_corruption(log, log.last_pruned.index + 1, last):
+        if isinstance(run, Finding):
+            yield run
+            reached, previous = run.last, None
         else:
-            first = found[0]
-            if before is not None and (
-                first.previous != before.checksum or first.term < before.term
-            ):
-                yield Finding(first.index, first.index, "it does not continue the entry before it")
-            for entry in found:
-                if entry.index <= recorded and (said := log.term_at(entry.index)) != entry.term:
-                    reason = f"it has term {entry.term}, the log's record says {said}"
+            if previous is not None and not _continues(run[0], previous):
+                yield Finding(run[0].index, run[0].index, _BROKEN_CHAIN)
+            for entry in run:
+                if entry.index <= last_known_term and (reason := _term_mismatch(log, entry)):
                     yield Finding(entry.index, entry.index, reason)
-            reached, before = found[-1].index, _end_of(found[-1])
+            reached, previous = run[-1].index, _log_id(run[-1])
         if report is not None:
             report(reached)
 
@@ -117,84 +129,68 @@ def _walk(log: GroupLog[Any], last: int, recorded: int, report: Report | None) -
 def read_past_corruption(
     log: GroupLog[Any], first: int, last: int
 ) -> Iterator[list[Entry[Any]] | Finding]:
-    """The entries from ``first`` to ``last``, in runs of about a megabyte; in the place of each that
-    cannot be read, what is wrong with it."""
+    """Yield a range of entries in runs of about a megabyte, and a finding for each unreadable one."""
     while first <= last:
-        found = _good_run(log, first, last)
-        yield found
-        first = (found.last if isinstance(found, Finding) else found[-1].index) + 1
+        run = _read_run(log, first, last)
+        yield run
+        first = (run.last if isinstance(run, Finding) else run[-1].index) + 1
 
 
-def _end_of(entry: Entry[Any]) -> LogId:
-    return LogId(entry.term, entry.index, entry.checksum)
-
-
-def _good_run(log: GroupLog[Any], first: int, last: int) -> list[Entry[Any]] | Finding:
-    """Entries that begin with ``first``, or what is wrong with that one."""
+def _read_run(log: GroupLog[Any], first: int, last: int) -> list[Entry[Any]] | Finding:
+    """Return valid entries that start at ``first``, or the finding for that entry."""
     try:
-        entries = log.get_range(first, last, limit=_CHUNK)
+        entries = log.get_range(first, last, limit=_CHUNK_SIZE)
     except CorruptEntry as error:
         if first < error.index <= last:
-            return _good_run(log, first, error.index - 1)
-        return _named(log, first, last, error)
+            return _read_run(log, first, error.index - 1)
+        return _attribute_error(log, first, last, error)
     except StorageUnavailable as error:
-        return _named(log, first, last, error)
+        return _attribute_error(log, first, last, error)
     if not entries or entries[0].index != first:
         return Finding(first, first, _MISSING)
     return entries
 
 
-def _named(
+def _attribute_error(
     log: GroupLog[Any], first: int, last: int, error: CorruptEntry | StorageUnavailable
 ) -> list[Entry[Any]] | Finding:
+    """Return the finding for entry ``first`` if it caused the failed read, or else the entry."""
     if isinstance(error, CorruptEntry) and error.index == first:
         return Finding(first, first, error.reason)
     if last > first:
-        # The engine, or a row's damaged header, named another one or none: is it this one?
-        return _good_run(log, first, first)
+        # The error names another entry or none, as the engine or a corrupt segment head may. Retry alone.
+        return _read_run(log, first, first)
     if isinstance(error, CorruptEntry) and error.index:
-        missing = error.reason == _MISSING  # as rows say it of the first of several
-        reason = _MISSING if missing else "it cannot be reached behind the damage before it"
+        missing = error.reason == _MISSING  # Only the first of several missing entries is named.
+        reason = _MISSING if missing else "it cannot be reached because of corruption before it"
         return Finding(first, first, reason)
     reason = error.reason if isinstance(error, CorruptEntry) else str(error)
     return Finding(first, first, f"it cannot be read: {reason}")
 
 
-def _joined(findings: Iterator[Finding]) -> Iterator[Finding]:
-    """Joins neighbours that are bad for the same reason."""
-    held: Finding | None = None
-    for each in findings:
-        if held is not None and each.first == held.last + 1 and each.reason == held.reason:
-            held = Finding(held.first, each.last, held.reason)
+def _merge_adjacent(findings: Iterator[Finding]) -> Iterator[Finding]:
+    """Merge consecutive findings that have the same reason."""
+    run: Finding | None = None
+    for finding in findings:
+        if run is not None and finding.first == run.last + 1 and finding.reason == run.reason:
+            run = Finding(run.first, finding.last, run.reason)
             continue
-        if held is not None:
-            yield held
-        held = each
-    if held is not None:
-        yield held
+        if run is not None:
+            yield run
+        run = finding
+    if run is not None:
+        yield run
 
 
-def verify(log: GroupLog[Any], url: str, report: Callable[[int], None] | None = None) -> None:
-    """See `Store.verify`. Works for any `GroupLog`."""
-    before = log.last_pruned
-    index, end = before.index + 1, log.last_id
-    while index <= end.index:
-        entries = log.get_range(index, end.index, limit=_CHUNK)
-        if not entries or entries[0].index != index:
-            raise CorruptEntry(index, "it is missing", url=url)
-        if entries[0].previous != before.checksum or entries[0].term < before.term:
-            raise CorruptEntry(index, "it does not continue the entry before it", url=url)
-        for entry in entries:
-            if log.term_at(entry.index) != entry.term:
-                raise CorruptEntry(
-                    entry.index,
-                    f"it has term {entry.term}, the log's record says {log.term_at(entry.index)}",
-                    url=url,
-                )
-        last = entries[-1]
-        before = type(before)(last.term, last.index, last.checksum)
-        index = last.index + 1
-        if report is not None:
-            report(last.index)
-    if before != end:
-        raise CorruptEntry(end.index, "the log does not end as its state says", url=url)
+def _continues(entry: Entry[Any], previous: LogId) -> bool:
+    return entry.previous == previous.checksum and entry.term >= previous.term
+
+
+def _term_mismatch(log: GroupLog[Any], entry: Entry[Any]) -> str:
+    """Describe how an entry's term differs from the log's record; empty if it does not."""
+    term = log.term_at(entry.index)
+    return "" if term == entry.term else f"it has term {entry.term}, the log's record says {term}"
+
+
+def _log_id(entry: Entry[Any]) -> LogId:
+    return LogId(entry.term, entry.index, entry.checksum)

@@ -18,6 +18,7 @@ from mosaik.errors import StorageFull
 from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.storage import open_existing, open_storage
+from mosaik.storage.store.maintenance import reset_log
 from mosaik.storage.store.store import EngineStore
 from mosaik.transport.identity import Identity
 from tests.admin.test_copy_and_backup import HISTORY, IDENTITY, ME
@@ -323,14 +324,13 @@ def test_what_was_given_up_is_told_when_another_fails(
     with closing(open_storage(url, peer=PEER)) as store:
         store.log(identity("other")).append(entries(5))
     first, last = (each["group"] for each in said(capsys, "log", "inspect", url)["logs"])
-    empty = EngineStore.empty
 
     def fails(store: EngineStore, group: bytes) -> HardState | None:
         if group.hex() == last:
             raise StorageFull("no room")
-        return empty(store, group)
+        return reset_log(store, group)
 
-    monkeypatch.setattr(EngineStore, "empty", fails)
+    monkeypatch.setattr("mosaik.cli.log.reset.reset_log", fails)
     assert main(["log", "reset", url, "--yes", *["--json"] * as_json]) == 1
     out = capsys.readouterr().out
     if as_json:

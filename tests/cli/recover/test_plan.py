@@ -478,7 +478,7 @@ def test_an_emptying_that_was_cut_short_is_finished(tmp_path: Path) -> None:
         raise KeyboardInterrupt
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Watermark, "forget", killed)
+        patch.setattr(Watermark, "remove", killed)
         with pytest.raises(KeyboardInterrupt):
             apply_plan(plan, urls[1])
     with pytest.raises(CorruptEntry):

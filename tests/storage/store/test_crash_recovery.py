@@ -21,9 +21,9 @@ from mosaik.storage.store.format.metadata import LogRecord
 from mosaik.storage.store.format.segments import HEAD_SIZE, ReadSegments, pack, valid_prefix
 from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.maintenance import inspect_log, scan_inspected_log
 from mosaik.storage.store.state import LogState
 from mosaik.storage.store.store import EngineStore
-from mosaik.storage.store.verify import scan_inspected_log
 from tests.storage.support import (
     Disk,
     abandon,
@@ -147,7 +147,7 @@ def what_does_not_lengthen_the_log_is_missed(path: Path, change: Change) -> None
         store = open_disk(disk, path)
         with pytest.raises(CorruptEntry, match="number 1, and number 2 was acknowledged; restore"):
             store.log(identity())
-        [finding] = scan_inspected_log(store.look(LOG))
+        [finding] = scan_inspected_log(inspect_log(store, LOG))
         assert "lacks the last vote" in finding.reason
         store.close()
 

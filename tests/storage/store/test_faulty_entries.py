@@ -13,6 +13,7 @@ from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
 from mosaik.primitives.position import IndexRange
 from mosaik.storage.store.format.segments import HEAD_SIZE
+from mosaik.storage.store.maintenance import clear_faulty
 from mosaik.storage.store.store import EngineStore
 from tests.storage.support import PEER, Disk, abandon, end_of, entries, hard, identity, open_disk
 
@@ -154,12 +155,12 @@ def test_it_is_trusted_again_once_all_of_it_can_be_read(tmp_path: Path, row: int
     store = Store(tmp_path, row)
     store.mark_faulty(5, 11).close()
     handle = store.open()
-    assert not handle.trust(LOG)
+    assert not clear_faulty(handle, LOG)
     assert handle.repair(identity(), store.run[4:5])
-    assert not handle.trust(LOG), "another one is damaged"
+    assert not clear_faulty(handle, LOG), "another one is damaged"
     assert handle.repair(identity(), store.run[10:])
-    assert handle.trust(LOG)
-    assert not handle.trust(LOG), "it is already"
+    assert clear_faulty(handle, LOG)
+    assert not clear_faulty(handle, LOG), "it is already"
     log = handle.log(identity())
     assert (log.get_range(0, 99), log.suspect) == (store.run, None)
     assert log.hard_state.term == 7
@@ -175,7 +176,7 @@ def test_what_an_engine_has_lost_besides_stays_suspect(tmp_path: Path) -> None:
     store.mark_faulty(5).close()
     handle = store.open()
     assert handle.repair(identity(), store.run[4:5])
-    assert handle.trust(LOG)
+    assert clear_faulty(handle, LOG)
     log = handle.log(identity())
     assert log.get_range(0, 99) == store.run[:-1]
     assert log.suspect == IndexRange(COUNT, COUNT)
@@ -189,9 +190,9 @@ def test_an_end_that_the_watermark_misses_is_not_trusted(tmp_path: Path) -> None
     assert handle.mark_faulty(identity(), COUNT)
     abandon(handle)  # nothing was written to the log since
     handle = store.open()
-    assert not handle.trust(LOG)
+    assert not clear_faulty(handle, LOG)
     assert handle.repair(identity(), store.run[-1:])
-    assert handle.trust(LOG)
+    assert clear_faulty(handle, LOG)
     assert handle.log(identity()).get_range(0, 99) == store.run
     handle.close()
 
@@ -204,7 +205,7 @@ def test_nothing_of_another_branch_is_trusted(tmp_path: Path) -> None:
     handle.close()
     handle = store.open()
     assert not handle.repair(identity(), store.run[5:6])
-    assert not handle.trust(LOG)
+    assert not clear_faulty(handle, LOG)
     assert handle.log(identity()).suspect == IndexRange(6, COUNT)
     handle.close()
 
@@ -216,6 +217,6 @@ def test_the_anchor_is_continued_by_what_is_trusted(tmp_path: Path) -> None:
     log.write(WriteBatch(reset_to=LogId(1, 4, 99)))
     handle.close()
     handle = store.open()
-    assert not handle.trust(LOG), "a reset ends it"
+    assert not clear_faulty(handle, LOG), "a reset ends it"
     assert handle.log(identity()).suspect is None
     handle.close()

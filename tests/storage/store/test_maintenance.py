@@ -18,9 +18,10 @@ from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import open_existing, open_storage
 from mosaik.storage.store.format.segments import HEAD_SIZE
 from mosaik.storage.store.format.watermark import Header, Watermark
+from mosaik.storage.store.maintenance import inspect_log, reset_log, scan_inspected_log
 from mosaik.storage.store.pool import SharedStore
 from mosaik.storage.store.store import EngineStore
-from mosaik.storage.store.verify import Finding, find_corruption, scan_inspected_log
+from mosaik.storage.store.verify import Finding, find_corruption
 from tests.storage.stores import place_of, url_of
 from tests.storage.support import (
     OTHER,
@@ -138,7 +139,7 @@ def written(disk: Disk, directory: Path) -> None:
 def findings(disk: Disk, directory: Path) -> list[Finding]:
     store = open_disk(disk, directory)
     try:
-        return list(scan_inspected_log(store.look(identity().group)))
+        return list(scan_inspected_log(inspect_log(store, identity().group)))
     finally:
         store.close()
 
@@ -193,7 +194,7 @@ def test_a_suspect_tail_is_named_as_such(tmp_path: Path) -> None:
     log.append(RUN[:90])
     store.idle()  # the watermark stands at 90
     log.append(RUN[90:])
-    store._poisoned_by(KeyboardInterrupt("killed"))
+    store._mark_poisoned(KeyboardInterrupt("killed"))
     damage(disk, 97)
     (found,) = findings(disk, tmp_path)
     assert (found.first, found.last, found.suspect) == (97, 100, True)
@@ -203,13 +204,13 @@ def test_a_view_is_not_written_to(tmp_path: Path) -> None:
     disk = Disk()
     written(disk, tmp_path)
     store = open_disk(disk, tmp_path)
-    look = store.look(identity().group)
+    look = inspect_log(store, identity().group)
     with pytest.raises(InvalidBatch, match="a view of a log"):
         look.log.append(entries(1, after=end_of(RUN)))
     log = store.log(identity())
     assert log.last_id == end_of(RUN)
     with pytest.raises(StorageLocked):
-        store.look(identity().group)
+        inspect_log(store, identity().group)
 
 
 def test_a_log_is_given_up_without_being_opened(durable_backend: str, tmp_path: Path) -> None:
@@ -222,7 +223,7 @@ def test_a_log_is_given_up_without_being_opened(durable_backend: str, tmp_path: 
     store = open_existing(durable_backend, data_dir=tmp_path)
     assert isinstance(store, SharedStore)
     assert isinstance(store.shared, EngineStore)
-    fresh = store.shared.empty(identity().group)
+    fresh = reset_log(store.shared, identity().group)
     assert fresh is not None
     assert fresh.store != before
     log = store.log(identity())
@@ -245,7 +246,7 @@ def test_a_log_whose_record_is_damaged_can_be_given_up(tmp_path: Path) -> None:
     (key,) = (key for key in disk.cache if key[0] == group and key[1] < 0)
     disk.cache[key] = disk.cache[key][:-1] + bytes([disk.cache[key][-1] ^ 1])
     store = open_disk(disk, tmp_path)
-    assert store.empty(group) is None
+    assert reset_log(store, group) is None
     assert store.log(identity("a")).last_id == LogId()
     assert store.log(identity("b")).last_id.index == 5
     store.close()
@@ -273,16 +274,16 @@ def test_a_damaged_log_is_refused_until_it_is_given_up(tmp_path: Path, lost: str
 
     store, disk.full = refused(), True
     with pytest.raises(StorageFull):
-        store.empty(group)
+        reset_log(store, group)
     store.close()
     store, disk.full = refused(), False
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Watermark, "forget", _killed)
+        patch.setattr(Watermark, "remove", _killed)
         with pytest.raises(KeyboardInterrupt):
-            store.empty(group)
+            reset_log(store, group)
     store.close()
     store = refused()
-    assert store.empty(group) is not None
+    assert reset_log(store, group) is not None
     assert store.log(identity()).last_id == LogId()
     store.close()
 

@@ -24,6 +24,7 @@ from mosaik.storage.store import catalog as records_module
 from mosaik.storage.store.crash_recovery import is_complete
 from mosaik.storage.store.format.segments import HEAD_SIZE, ReadSegments, Segment, pack
 from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.maintenance import inspect_log
 from mosaik.storage.store.repair import splice
 from mosaik.storage.store.store import EngineStore
 from tests.storage.support import PEER, Disk, abandon, end_of, entries, hard, identity, open_disk
@@ -369,9 +370,9 @@ def test_what_a_log_is_done_without_is_named_to_whoever_looks(store: Store) -> N
     assert handle.mark_faulty(identity(), 5)
     handle.close()
     handle = store.open()
-    assert "entry 5 was damaged" in handle.look(LOG).loss
+    assert "entry 5 was damaged" in inspect_log(handle, LOG).loss
     # An engine that set aside what it would have dropped keeps it until nothing is missed.
-    assert not is_complete(handle._usable(), handle._watermark, url="")
+    assert not is_complete(handle._require_usable(), handle._watermark, url="")
     handle.close()
 
 

@@ -141,8 +141,8 @@ def test_forgotten_logs_make_room(path: Path) -> None:
         mark.acknowledge(log, Mark(LogId(1, 1, 1)))
         mark.flush()
     size = path.stat().st_size
-    mark.forget(A)
-    mark.forget(A)
+    mark.remove(A)
+    mark.remove(A)
     mark.acknowledge(b"c" * 32, Mark(LogId(3, 3, 3)))
     mark.flush()
     mark.close()
@@ -170,15 +170,15 @@ def test_the_mark_is_late_by_a_bound(path: Path, monkeypatch: pytest.MonkeyPatch
     clock = [100.0]
     monkeypatch.setattr("mosaik.storage.store.format.watermark.time.monotonic", lambda: clock[0])
     mark = Watermark.create(path, HEADER)
-    assert not mark.overdue
+    assert not mark.is_overdue
     mark.acknowledge(A, Mark(LogId(1, 1, 1)))
     clock[0] += watermark.MAX_LAG / 2
     mark.acknowledge(A, Mark(LogId(1, 2, 1)))
-    assert not mark.overdue
+    assert not mark.is_overdue
     clock[0] += watermark.MAX_LAG / 2
-    assert mark.overdue
+    assert mark.is_overdue
     mark.flush()
-    assert not mark.overdue
+    assert not mark.is_overdue
     mark.close()
 
 

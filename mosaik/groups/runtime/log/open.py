@@ -35,9 +35,9 @@ from mosaik.storage import (
     Store,
     Writer,
 )
+from mosaik.storage.backends.user.builtin import native_url
 from mosaik.storage.backends.user.plugin import instance_url
 from mosaik.storage.data_dir.store_check import StoreCheck, open_unrecorded
-from mosaik.storage.log_stores import native_url
 from mosaik.storage.protocol import require_storage
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.ownership import check_supplied_log

@@ -42,8 +42,8 @@ from mosaik._util.fs import rewrite_and_sync, sync_directory
 from mosaik.errors import ConfigError, CorruptEntry, StorageFull, StorageUnavailable
 from mosaik.storage.backends.lmdb.preflight import LMDB_REMEDY, check_meta_pages
 from mosaik.storage.contract import Capability, Description, SyncMode
-from mosaik.storage.engine import Change
-from mosaik.storage.plugin import EnginePlugin, Location
+from mosaik.storage.engine import Change, Location
+from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.url import Size
 
 if TYPE_CHECKING:

@@ -46,8 +46,8 @@ from mosaik.storage.backends.rocksdb.wal import (
     require_whole,
 )
 from mosaik.storage.contract import Capability, Description, SyncMode
-from mosaik.storage.engine import Change
-from mosaik.storage.plugin import EnginePlugin, Location
+from mosaik.storage.engine import Change, Location
+from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.url import Size
 
 __all__ = ["RocksdbEngine", "RocksdbOptions", "classify", "plugin"]

@@ -47,8 +47,8 @@ from mosaik.errors import (
 from mosaik.primitives.ids import short
 from mosaik.storage.backends.sql.dialect import Dialect, ServerOptions
 from mosaik.storage.contract import Capability, Description, Store, SyncMode
-from mosaik.storage.engine import SEGMENT_SIZE, Change
-from mosaik.storage.plugin import EnginePlugin, Layout, Location, Probe, Schema
+from mosaik.storage.engine import SEGMENT_SIZE, Change, Layout, Location, Probe, Schema
+from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.url import StorageURL
 
 __all__ = ["ServerEngine", "ServerPlugin", "refusal"]

@@ -40,8 +40,8 @@ from mosaik.errors import (
 )
 from mosaik.storage.backends.sql.sqlite_wal import Aside, require_database
 from mosaik.storage.contract import Capability, Description, SyncMode
-from mosaik.storage.engine import Change
-from mosaik.storage.plugin import EnginePlugin, Layout, Location, Schema
+from mosaik.storage.engine import Change, Layout, Location, Schema
+from mosaik.storage.plugin import EnginePlugin
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection

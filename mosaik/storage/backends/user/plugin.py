@@ -26,10 +26,11 @@ import msgspec
 from mosaik._util.fs import make_directory
 from mosaik.errors import ConfigError, MosaikError, StorageUnavailable
 from mosaik.storage.backends.user.adapter import RemoteStorageEngine, StorageEngine
+from mosaik.storage.backends.user.builtin import LogStore, native_url
 from mosaik.storage.backends.user.thread import StoreMethodError
 from mosaik.storage.contract import Capability, Store
-from mosaik.storage.log_stores import LogStore, native_url
-from mosaik.storage.plugin import API_VERSION, Layout, Probe, Schema
+from mosaik.storage.engine import Layout, Probe, Schema
+from mosaik.storage.plugin import API_VERSION
 from mosaik.storage.protocol import Storage, capabilities_of, path_of, require_storage
 from mosaik.storage.store.fork_safety import store_file_matcher
 from mosaik.storage.store.format.metadata import FORMAT

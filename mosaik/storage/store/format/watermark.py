@@ -238,13 +238,13 @@ class Watermark:
             self._dirty_since = time.monotonic()
         self._dirty[log] = mark
 
-    def committed(self) -> None:
+    def record_commit(self) -> None:
         """Notes that this opening wrote to a store on a server. Writes nothing."""
         if self.header.epoch != self.header.opened:
             self._committed = True
 
     @property
-    def overdue(self) -> bool:
+    def is_overdue(self) -> bool:
         """A note is older than `MAX_LAG`."""
         return bool(self._dirty) and time.monotonic() - self._dirty_since >= MAX_LAG
 
@@ -289,7 +289,7 @@ class Watermark:
             return
         self._sync()
 
-    def forget(self, log: bytes) -> None:
+    def remove(self, log: bytes) -> None:
         """Removes a log's mark, durably.
 
         Raises:

@@ -26,8 +26,9 @@ from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.contract import Capability, Description, GroupLog, LogIdentity, SyncMode
 from mosaik.storage.engine import Change
 from mosaik.storage.store.format.metadata import STORE_KEY
-from mosaik.storage.store.log import EngineLog, LogSlot
+from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.ownership import claim
+from mosaik.storage.store.state import LogSlot
 from mosaik.storage.store.store import EngineStore
 from mosaik.testing.simulation.checks.store import PlainStore
 

@@ -18,6 +18,7 @@ from mosaik.storage.contract import SyncMode
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.store import rollback
 from mosaik.storage.store.format.watermark import Header, Watermark
+from mosaik.storage.store.maintenance import reset_log
 from mosaik.storage.url import StorageURL
 from mosaik.testing.storage.backend import PEER
 from tests.storage.support import entries, identity
@@ -333,7 +334,7 @@ def test_an_old_store_is_welcome_once_each_of_its_logs_was_begun_anew(node: Node
         with pytest.raises(CorruptEntry, match=f"of an earlier time.*{short(each.group)}"):
             node.last()
         with open_offline(node.url) as store:
-            as_engine_store(store).empty(each.group)
+            reset_log(as_engine_store(store), each.group)
     assert node.last() == 0
     assert node.writes() == 1
     node.loses(1)

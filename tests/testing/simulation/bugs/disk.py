@@ -18,8 +18,7 @@ from mosaik.storage.store import catalog, crash_recovery
 from mosaik.storage.store import store as store_module
 from mosaik.storage.store.format import segments
 from mosaik.storage.store.format.metadata import LogRecord, log_record
-from mosaik.storage.store.log import LogSlot
-from mosaik.storage.store.state import LogState
+from mosaik.storage.store.state import LogSlot, LogState
 from mosaik.testing.simulation import Property
 from mosaik.testing.simulation.faults.injector import Faults
 from mosaik.testing.simulation.world.disk import Rows, SimEngine, SimEnvironment, groups_on

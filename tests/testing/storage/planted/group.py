@@ -12,7 +12,7 @@ from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.storage import Change, LogIdentity
 from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.store import store as store_module
-from mosaik.storage.store.log import LogSlot
+from mosaik.storage.store.state import LogSlot
 from mosaik.storage.store.store import EngineStore
 
 from .bug import Original, found_by

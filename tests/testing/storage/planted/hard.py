@@ -34,7 +34,7 @@ def a_truncation_forgets_the_vote(of: Original, draft: _Draft, at: int) -> None:
 
 def _anyway(draft: _Draft, new: HardState) -> None:
     draft.hard_state = new
-    draft.recorded = False
+    draft.record_is_current = False
 
 
 forgiven("HARD-03", "a batch with a second vote", REPLACE, "a second vote", _anyway)

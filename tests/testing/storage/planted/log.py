@@ -24,7 +24,7 @@ from .bug import Original, forgiven, found_by
 __all__: list[str] = []
 
 GET_RANGE = (EngineLog, "get_range")
-FOLLOW = (_Draft, "_follow")
+FOLLOW = (_Draft, "_validate_entries")
 RECORDS = (RecordCodec, "encode")
 
 
@@ -160,7 +160,7 @@ def the_good_part_of_a_bad_batch_is_written(
         raise
 
 
-@found_by("LOG-12", "snapshot-7", (store_module, "plan"))
+@found_by("LOG-12", "snapshot-7", (store_module, "plan_batch"))
 def the_first_snapshot_stays(
     of: Original, batch: WriteBatch[Any], state: Any, *given: Any, **named: Any
 ) -> Any:

@@ -30,7 +30,7 @@ def a_closed_store_stays_open(*_: object) -> None:
     """Nothing is closed."""
 
 
-@found_by("READ-02", "should raise StorageClosed, and raised", (EngineStore, "_usable"))
+@found_by("READ-02", "should raise StorageClosed, and raised", (EngineStore, "_require_usable"))
 def a_closed_store_raises_what_happens(of: Original, *given: Any) -> Any:
     try:
         return of(*given)

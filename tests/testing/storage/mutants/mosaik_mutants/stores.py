@@ -24,8 +24,8 @@ from mosaik.storage import (
     Store,
     SyncMode,
 )
+from mosaik.storage.engine import Location
 from mosaik.storage.offline import as_engine_store
-from mosaik.storage.plugin import Location
 from mosaik.storage.store.format.segments import HEAD_SIZE, all_segments
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.open import SidecarFiles, open_engine_store

@@ -1,0 +1,259 @@
+"""Operations that offline tools perform on the logs of an `EngineStore`.
+
+They work on logs that no group has open, including logs that are too corrupt to be opened.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from mosaik.errors import CorruptEntry, StorageMismatch, StorageUnavailable
+from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
+from mosaik.storage.contract import GroupLog, LogIdentity
+from mosaik.storage.engine import Change, Engine, Fenced
+from mosaik.storage.store.batch import plan_batch
+from mosaik.storage.store.crash_recovery import (
+    describe_stale_record,
+    is_readable_after_fault,
+    last_stored_index,
+    rebuild_term_starts,
+    state_from_record,
+)
+from mosaik.storage.store.format.metadata import (
+    STORE_KEY,
+    LogRecord,
+    StoreRecord,
+    log_record,
+    store_record,
+)
+from mosaik.storage.store.log import EngineLog
+from mosaik.storage.store.ownership import reset_log_record
+from mosaik.storage.store.rollback import successor_store
+from mosaik.storage.store.state import LogSlot
+from mosaik.storage.store.store import EngineStore
+from mosaik.storage.store.verify import Finding, scan_entries, suspect_finding
+
+__all__ = [
+    "InspectedLog",
+    "clear_faulty",
+    "inspect_log",
+    "reset_log",
+    "scan_inspected_log",
+    "start_new_cluster",
+    "survey_logs",
+]
+
+
+class InspectedLog(NamedTuple):
+    """A log as it is stored, read without the checks that opening it would apply.
+
+    Attributes:
+        log: A read-only view that ends at the last valid entry.
+        mark: The last acknowledged entry according to the watermark. All zero if that is unknown.
+        error: Why the end of the log cannot be read at all, or None if it can.
+        loss: A description of other acknowledged data that is missing, such as a vote. Empty if none is.
+        repair_end: If the only loss is entries that are marked faulty, the index of the last stored
+            entry, readable or not. Otherwise 0.
+    """
+
+    log: EngineLog[Any]
+    mark: LogId
+    error: CorruptEntry | None
+    loss: str
+    repair_end: int
+
+
+def survey_logs(store: EngineStore) -> list[tuple[bytes, LogIdentity | CorruptEntry]]:
+    """Return each group whose log the store holds or should hold, with its identity or its error."""
+    logs: list[tuple[bytes, LogIdentity | CorruptEntry]] = []
+    with store.exclusive(), store.translate_errors():
+        for group in store.catalog.groups():
+            try:
+                logs.append((group, store.catalog.get(group).identity))
+            except CorruptEntry as error:
+                logs.append((group, error))
+    return logs
+
+
+def inspect_log(store: EngineStore, group: bytes) -> InspectedLog:
+    """Return a log as it is stored, corrupt or not. Writes nothing.
+
+    Raises:
+        CorruptEntry: There is no such log, or its record is corrupt.
+        StorageLocked: The log is open.
+    """
+    catalog = store.catalog
+    with store.exclusive(group) as engine, store.translate_errors():
+        record, end_error, stored_end = catalog.get(group), None, 0
+        try:
+            if record.faulty_index:
+                stored_end = last_stored_index(record, engine.last_segment(group))
+                starts = rebuild_term_starts(record, catalog.segments(group), stored_end)
+                record = replace(record, term_starts=starts)
+            # The check against the mark would refuse a corrupt log. The caller compares instead.
+            state = catalog.state(record, unchecked=True)
+        except CorruptEntry as error:
+            end_error = error
+            state = state_from_record(record)
+        mark = catalog.mark(group)
+    loss = describe_stale_record(record, mark)
+    repair_end = max(record.faulty_index, stored_end) if record.faulty_index and not loss else 0
+    if repair_end:
+        # This holds even if every entry is readable again, until `clear_faulty` has confirmed that.
+        loss = (
+            f"entry {record.faulty_index} was corrupt, and the log waits for a leader to supply it"
+        )
+    log: EngineLog[Any] = EngineLog(store, LogSlot(record.identity, state, read_only=True), None)
+    return InspectedLog(log, mark.last_id, end_error, loss, repair_end)
+
+
+def scan_inspected_log(
+    inspected: InspectedLog, report: Callable[[int], None] | None = None
+) -> Iterator[Finding]:
+    """Read every entry that is stored or was acknowledged, and yield each run of corrupt ones.
+
+    This extends the view ``inspected.log`` to the last acknowledged index.
+
+    Args:
+        inspected: The result of `inspect_log`.
+        report: Called periodically with the index reached.
+    """
+    log, mark = inspected.log, inspected.mark
+    last_valid, suspect = log.last_id.index, log.suspect
+    last = max(last_valid, mark.index, inspected.repair_end)
+    if inspected.error is not None:
+        yield Finding(0, 0, f"the end of the log cannot be read: {inspected.error.reason}")
+    if inspected.loss:
+        yield Finding(0, 0, inspected.loss)
+    if last > last_valid:
+        # These entries were acknowledged, so each one is read and reported individually.
+        log.slot.state = replace(log.slot.state, last_id=mark._replace(index=last))
+    yield from scan_entries(log, last, last_valid, report)
+    if log.last_pruned.index < mark.index and _contradicts_mark(log, mark):
+        yield Finding(mark.index, mark.index, "it is not the entry that was acknowledged")
+    if suspect is not None and suspect.end > last:
+        yield suspect_finding(last + 1, suspect.end)
+
+
+def _contradicts_mark(log: GroupLog[Any], mark: LogId) -> bool:
+    """Return True if the entry at the mark's index is readable and is not the acknowledged one."""
+    try:
+        entry = log.get(mark.index)
+    except (CorruptEntry, StorageUnavailable):
+        return False  # The scan has reported it as corrupt already.
+    return entry is not None and (entry.term, entry.checksum) != (mark.term, mark.checksum)
+
+
+def clear_faulty(store: EngineStore, group: bytes) -> bool:
+    """Undo `Repairable.mark_faulty` if every stored entry is readable again.
+
+    Returns:
+        True if the log had a faulty entry and no longer has one.
+
+    Raises:
+        StorageLocked: The log is open.
+    """
+    with store.exclusive(group) as engine:
+        with store.translate_errors():
+            record = _cleared_record(store, engine, group)
+        if record is not None:
+            store.transact(engine, [Change(log=group, meta=log_record.encode(record))])
+        return record is not None
+
+
+def _cleared_record(store: EngineStore, engine: Engine, group: bytes) -> LogRecord | None:
+    """Return the log's record without its faulty entry, or None if there is none or it must stay."""
+    record, segments = store.catalog.get(group), store.catalog.segments(group)
+    stored_end = last_stored_index(record, engine.last_segment(group))
+    if not record.faulty_index or not is_readable_after_fault(record, segments, stored_end):
+        return None
+    # The hard state was maintained for the shortened log. It can name only those configuration entries of
+    # the restored part that it named before the fault.
+    hard_state = replace(record.hard_state, configs=record.hard_state.configs[-2:])
+    starts = rebuild_term_starts(record, segments, stored_end)
+    record = replace(record, hard_state=hard_state, term_starts=starts, faulty_index=0)
+    try:
+        state = store.catalog.state(record)
+    except CorruptEntry:
+        return None  # The end of the log is missing.
+    state = replace(state, revision=record.revision + 1)
+    return state.record(record.store, record.identity)
+
+
+def reset_log(store: EngineStore, group: bytes) -> HardState | None:
+    """Replace a log, corrupt or not, with an empty log that has a new store id.
+
+    Returns:
+        The hard state of the new log. None if the old log's identity cannot be read: the log is then only
+        deleted, and its node creates a new one at the next start.
+
+    Raises:
+        StorageLocked: The log is open.
+    """
+    with store.exclusive(group) as engine:
+        store_id, next_store_record = _successor(store, engine, group)
+        record = None
+        with suppress(CorruptEntry):
+            old = store.catalog.get(group)
+            record = reset_log_record(old, store_id, old.hard_state.store)
+        meta = log_record.encode(record) if record is not None else b""
+        _replace_log(store, engine, Change(log=group, drop=True, meta=meta), next_store_record)
+        # The mark goes last. After a crash, a corrupt log without its mark would appear complete.
+        store.remove_mark(group)
+        return record.hard_state if record is not None else None
+
+
+def start_new_cluster(
+    store: EngineStore, group: bytes, hard_state: HardState, entry: Entry[Any]
+) -> None:
+    """Make the valid part of a log the beginning of a new cluster; see `mosaik.admin.force_new`.
+
+    Args:
+        store: The store.
+        group: The log's group id.
+        hard_state: The replica's hard state in the new cluster.
+        entry: The entry to append after the last valid one.
+
+    Raises:
+        StorageLocked: The log is open.
+        CorruptEntry: The end of the log is corrupt.
+        StorageMismatch: ``entry`` does not continue the log.
+    """
+    with store.exclusive(group) as engine:
+        record = store.catalog.get(group)
+        state, segments = store.catalog.state(record), store.catalog.segments(group)
+        if state.last_id != LogId(entry.term, entry.index - 1, entry.previous):
+            raise StorageMismatch("the log has changed since the plan was made", url=store.url)
+        batch: WriteBatch[Any] = WriteBatch(truncate_from=entry.index, entries=[entry])
+        state, identity = replace(state, hard_state=hard_state), record.identity
+        store_id, next_store_record = _successor(store, engine, group)
+        plan = plan_batch(batch, state, segments, store=store_id, identity=identity, url=store.url)
+        state = replace(plan.new_state, revision=record.revision + 1)
+        meta = log_record.encode(state.record(store_id, identity))
+        _replace_log(store, engine, replace(plan.change, meta=meta), next_store_record)
+        store.acknowledge(group, state.mark)
+        store.flush_watermark()
+
+
+def _successor(store: EngineStore, engine: Engine, group: bytes) -> tuple[bytes, StoreRecord]:
+    """Return the store id for the record of a replaced log, and the store's own record afterwards.
+
+    Both stay as they are if this process has the watermark, because it can update the mark itself.
+    """
+    if store.header is None and isinstance(engine, Fenced):
+        return successor_store(engine, store.record, group, store.url)
+    return store.record.store, store.record
+
+
+def _replace_log(store: EngineStore, engine: Engine, change: Change, record: StoreRecord) -> None:
+    """Commit a log's change and the store's own record in one transaction."""
+    changes = [change]
+    if record != store.record:
+        changes.append(Change(log=STORE_KEY, meta=store_record.encode(record)))
+    store.transact(engine, changes)
+    store.record = record
