@@ -74,7 +74,7 @@ def test_a_log_that_the_engine_lost_is_named_beside_the_good_ones(
     logs = {log["group"]: log["findings"] for log in found["logs"]}
     assert logs[IDENTITY.group.hex()] == []
     (finding,) = logs[other.hex()]
-    assert "the log is gone, with all that was acknowledged" in finding["reason"]
+    assert "the log is gone, including its acknowledged data" in finding["reason"]
 
 
 def test_a_store_without_logs_is_good(tmp_path: Path, capsys: Capsys) -> None:

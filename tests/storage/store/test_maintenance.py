@@ -170,7 +170,7 @@ def test_what_lies_behind_a_damaged_length_is_named_too(tmp_path: Path) -> None:
     damage(disk, 36, header=True)
     found = findings(disk, tmp_path)
     assert [(each.first, each.last) for each in found] == [(36, 36), (37, 40)]
-    assert "behind the damage" in found[1].reason
+    assert "corruption before it" in found[1].reason
 
 
 def test_missing_entries_are_named_to_the_last_that_was_acknowledged(tmp_path: Path) -> None:
@@ -205,7 +205,7 @@ def test_a_view_is_not_written_to(tmp_path: Path) -> None:
     written(disk, tmp_path)
     store = open_disk(disk, tmp_path)
     look = inspect_log(store, identity().group)
-    with pytest.raises(InvalidBatch, match="a view of a log"):
+    with pytest.raises(InvalidBatch, match="a read-only view"):
         look.log.append(entries(1, after=end_of(RUN)))
     log = store.log(identity())
     assert log.last_id == end_of(RUN)

@@ -370,7 +370,7 @@ def test_what_a_log_is_done_without_is_named_to_whoever_looks(store: Store) -> N
     assert handle.mark_faulty(identity(), 5)
     handle.close()
     handle = store.open()
-    assert "entry 5 was damaged" in inspect_log(handle, LOG).loss
+    assert "entry 5 was corrupt" in inspect_log(handle, LOG).loss
     # An engine that set aside what it would have dropped keeps it until nothing is missed.
     assert not is_complete(handle._require_usable(), handle._watermark, url="")
     handle.close()
