@@ -1,7 +1,7 @@
-"""The command line's root: commands load when they are called, errors become one line.
+"""The root command, and the translation of errors into one-line messages and exit statuses.
 
-``mosaik --help`` has to be quick, so a command's module is imported only when it runs; the root keeps
-each one's summary.
+To keep ``mosaik --help`` fast, a command's module is imported only when the command runs. The
+summaries are therefore listed here.
 """
 
 from __future__ import annotations
@@ -19,32 +19,42 @@ from typing import Final
 import click
 
 import mosaik
-from mosaik.cli.lazy import Lazy, LazyGroup
+from mosaik.cli.lazy import LazyCommand, LazyGroup
 from mosaik.cli.local_classes import allow_local_stores
 from mosaik.errors import MosaikError
 
 __all__ = ["FAILED", "INTERRUPTED", "cli", "main"]
 
-#: Exit statuses: something went wrong (a usage error is click's 2), and interrupted by the keyboard.
+#: Exit statuses for a failure and for Ctrl-C or SIGTERM. Click exits with 2 on a usage error.
 FAILED: Final = 1
 INTERRUPTED: Final = 130
-_NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+_DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 _COMMANDS: Final = {
-    "demo": Lazy(
-        "mosaik.cli.demo:demo", "Kill the leader of a real group again and again; lose nothing."
+    "demo": LazyCommand(
+        "mosaik.cli.demo:demo", "Kill a local cluster's leader repeatedly; check for data loss."
     ),
-    "key": Lazy("mosaik.cli.key:key", "Make and look at keys of groups and of tickets."),
-    "log": Lazy("mosaik.cli.log:log", "Look into closed stores, copy, back up and restore them."),
-    "node": Lazy("mosaik.cli.node.run:node", "Run one node of a group, or ask one that runs."),
-    "recover": Lazy("mosaik.cli.recover:recover", "Go on after a majority is lost for good."),
-    "simulate": Lazy(
+    "key": LazyCommand("mosaik.cli.key:key", "Generate and show group keys and ticket keys."),
+    "log": LazyCommand(
+        "mosaik.cli.log:log", "Inspect, copy, back up and restore a stopped node's logs."
+    ),
+    "node": LazyCommand(
+        "mosaik.cli.node.run:node", "Run a node, or inspect or back up a running one."
+    ),
+    "recover": LazyCommand(
+        "mosaik.cli.recover:recover", "Recover a group from corruption or permanent quorum loss."
+    ),
+    "simulate": LazyCommand(
         "mosaik.cli.simulate:simulate",
-        "Try whole groups on virtual time, under faults, from seeds.",
+        "Run deterministic fault simulations of a group.",
     ),
-    "storage": Lazy("mosaik.cli.storage:storage", "Storage backends."),
-    "ticket": Lazy("mosaik.cli.ticket:ticket", "Issue tickets, look into them, judge them."),
+    "storage": LazyCommand(
+        "mosaik.cli.storage:storage", "List, test, benchmark and upgrade storage backends."
+    ),
+    "ticket": LazyCommand(
+        "mosaik.cli.ticket:ticket", "Issue, inspect and verify tickets (node credentials)."
+    ),
 }
 
 
@@ -53,11 +63,18 @@ _COMMANDS: Final = {
 )
 @click.version_option(mosaik.__version__, prog_name="mosaik")
 def cli() -> None:
-    """Consensus groups with durable logs."""
+    """Run and administer Raft groups."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Runs the command line and answers its exit status."""
+    """Run the command line.
+
+    Args:
+        arguments: The arguments after the program name. Defaults to ``sys.argv[1:]``.
+
+    Returns:
+        The exit status: 0 on success, 1 on failure, 2 on a usage error, 130 if interrupted.
+    """
     try:
         allow_local_stores(sys.argv[1:] if arguments is None else arguments)
         with _interrupted_by_sigterm():
@@ -70,61 +87,64 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except (click.Abort, KeyboardInterrupt):
         return INTERRUPTED
     except BrokenPipeError:
-        # Whoever read our output has gone.
-        _give_up_output()
+        # The reader closed the pipe, as `head` does.
+        _discard_output()
         return FAILED
     except MosaikError as error:
-        click.echo(f"mosaik: {_one_line(error)}", err=True)
+        click.echo(f"mosaik: {_format_error(error)}", err=True)
         return FAILED
     except OSError as error:
-        cure = "; run this as the user whose it is" if isinstance(error, PermissionError) else ""
-        click.echo(f"mosaik: {_where(error)}{error.strerror or error}{cure}", err=True)
+        remedy = (
+            "; run this command as the file's owner" if isinstance(error, PermissionError) else ""
+        )
+        click.echo(f"mosaik: {_error_prefix(error)}{error.strerror or error}{remedy}", err=True)
         try:
             sys.stdout.flush()
         except OSError:
-            _give_up_output()
+            _discard_output()
         return FAILED
     return status if isinstance(status, int) else 0
 
 
 @contextmanager
 def _interrupted_by_sigterm() -> Generator[None]:
-    """SIGTERM ends a command as Ctrl-C does: what is half made is removed, or told of."""
+    """Treat SIGTERM like Ctrl-C, so that commands clean up or report unfinished work."""
     if threading.current_thread() is not threading.main_thread():
-        yield  # only the main thread may say what a signal does
+        yield  # only the main thread can install signal handlers
         return
     process = os.getpid()
 
     def interrupt(signum: int, frame: FrameType | None) -> None:
-        if os.getpid() != process:  # a forked worker, which is to die of it at once
+        if os.getpid() != process:  # a forked worker: terminate immediately
             signal.signal(signum, signal.SIG_DFL)
             signal.raise_signal(signum)
-        # What is started in the background of a script ignores SIGINT itself, so none is sent.
-        ours = signal.getsignal(signal.SIGINT)
-        (ours if callable(ours) else signal.default_int_handler)(signal.SIGINT, frame)
+        # A script's background jobs ignore SIGINT, so call the handler instead of sending the
+        # signal.
+        handler = signal.getsignal(signal.SIGINT)
+        (handler if callable(handler) else signal.default_int_handler)(signal.SIGINT, frame)
 
-    before = signal.signal(signal.SIGTERM, interrupt)
+    previous = signal.signal(signal.SIGTERM, interrupt)
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, before)
+        signal.signal(signal.SIGTERM, previous)
 
 
-def _where(error: OSError) -> str:
-    """What the system refused to open or write, as the beginning of a message."""
+def _error_prefix(error: OSError) -> str:
+    """Return the start of an error message: the file that could not be opened or written."""
     if error.filename is not None:
         return f"{error.filename}: "
-    # Commands name what they write to files. What is left is the output, which has no name.
-    return "the output cannot be written: " if error.errno in _NO_ROOM else ""
+    # Commands name the files they write, so an unnamed full file must be standard output.
+    return "cannot write to standard output: " if error.errno in _DISK_FULL else ""
 
 
-def _give_up_output() -> None:
-    """Python would complain once more when it flushes what is left."""
+def _discard_output() -> None:
+    """Redirect standard output to /dev/null, so that the flush at exit does not fail again."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def _one_line(error: BaseException) -> str:
-    """The error and what caused it, unless the message says it already."""
+def _format_error(error: BaseException) -> str:
+    """Format an error on one line, followed by the causes that its message does not include."""
     text = str(error) or type(error).__name__
     cause = error.__cause__
     while cause is not None:

@@ -1,4 +1,4 @@
-"""``mosaik demo``: the main job, for everybody to see."""
+"""``mosaik demo``: kill the leader of a local cluster repeatedly and check for data loss."""
 
 from __future__ import annotations
 
@@ -16,41 +16,44 @@ import msgspec
 
 from mosaik.cli.node.run import run
 from mosaik.cli.output import open_progress
-from mosaik.demo import Options, Record, library_records, line_records, run_demo
+from mosaik.demo import DemoOptions, DemoRecord, library_records, line_records, run_demo
 from mosaik.errors import ConfigError
 
 __all__ = ["demo"]
 
 
 @click.command()
+@click.option("--backend", default="sqlite", show_default=True, help="Backend name or storage URL.")
 @click.option(
-    "--backend", default="sqlite", show_default=True, help="A backend's name or a storage URL."
-)
-@click.option(
-    "--nodes", default=3, show_default=True, type=click.IntRange(1, 9), help="How many processes."
+    "--nodes", default=3, show_default=True, type=click.IntRange(1, 9), help="Number of nodes."
 )
 @click.option(
     "--kills",
     default=10,
     show_default=True,
     type=click.IntRange(0),
-    help="How often the leader dies.",
+    help="Number of times to kill the leader.",
 )
 @click.option(
     "--input",
     "source",
     type=click.File("r", errors="surrogateescape"),
-    help="Replicate the lines of this file (- is standard input) instead of the standard library's files.",
+    help=(
+        "Replicate the lines of this file (- for standard input) instead of checksums of "
+        "Python's standard library."
+    ),
 )
 @click.option(
-    "--directory", type=click.Path(path_type=Path), help="Where the nodes live; kept afterwards."
+    "--directory",
+    type=click.Path(path_type=Path),
+    help="Keep the nodes' files in this empty directory.",
 )
 @click.option(
     "--seed",
     type=click.IntRange(0),
     default=lambda: secrets.randbelow(1_000_000),
-    show_default="another one each time",
-    help="Decides how long each kill waits once it may come.",
+    show_default="random",
+    help="Seed for the timing of the kills.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def demo(
@@ -62,28 +65,32 @@ def demo(
     seed: int,
     as_json: bool,
 ) -> None:
-    """Replicate real data over real processes, and kill the leader again and again.
+    """Kill a local cluster's leader repeatedly; check for data loss.
 
-    Starts the nodes on this machine, each with its own store; joins them as an observer; replicates
-    data without pause, kills whoever leads with SIGKILL and starts it again; at last starts all of
-    them cold and compares. Ends with status 1 if anything that was acknowledged is lost.
+    Starts the nodes as processes on this machine, each with its own store, and writes to them
+    continuously. Meanwhile it kills the leader with SIGKILL and restarts it. Finally it restarts
+    all nodes and compares their states and logs.
+
+    Exits with status 1 if an acknowledged write is lost.
     """
     records = read_records(source)
-    options = Options(backend=backend, nodes=nodes, kills=kills, records=records, seed=seed)
+    options = DemoOptions(backend=backend, nodes=nodes, kills=kills, records=records, seed=seed)
     place = directory or Path(tempfile.mkdtemp(prefix="mosaik-demo-"))
     try:
         place.mkdir(parents=True, exist_ok=True)
         empty = not any(place.iterdir())
     except OSError as error:
-        raise ConfigError(f"{place} cannot be the demo's directory: {error.strerror}") from error
+        raise ConfigError(
+            f"cannot use {place} as the demo's directory: {error.strerror}"
+        ) from error
     if not empty:
         raise ConfigError(f"{place} is not empty; the demo needs a directory of its own")
     try:
         with open_progress(kills) as progress:
             report = run(run_demo(options, place, progress))
-    except BaseException:  # Ctrl-C, too, leaves no empty directory
+    except BaseException:  # including Ctrl-C: leave no empty directory behind
         with suppress(OSError):
-            place.rmdir()  # which works while nobody has written there
+            place.rmdir()  # fails, as intended, if a node has written to it
         raise
     for finding in report.findings:
         click.echo(finding, err=True)
@@ -100,6 +107,6 @@ def demo(
         sys.exit(1)
 
 
-def read_records(source: TextIO | None) -> list[Record]:
-    """The lines of the input, or the standard library."""
+def read_records(source: TextIO | None) -> list[DemoRecord]:
+    """Return the lines of the input or, without one, the standard library's checksums."""
     return library_records() if source is None else line_records(source)

@@ -1,4 +1,4 @@
-"""``mosaik key``: group keys, and keys that sign and verify tickets, each in a file of its own."""
+"""``mosaik key``: generate and show group keys and ticket keys."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from mosaik.tickets import (
 __all__ = ["key"]
 
 _GROUP: Final = "group"
-#: By the name that `--kind` takes: what makes a new key that signs tickets.
+#: Generators of ticket signing keys, by the value of ``--kind``.
 _KINDS: Final[Mapping[str, Callable[[], SigningKey]]] = {
     "eddsa": EdDsaSigningKey.random,
     "es256": Es256SigningKey.random,
@@ -45,7 +45,7 @@ _file = click.Path(dir_okay=False, path_type=Path)
 
 @click.group()
 def key() -> None:
-    """Keys of groups and of tickets."""
+    """Generate and show group keys and ticket keys."""
 
 
 @key.command()
@@ -55,31 +55,30 @@ def key() -> None:
     type=click.Choice([_GROUP, *_KINDS]),
     default=_GROUP,
     show_default=True,
-    help="A group key, or a key that signs tickets.",
+    help="A group key, or the algorithm of a ticket signing key.",
 )
-@click.option(
-    "--public", type=_file, help="Also write the key that verifies what the new one signs."
-)
+@click.option("--public", type=_file, help="Also write the public key to this file.")
 def generate(path: Path, kind: str, public: Path | None) -> None:
-    """Write a new key to PATH, readable by you alone.
+    """Write a new key to PATH, readable only by you.
 
-    Copy a group key to every member. A key that signs tickets stays with whoever issues them; members get the
-    public one. An hs key has none: whoever can verify with it can issue tickets.
+    Copy a group key to every member. Keep a ticket signing key with the issuer, and give the
+    members its public key. The hs* kinds are shared secrets without a public key: any node that can
+    verify tickets can also issue them.
     """
     if (kind == _GROUP or kind.startswith("hs")) and public is not None:
-        raise click.UsageError(f"a {kind} key has no public half; leave --public out")
+        raise click.UsageError(f"a {kind} key has no public key; omit --public")
     if kind == _GROUP:
         GroupKey.generate().write_file(path)
-        click.echo(f"{path}: a new group key; every member needs this file, and nobody else")
+        click.echo(f"{path}: wrote a group key; copy it to every member and keep it secret")
         return
-    made = _KINDS[kind]()
-    made.write_file(path)
-    click.echo(f"{path}: a new key that signs tickets ({made.algorithm}); keep it with the issuer")
+    signing_key = _KINDS[kind]()
+    signing_key.write_file(path)
+    click.echo(
+        f"{path}: wrote a ticket signing key ({signing_key.algorithm}); keep it with the issuer"
+    )
     if public is not None:
-        made.verifying_key().write_file(public)
-        click.echo(
-            f"{public}: what verifies them; every member needs this file, and anybody may see it"
-        )
+        signing_key.verifying_key().write_file(public)
+        click.echo(f"{public}: wrote the public key; copy it to every member")
 
 
 @key.command()
@@ -87,8 +86,11 @@ def generate(path: Path, kind: str, public: Path | None) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @group_access_option
 def show(path: Path, as_json: bool, allow_group_access: bool) -> None:
-    """Say what key is in the file at PATH, and its fingerprint; never a secret."""
-    fields = _shown(path, allow_group_access)
+    """Show the kind and fingerprint of the key in PATH.
+
+    The secret is never printed.
+    """
+    fields = _describe_key(path, allow_group_access)
     if as_json:
         click.echo(json.dumps(fields, indent=2))
         return
@@ -96,7 +98,7 @@ def show(path: Path, as_json: bool, allow_group_access: bool) -> None:
     click.echo("\n".join(field_lines(fields.items())))
 
 
-def _shown(path: Path, allow_group_access: bool) -> dict[str, str]:
+def _describe_key(path: Path, allow_group_access: bool) -> dict[str, str]:
     content = KeyFile(path, "key", limit=64 * 1024).content.strip()
     if not content.startswith((b"{", b"-----BEGIN")):
         group_key = GroupKey.from_file(path, allow_group_access=allow_group_access)
@@ -104,13 +106,13 @@ def _shown(path: Path, allow_group_access: bool) -> dict[str, str]:
     try:
         signing = load_signing_key(path, allow_group_access=allow_group_access)
     except ConfigError:
-        # If it is no verifying key either, this says what is wrong with it.
+        # If it is not a verifying key either, this call raises the error to report.
         verifying = load_verifying_key(path, allow_group_access=allow_group_access)
         kind = "verifies tickets"
     else:
         verifying = signing.verifying_key()
-        both = isinstance(verifying, SigningKey)
-        kind = "signs and verifies tickets" if both else "signs tickets"
+        is_symmetric = isinstance(verifying, SigningKey)
+        kind = "signs and verifies tickets" if is_symmetric else "signs tickets"
     fields = {"kind": kind, "algorithm": verifying.algorithm}
     if verifying.kid is not None:
         fields["kid"] = verifying.kid

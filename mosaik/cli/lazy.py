@@ -1,4 +1,4 @@
-"""Groups of commands that are imported when they are called: ``--help`` has to be quick."""
+"""Command groups that import a command only when it runs, to keep ``--help`` fast."""
 
 from __future__ import annotations
 
@@ -10,30 +10,30 @@ import click
 
 from mosaik._util.validation import did_you_mean
 
-__all__ = ["Lazy", "LazyGroup"]
+__all__ = ["LazyCommand", "LazyGroup"]
 
 
-class Lazy(NamedTuple):
-    """Where a command lives, and what it says of itself.
+class LazyCommand(NamedTuple):
+    """A command that has not been imported yet.
 
     Attributes:
-        place: ``package.module:name``.
-        summary: one line for the list of commands.
+        import_path: Where the command is defined, as ``package.module:name``.
+        summary: One line for the list of commands.
     """
 
-    place: str
+    import_path: str
     summary: str
 
 
 class LazyGroup(click.Group):
-    """A group that knows its commands by name only.
+    """A command group that imports its commands on demand.
 
     Args:
-        lazy: the commands, in the order in which they are listed.
+        lazy: The commands by name, in the order in which help lists them.
     """
 
-    def __init__(self, *args: Any, lazy: Mapping[str, Lazy], **more: Any) -> None:
-        super().__init__(*args, **more)
+    def __init__(self, *args: Any, lazy: Mapping[str, LazyCommand], **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
         self._lazy: Final = lazy
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -42,7 +42,7 @@ class LazyGroup(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in self._lazy:
             return None
-        module, _, name = self._lazy[cmd_name].place.partition(":")
+        module, _, name = self._lazy[cmd_name].import_path.partition(":")
         command = getattr(import_module(module), name)
         assert isinstance(command, click.Command)
         return command
@@ -51,7 +51,7 @@ class LazyGroup(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if args and args[0] not in self._lazy and not args[0].startswith("-"):
-            ctx.fail(f"there is no command {args[0]!r}; {did_you_mean(args[0], self._lazy)}")
+            ctx.fail(f"unknown command {args[0]!r}; {did_you_mean(args[0], self._lazy)}")
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -1,4 +1,4 @@
-"""``mosaik ticket``: tickets as JSON Web Tokens, for operators and scripts."""
+"""``mosaik ticket``: issue, inspect and verify tickets, which are JSON Web Tokens."""
 
 from __future__ import annotations
 
@@ -28,36 +28,48 @@ _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _file = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
-def _duration(_: click.Context, __: click.Parameter, value: str | None) -> float | None:
+def _parse_duration(_: click.Context, __: click.Parameter, value: str | None) -> float | None:
     if value is None:
         return None
-    found = re.fullmatch(r"(\d+(?:\.\d+)?)([smhd])", value)
-    if found is None:
-        raise click.BadParameter(f"{value!r} is no duration; write 90s, 15m, 6h or 30d")
-    return float(found[1]) * _UNITS[found[2]]
+    match = re.fullmatch(r"(\d+(?:\.\d+)?)([smhd])", value)
+    if match is None:
+        raise click.BadParameter(
+            f"invalid duration {value!r}; use a form such as 90s, 15m, 6h or 30d"
+        )
+    return float(match[1]) * _UNITS[match[2]]
 
 
-def _peer(_: click.Context, __: click.Parameter, value: str) -> PeerId:
+def _parse_peer(_: click.Context, __: click.Parameter, value: str) -> PeerId:
     try:
         return PeerId.from_bytes(bytes.fromhex(value))
     except ValueError as error:
         raise click.BadParameter(
-            f"{value!r} is no peer id: it has 64 hex digits; `mosaik node inspect` shows a node's"
+            f"invalid peer id {value!r}: expected 64 hex digits; `mosaik node inspect "
+            "--json` shows a node's id"
         ) from error
 
 
 @click.group()
 def ticket() -> None:
-    """Tickets: what a node shows to be let into groups that ask for one."""
+    """Issue, inspect and verify tickets.
+
+    A ticket is a signed JSON Web Token. A node presents it to join a group that requires one.
+    """
 
 
 @ticket.command()
-@click.option("--key", "key_file", type=_file, required=True, help="A key that signs.")
-@click.option("--peer", callback=_peer, required=True, help="The id of the node that it is for.")
-@click.option("--issuer", help="Who issues it (iss).")
-@click.option("--audience", help="Whom it is shown to (aud).")
-@click.option("--expires-in", callback=_duration, help="For how long: 90s, 15m, 6h, 30d.")
-@click.option("--claim", "claims", multiple=True, help="NAME=VALUE; the value is JSON, or text.")
+@click.option("--key", "key_file", type=_file, required=True, help="Signing key file.")
+@click.option(
+    "--peer", callback=_parse_peer, required=True, help="Peer id of the node (64 hex digits)."
+)
+@click.option("--issuer", help="Issuer name (iss claim).")
+@click.option("--audience", help="Audience name (aud claim).")
+@click.option(
+    "--expires-in", callback=_parse_duration, help="Lifetime, such as 90s, 15m, 6h or 30d."
+)
+@click.option(
+    "--claim", "claims", multiple=True, help="Extra claim as NAME=VALUE (JSON or text); repeatable."
+)
 @group_access_option
 def issue(
     key_file: Path,
@@ -68,7 +80,10 @@ def issue(
     claims: tuple[str, ...],
     allow_group_access: bool,
 ) -> None:
-    """Print a new ticket for one node. Without --expires-in it never expires, which few groups accept."""
+    """Print a new ticket for one node.
+
+    Without --expires-in the ticket never expires. Groups reject such tickets by default.
+    """
     builder = JwtTicketBuilder(load_signing_key(key_file, allow_group_access=allow_group_access))
     if issuer is not None:
         builder = builder.issuer(issuer)
@@ -88,31 +103,46 @@ def issue(
 @click.argument("token")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def inspect(token: str, as_json: bool) -> None:
-    """Show what TOKEN says (- reads it from standard input). Nothing is verified: anybody can write this."""
-    header, claims = _parted(token)
-    said = {"alg": header.algorithm, "kid": header.kid, "typ": header.type}
-    said |= {name: getattr(claims, name) for name in ("iss", "sub", "aud", "jti")}
-    fields: dict[str, Any] = {name: value for name, value in said.items() if value is not None}
+    """Show the claims of TOKEN without verifying them.
+
+    Pass - to read the token from standard input.
+    """
+    header, claims = _parse_token(token)
+    standard = {"alg": header.algorithm, "kid": header.kid, "typ": header.type}
+    standard |= {name: getattr(claims, name) for name in ("iss", "sub", "aud", "jti")}
+    fields: dict[str, Any] = {name: value for name, value in standard.items() if value is not None}
     times = {
         name: at for name in ("iat", "nbf", "exp") if (at := getattr(claims, name)) is not None
     }
     if as_json:
         click.echo(json.dumps({**fields, **times, **claims.private}, indent=2))
         return
-    shown = [(name, printable(str(value))) for name, value in fields.items()]
-    shown += [(name, _moment(at)) for name, at in times.items()]
-    shown += [(printable(name), printable(json.dumps(v))) for name, v in claims.private.items()]
-    click.echo("what it says, not verified:")
-    click.echo("\n".join(field_lines(shown)))
+    rows = [(name, printable(str(value))) for name, value in fields.items()]
+    rows += [(name, _format_time(at)) for name, at in times.items()]
+    rows += [(printable(name), printable(json.dumps(v))) for name, v in claims.private.items()]
+    click.echo("claims (not verified):")
+    click.echo("\n".join(field_lines(rows)))
 
 
 @ticket.command()
 @click.argument("token")
-@click.option("--key", "key_files", type=_file, multiple=True, required=True, help="Verifies.")
-@click.option("--peer", callback=_peer, required=True, help="The id of the node that shows it.")
-@click.option("--issuer", "issuers", multiple=True, help="Accept this one.")
-@click.option("--audience", "audiences", multiple=True, help="Accept this one.")
-@click.option("--allow-non-expiring", is_flag=True, help="Accept one that never expires.")
+@click.option(
+    "--key",
+    "key_files",
+    type=_file,
+    multiple=True,
+    required=True,
+    help="Verifying key file; repeatable.",
+)
+@click.option(
+    "--peer",
+    callback=_parse_peer,
+    required=True,
+    help="Peer id of the node that presents the ticket.",
+)
+@click.option("--issuer", "issuers", multiple=True, help="Accepted issuer; repeatable.")
+@click.option("--audience", "audiences", multiple=True, help="Accepted audience; repeatable.")
+@click.option("--allow-non-expiring", is_flag=True, help="Accept a ticket that never expires.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @group_access_option
 def verify(
@@ -125,7 +155,10 @@ def verify(
     as_json: bool,
     allow_group_access: bool,
 ) -> None:
-    """Judge TOKEN (- reads it from standard input) as a node would. Ends with status 1 if it is refused."""
+    """Verify TOKEN as a node would.
+
+    Pass - to read the token from standard input. Exits with status 1 if the ticket is rejected.
+    """
     first, *others = (
         load_verifying_key(path, allow_group_access=allow_group_access) for path in key_files
     )
@@ -140,34 +173,35 @@ def verify(
         validator = validator.allow_non_expiring()
     entry = PeerEntry(network=Digest.zero(), version=PeerVersion(0, 0), peer=peer)
     try:
-        until = validator.validate(_read(token), entry, time.time())
+        expiry = validator.validate(_read_token(token), entry, time.time())
     except InvalidTicket as error:
         report: dict[str, Any] = {"valid": False, "reason": error.reason}
-        line = f"refused: {printable(error.reason)}"
+        line = f"rejected: {printable(error.reason)}"
     else:
-        never = until.is_never
-        report = {"valid": True, "expires": None if never else until.seconds}
-        line = "valid, and never expires" if never else f"valid until {_moment(until.seconds)}"
+        never = expiry.is_never
+        report = {"valid": True, "expires": None if never else expiry.seconds}
+        line = "valid, never expires" if never else f"valid until {_format_time(expiry.seconds)}"
     click.echo(json.dumps(report, indent=2) if as_json else line)
     if not report["valid"]:
         raise click.exceptions.Exit(1)
 
 
-def _read(token: str) -> bytes:
+def _read_token(token: str) -> bytes:
     if isfile(token):
         raise ConfigError(
-            f"{token} is a file; give what is in it, or - and the file as standard input"
+            f"{token} is a file; pass the token itself, or pass - and redirect the file "
+            "to standard input"
         )
     text = sys.stdin.read(MAX_TOKEN + 2) if token == "-" else token  # noqa: S105 - no password
     return text.strip().encode()
 
 
-def _parted(token: str) -> tuple[JwtHeader, JwtClaims]:
+def _parse_token(token: str) -> tuple[JwtHeader, JwtClaims]:
     try:
-        header, text = JwtHeader.parse(_read(token))
+        header, text = JwtHeader.parse(_read_token(token))
         return header, JwtClaims.parse(decode_base64url(text.split(".")[1]))
     except InvalidTicket as error:
-        raise ConfigError(f"this cannot be read as a ticket: {error.reason}") from error
+        raise ConfigError(f"cannot parse the ticket: {error.reason}") from error
 
 
 def _json_or_text(value: str) -> Any:
@@ -177,5 +211,5 @@ def _json_or_text(value: str) -> Any:
         return value
 
 
-def _moment(seconds: float) -> str:
+def _format_time(seconds: float) -> str:
     return datetime.fromtimestamp(seconds, UTC).isoformat(sep=" ", timespec="seconds")

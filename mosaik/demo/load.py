@@ -1,4 +1,4 @@
-"""A client that keeps commands in flight and knows the fate of each."""
+"""A client that keeps a window of commands in flight and records the outcome of each."""
 
 from __future__ import annotations
 
@@ -8,27 +8,27 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
-from mosaik.demo.records import Record
+from mosaik.demo.records import DemoRecord
 from mosaik.errors import MosaikError, Offline, OutcomeUnknown
 from mosaik.groups import Group
 from mosaik.machines import Map
 from mosaik.primitives.position import Applied
 
-__all__ = ["Ledger", "Load"]
+__all__ = ["CommandLedger", "LoadGenerator"]
 
-#: How long the client waits, at most, before it tries again after nobody took a command. Seconds.
-_RETRY: Final = 0.1
+#: Maximum seconds to wait before retrying a rejected command.
+_RETRY_DELAY: Final = 0.1
 
 
-class Ledger:
-    """What became of every command.
+class CommandLedger:
+    """The outcome of every command.
 
     Attributes:
-        sent: every record that was sent, by key.
-        acknowledged: the log index at which each was applied.
-        unknown: done or not done; never sent again.
-        resent: how often a command that was certainly not done was sent again.
-        twice: keys whose command found its own value there already: it had been applied before.
+        sent: The value of every record that was sent, by key.
+        acknowledged: The log index of every acknowledged command, by key.
+        unknown: Keys of commands with an unknown outcome. They are never resent.
+        resent: How many times a rejected command was resent.
+        duplicates: Keys whose command found its value already present, so it was applied twice.
     """
 
     def __init__(self) -> None:
@@ -36,102 +36,103 @@ class Ledger:
         self.acknowledged: dict[str, int] = {}
         self.unknown: set[str] = set()
         self.resent = 0
-        self.twice: list[str] = []
+        self.duplicates: list[str] = []
 
 
-class Load:
-    """Sends generation after generation until it is told that it is enough, and finishes the last.
+class LoadGenerator:
+    """Sends generations of records until `finish` is called, then completes the current generation.
 
     Args:
-        group: where to.
-        generations: the records of each generation.
-        window: how many commands are in flight.
-        on_progress: is called after each acknowledgement.
+        group: The group to send to.
+        generations: The records of each generation.
+        window: Number of commands to keep in flight.
+        on_progress: Called after each acknowledgement.
     """
 
     def __init__(
         self,
         group: Group[Any, Any, Any],
-        generations: Iterator[list[Record]],
+        generations: Iterator[list[DemoRecord]],
         *,
         window: int,
         on_progress: Callable[[], None],
     ) -> None:
-        self.ledger: Final = Ledger()
+        self.ledger: Final = CommandLedger()
         self._group = group
         self._generations = generations
         self._window = window
         self._on_progress = on_progress
-        self._queue: deque[Record] = deque(next(generations))
+        self._queue: deque[DemoRecord] = deque(next(generations))
         self._in_flight = 0
-        self._refused = False
-        self._enough = False
+        self._rejected = False
+        self._finishing = False
         self._failure: BaseException | None = None
-        self._settled = asyncio.Event()
+        self._completed = asyncio.Event()
 
     @property
     def in_flight(self) -> int:
-        """How many commands have no outcome yet."""
+        """The number of commands without an outcome."""
         return self._in_flight
 
-    def enough(self) -> None:
-        """The present generation is the last."""
-        self._enough = True
+    def finish(self) -> None:
+        """Make the current generation the last one."""
+        self._finishing = True
 
     async def run(self) -> None:
-        """Sends until it is enough and every command's outcome is known.
+        """Send commands until the last generation is sent and no command is in flight.
 
         Raises:
-            MosaikError: something other than a lost leader happened, such as the end of the group.
+            MosaikError: A command failed for a reason other than a lost leader, such as the group
+                terminating.
         """
-        while not (self._enough and not self._queue and not self._in_flight):
-            if self._refused:
-                await self._leader_back()
+        while not (self._finishing and not self._queue and not self._in_flight):
+            if self._rejected:
+                await self._wait_for_leader()
             # A generation may be smaller than the window.
-            while self._in_flight < self._window and self._more():
+            while self._in_flight < self._window and self._refill():
                 self._send(self._queue.popleft())
             if self._in_flight:
-                self._settled.clear()
-                await self._settled.wait()
+                self._completed.clear()
+                await self._completed.wait()
             if self._failure is not None:
                 raise self._failure
 
-    def _more(self) -> bool:
-        if not self._queue and not self._enough:
+    def _refill(self) -> bool:
+        if not self._queue and not self._finishing:
             self._queue.extend(next(self._generations))
         return bool(self._queue)
 
-    async def _leader_back(self) -> None:
-        """Waits until commands are likely to be taken again."""
-        self._refused = False
+    async def _wait_for_leader(self) -> None:
+        """Wait until the group is likely to accept commands again."""
+        self._rejected = False
         await self._group.when().online()
-        # Online is what this node believes; a leader that has just died may still be believed in.
-        # So the next attempt comes with news of the log, or after a moment.
+        # This node can be online while it still follows a leader that has just died. So also wait
+        # for the log to change, or for a short delay.
         with suppress(TimeoutError):
-            async with asyncio.timeout(_RETRY):
+            async with asyncio.timeout(_RETRY_DELAY):
                 await self._group.when().log().changed()
 
-    def _send(self, record: Record) -> None:
+    def _send(self, record: DemoRecord) -> None:
         self.ledger.sent[record.key] = record.value
         self._in_flight += 1
         pending = self._group.execute(Map.Insert(record.key, record.value))
-        pending.add_done_callback(lambda future: self._outcome(record, future))
+        pending.add_done_callback(lambda future: self._record_outcome(record, future))
 
-    def _outcome(self, record: Record, future: asyncio.Future[Applied[Any]]) -> None:
+    def _record_outcome(self, record: DemoRecord, future: asyncio.Future[Applied[Any]]) -> None:
         self._in_flight -= 1
-        self._settled.set()
+        self._completed.set()
         error = future.exception()
         if error is None:
             applied = future.result()
             self.ledger.acknowledged[record.key] = int(applied)
             if applied.result is not None:
-                self.ledger.twice.append(record.key)
+                self.ledger.duplicates.append(record.key)
             self._on_progress()
         elif isinstance(error, Offline):
-            # The callbacks of one burst come in the order of sending; resend in that order too.
+            # Callbacks run in the order of sending, so appending preserves that order.
             self._queue.append(record)
             self.ledger.resent += 1
-            self._refused = True
+            self._rejected = True
         elif isinstance(error, OutcomeUnknown):
             self.ledger.unknown.add(record.key)
         else:

@@ -1,4 +1,4 @@
-"""What a run of the demo came to."""
+"""The result of a demo run."""
 
 from __future__ import annotations
 
@@ -6,28 +6,28 @@ from statistics import median
 
 import msgspec
 
-__all__ = ["Report"]
+__all__ = ["DemoReport"]
 
 
-class Report(msgspec.Struct, kw_only=True):
+class DemoReport(msgspec.Struct, kw_only=True):
     """The result of one run.
 
     Attributes:
-        backend: where the nodes kept their logs.
-        nodes: how many.
-        seed: decided how long each kill waited.
-        kills: how often a leader was killed.
-        acknowledged: commands that the group said were done.
-        unknown: commands of which it could not say whether they were.
-        unknown_applied: how many of those were done after all.
-        resent: commands that certainly were not done, and were sent again.
-        lost: acknowledged commands that are missing, changed or doubled anywhere.
-        generations: how often the data was replicated.
-        entries: the length of the log.
-        term: the last term.
-        failover: seconds from each kill to the next acknowledgement.
-        seconds: how long it all took.
-        findings: whatever is wrong, in words.
+        backend: The storage backend or URL.
+        nodes: Number of nodes.
+        seed: The seed for the timing of the kills.
+        kills: Number of leaders killed.
+        acknowledged: Number of acknowledged commands.
+        unknown: Number of commands with an unknown outcome.
+        unknown_applied: How many of those were applied.
+        resent: Number of times a rejected command was resent.
+        lost: Number of acknowledged commands that are missing, changed or duplicated on any node.
+        generations: Number of times the data was replicated.
+        entries: The length of the log.
+        term: The last term.
+        failover: Seconds from each kill to the next acknowledgement.
+        seconds: Duration of the run.
+        findings: A description of each problem.
     """
 
     backend: str
@@ -48,26 +48,26 @@ class Report(msgspec.Struct, kw_only=True):
 
     @property
     def ok(self) -> bool:
-        """Nothing is lost and nothing else is wrong."""
+        """Whether no command was lost and no other problem was detected."""
         return not self.lost and not self.findings
 
     def details(self) -> str:
-        """Some lines for people."""
+        """Format the statistics for a human reader."""
         failover = (
-            f"from a kill to the next acknowledgement: median {median(self.failover):.3f} s, "
-            f"longest {max(self.failover):.3f} s\n"
+            f"failover (kill to next acknowledgement): median {median(self.failover):.3f} s, "
+            f"max {max(self.failover):.3f} s\n"
             if self.failover
             else ""
         )
         return (
             f"{self.nodes} nodes, {self.generations} generations, {self.entries} log entries, "
             f"term {self.term}, {self.seconds:.1f} s\n{failover}"
-            f"certainly not done and sent again: {self.resent}; "
-            f"unknown: {self.unknown}, of which {self.unknown_applied} were done"
+            f"rejected and resent: {self.resent}; "
+            f"unknown outcome: {self.unknown} ({self.unknown_applied} of them applied)"
         )
 
-    def line(self) -> str:
-        """The last line of the demo."""
+    def summary(self) -> str:
+        """Format the one-line summary that the demo prints last."""
         return (
             f"acknowledged={self.acknowledged} lost={self.lost} unknown={self.unknown} "
             f"kills={self.kills} backend={self.backend}"

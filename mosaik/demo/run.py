@@ -1,4 +1,4 @@
-"""One run: a cluster of real processes, a client beside it, and a killer."""
+"""One demo run: a cluster of processes, a client, and a task that kills the leader."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from mosaik.demo.load import Load
-from mosaik.demo.records import Record, generations
-from mosaik.demo.report import Report
+from mosaik.demo.load import LoadGenerator
+from mosaik.demo.records import DemoRecord, generations
+from mosaik.demo.report import DemoReport
 from mosaik.demo.verify import verify
 from mosaik.errors import ConfigError, MosaikError
 from mosaik.groups import Group
@@ -27,70 +27,75 @@ from mosaik.storage.url import StorageURL, is_memory_url
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.node import ClusterNode
 
-__all__ = ["DemoStalled", "Options", "Progress", "run_demo", "store_of_each_node"]
+__all__ = ["DemoStalled", "DemoOptions", "DemoProgress", "run_demo", "per_node_url"]
 
-#: A leader is killed when so many commands were acknowledged since the last kill,
-ACKNOWLEDGED: Final = 500
-#: and so many are in flight.
-IN_FLIGHT: Final = 16
-#: How many the client keeps in flight.
+#: Commands that must be acknowledged between two kills.
+ACKS_PER_KILL: Final = 500
+#: Commands that must be in flight at a kill.
+MIN_IN_FLIGHT: Final = 16
+#: Commands that the client keeps in flight.
 WINDOW: Final = 64
-#: A kill comes at a random moment within so many seconds: several round trips of a command.
-SPREAD: Final = 0.02
-#: Progress is shown each time so many more were acknowledged.
-SHOWN_EVERY: Final = 50
-#: Nothing that is awaited takes longer, in seconds, unless something is wrong. Where many commands are
-#: awaited it is counted anew from each: long lines take a slow disk its time.
-PATIENCE: Final = 10.0
+#: Maximum random delay before a kill, in seconds. It spans several round trips of a command.
+MAX_KILL_DELAY: Final = 0.02
+#: Acknowledgements between two progress updates.
+PROGRESS_INTERVAL: Final = 50
+#: Seconds to wait for any one step. While waiting for many commands, the timeout restarts at each
+#: acknowledgement, because large commands on a slow disk take time.
+TIMEOUT: Final = 10.0
 
 
 class DemoStalled(MosaikError):
-    """The group did not go on."""
+    """The group made no progress within the timeout."""
 
 
-class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """What to run.
+class DemoOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """The parameters of a run.
 
     Attributes:
-        backend: a backend's name or a storage URL, made into one for each node.
-        nodes: how many processes.
-        kills: how often a leader is killed.
-        records: what is replicated, over and over.
-        seed: decides how long each kill waits once it may come.
+        backend: A backend name or a storage URL. Each node gets its own variant of the URL.
+        nodes: Number of node processes.
+        kills: Number of times to kill the leader.
+        records: The data, which is replicated repeatedly.
+        seed: The seed for the timing of the kills.
     """
 
     backend: str = "sqlite"
     nodes: int = 3
     kills: int = 10
-    records: Sequence[Record] = ()
+    records: Sequence[DemoRecord] = ()
     seed: int = 0
 
 
-class Progress(Protocol):
-    """Shows how far a run is."""
+class DemoProgress(Protocol):
+    """A receiver of progress updates."""
 
-    def say(self, text: str) -> None:
-        """Tells of a new stage."""
+    def stage(self, text: str) -> None:
+        """Announce the next stage of the run."""
         ...
 
-    def show(self, *, acknowledged: int, leader: str, term: int, kills: int) -> None:
-        """Called often."""
+    def update(self, *, acknowledged: int, leader: str, term: int, kills: int) -> None:
+        """Report the current state. Called frequently."""
         ...
 
 
-async def run_demo(options: Options, directory: Path, progress: Progress) -> Report:
-    """Runs the demo in a directory, which holds all that the nodes wrote when it returns.
+async def run_demo(options: DemoOptions, directory: Path, progress: DemoProgress) -> DemoReport:
+    """Run the demo.
+
+    Args:
+        options: The parameters of the run.
+        directory: Where the nodes keep their files. It is not cleaned up.
+        progress: Receives progress updates.
 
     Raises:
-        ConfigError: the backend does not survive a kill, or its URL is wrong.
-        MosaikError: the group could not be started, or did not recover from a kill in time.
+        ConfigError: The backend does not survive a kill, or its URL is invalid.
+        MosaikError: The group did not start, or did not recover from a kill in time.
     """
     started = time.monotonic()
-    report = Report(
+    report = DemoReport(
         backend=StorageURL.redact(options.backend), nodes=options.nodes, seed=options.seed
     )
-    storage = store_of_each_node(options.backend)
-    # There is none yet, but what is wrong with its name shows.
+    storage = per_node_url(options.backend)
+    # No store exists yet. This only validates the URL.
     examine_storage(storage, data_dir=directory)
     cluster = Cluster(
         directory,
@@ -98,18 +103,18 @@ async def run_demo(options: Options, directory: Path, progress: Progress) -> Rep
         storage=storage,
         network="mosaik-demo",
     )
-    progress.say(f"starting {options.nodes} nodes on {report.backend} in {directory}")
+    progress.stage(f"starting {options.nodes} nodes on {report.backend} in {directory}")
     async with cluster:
-        progress.say("waiting for a leader")
-        await cluster.wait_online(timeout=PATIENCE)
+        progress.stage("waiting for a leader")
+        await cluster.wait_online(timeout=TIMEOUT)
         load = await _replicate(options, cluster, report, progress)
-        progress.say("stopping all nodes")
+        progress.stage("stopping all nodes")
         await cluster.stop()
-        progress.say("starting them cold, and comparing")
+        progress.stage("restarting all nodes and comparing their data")
         findings, log = await verify(cluster, load.ledger)
     ledger = load.ledger
     report.acknowledged, report.unknown = len(ledger.acknowledged), len(ledger.unknown)
-    report.unknown_applied = _found(ledger.unknown, log)
+    report.unknown_applied = _count_applied(ledger.unknown, log)
     report.resent, report.lost = ledger.resent, len(findings.lost)
     report.entries, report.term = len(log), log[-1].term if log else 0
     report.findings = findings.messages
@@ -118,34 +123,34 @@ async def run_demo(options: Options, directory: Path, progress: Progress) -> Rep
 
 
 async def _replicate(
-    options: Options, cluster: Cluster, report: Report, progress: Progress
-) -> Load:
+    options: DemoOptions, cluster: Cluster, report: DemoReport, progress: DemoProgress
+) -> LoadGenerator:
     async with Network(cluster.network, bootstrap=cluster.addresses) as network:
         consensus = cluster.consensus.with_leadership(Observer())
         builder = network.groups().with_key(cluster.key).with_state_machine(Map(str, str))
         async with builder.with_consensus_config(consensus).join() as group:
             try:
-                async with asyncio.timeout(PATIENCE):
+                async with asyncio.timeout(TIMEOUT):
                     await group.when().online()
             except TimeoutError as error:
                 raise DemoStalled(
-                    f"the demo could not join its own group within {PATIENCE:.0f} s; what the nodes said "
-                    f"is in {cluster.directory}"
+                    f"the demo's client could not join the group within {TIMEOUT:.0f} s; "
+                    f"see the nodes' logs in {cluster.directory}"
                 ) from error
             killer = _Killer(options, cluster, group, report, progress)
-            load = Load(
+            load = LoadGenerator(
                 group,
-                _counted(generations(options.records), report),
+                _count_generations(generations(options.records), report),
                 window=WINDOW,
-                on_progress=killer.acknowledged,
+                on_progress=killer.on_acknowledged,
             )
-            # The killer first: when it has nothing to do, the first generation is the last.
-            await _together(killer.run(load), load.run())
+            # Start the killer first, so that with no kills to do the first generation is the last.
+            await _run_all(killer.run(load), load.run())
     return load
 
 
-async def _together(*jobs: Coroutine[Any, Any, None]) -> None:
-    """Runs all of them; the first failure ends the others, and is raised as it is."""
+async def _run_all(*jobs: Coroutine[Any, Any, None]) -> None:
+    """Run all jobs. The first failure cancels the others and is raised unwrapped."""
     tasks = [asyncio.ensure_future(job) for job in jobs]
     try:
         await asyncio.gather(*tasks)
@@ -155,61 +160,64 @@ async def _together(*jobs: Coroutine[Any, Any, None]) -> None:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def _counted(source: Iterator[list[Record]], report: Report) -> Iterator[list[Record]]:
+def _count_generations(
+    source: Iterator[list[DemoRecord]], report: DemoReport
+) -> Iterator[list[DemoRecord]]:
     for generation in source:
         report.generations += 1
         yield generation
 
 
 class _Killer:
-    """Kills whoever leads, again and again, always with commands in flight."""
+    """Kills the leader repeatedly, always with commands in flight."""
 
     def __init__(
         self,
-        options: Options,
+        options: DemoOptions,
         cluster: Cluster,
         group: Group[Any, Any, Any],
-        report: Report,
-        progress: Progress,
+        report: DemoReport,
+        progress: DemoProgress,
     ) -> None:
         self._options = options
         self._cluster = cluster
         self._group = group
         self._report = report
         self._progress = progress
-        self._chance = random.Random(options.seed)  # noqa: S311 - it spreads kills, and protects nothing
+        self._random = random.Random(options.seed)  # noqa: S311 - it spreads kills, and protects nothing
         self._acknowledged = 0
         self._arrived = asyncio.Event()
 
-    def acknowledged(self) -> None:
-        """One more command was."""
+    def on_acknowledged(self) -> None:
+        """Count one acknowledged command."""
         self._acknowledged += 1
         self._arrived.set()
-        if self._acknowledged % SHOWN_EVERY == 0:
-            self._show()
+        if self._acknowledged % PROGRESS_INTERVAL == 0:
+            self._update_progress()
 
-    async def run(self, load: Load) -> None:
-        """Does all the kills, then tells the load that it is enough."""
+    async def run(self, load: LoadGenerator) -> None:
+        """Perform all kills, then tell the load generator to finish."""
         for _ in range(self._options.kills):
-            goal = self._acknowledged + ACKNOWLEDGED
-            await self._ripe(partial(self._may_kill, load, goal))
+            goal = self._acknowledged + ACKS_PER_KILL
+            await self._wait_to_kill(partial(self._can_kill, load, goal))
             await self._kill_leader()
-        load.enough()
+        load.finish()
 
-    async def _ripe(self, may_kill: Callable[[], bool]) -> None:
-        """Waits for a moment to kill that has nothing to do with the client's own rhythm.
+    async def _wait_to_kill(self, can_kill: Callable[[], bool]) -> None:
+        """Wait for a moment to kill that is independent of the client's timing.
 
-        An acknowledgement wakes us, and at that moment the next commands have only just left: a leader
-        killed then has seen none of them. A random delay lands in every phase of a command's way.
+        This task wakes on an acknowledgement, when the next commands have only just been sent. A
+        leader killed at that moment has received none of them. A random delay spreads the kills
+        over all phases of replication.
         """
         while True:
-            await self._until("enough commands to kill again", may_kill)
-            await asyncio.sleep(self._chance.uniform(0, SPREAD))  # see above
-            if may_kill():
+            await self._until("enough commands to kill again", can_kill)
+            await asyncio.sleep(self._random.uniform(0, MAX_KILL_DELAY))  # see above
+            if can_kill():
                 return
 
-    def _may_kill(self, load: Load, goal: int) -> bool:
-        busy = self._acknowledged >= goal and load.in_flight >= IN_FLIGHT
+    def _can_kill(self, load: LoadGenerator, goal: int) -> bool:
+        busy = self._acknowledged >= goal and load.in_flight >= MIN_IN_FLIGHT
         return busy and self._leader() is not None
 
     def _leader(self) -> ClusterNode | None:
@@ -219,34 +227,35 @@ class _Killer:
 
     async def _kill_leader(self) -> None:
         node = self._leader()
-        assert node is not None, "checked in the same turn of the loop"
+        assert node is not None, "checked in the same iteration of the event loop"
         killed, before = time.monotonic(), self._acknowledged
         await node.kill()
         self._report.kills += 1
-        # Fewer than three cannot go on without the one that was killed.
+        # With fewer than three nodes there is no quorum until the node restarts.
         if self._options.nodes >= 3:
             await self._until("a command after the kill", lambda: self._acknowledged > before)
             self._report.failover.append(time.monotonic() - killed)
         await node.start()
-        await node.wait_for_event("online", timeout=PATIENCE)
+        await node.wait_for_event("online", timeout=TIMEOUT)
 
-    async def _until(self, what: str, fulfilled: Callable[[], bool]) -> None:
+    async def _until(self, what: str, condition: Callable[[], bool]) -> None:
         try:
-            while not fulfilled():
+            while not condition():
                 self._arrived.clear()
-                async with asyncio.timeout(PATIENCE):
+                async with asyncio.timeout(TIMEOUT):
                     await self._arrived.wait()
         except TimeoutError as error:
             running = [node.name for node in self._cluster.nodes if node.is_running]
             raise DemoStalled(
-                f"no command was acknowledged for {PATIENCE:.0f} s, while the demo waited for {what}; after "
-                f"{self._report.kills} kills and {self._acknowledged} commands {running} run, the "
-                f"leader is {self._leader()}; what the nodes said is in {self._cluster.directory}"
+                f"no command was acknowledged for {TIMEOUT:.0f} s while waiting for "
+                f"{what} (kills: {self._report.kills}, acknowledged: "
+                f"{self._acknowledged}, running: {running}, leader: {self._leader()}); "
+                f"see the nodes' logs in {self._cluster.directory}"
             ) from error
 
-    def _show(self) -> None:
+    def _update_progress(self) -> None:
         leader = self._leader()
-        self._progress.show(
+        self._progress.update(
             acknowledged=self._acknowledged,
             leader=leader.name if leader else "none",
             term=self._group.log_position.term,
@@ -254,18 +263,18 @@ class _Killer:
         )
 
 
-def _found(unknown: set[str], log: Sequence[Entry[Any]]) -> int:
+def _count_applied(unknown: set[str], log: Sequence[Entry[Any]]) -> int:
     present = {entry.command.key for entry in log if entry.kind is EntryKind.COMMAND}
     return len(unknown & present)
 
 
-def store_of_each_node(backend: str) -> str:
-    """A storage URL with ``{node}`` where each node's own name goes.
+def per_node_url(backend: str) -> str:
+    """Return a storage URL with a ``{node}`` placeholder, so that each node gets its own store.
 
-    A name is in each node's own data directory anyway.
+    A bare backend name is returned unchanged, since it refers to each node's own data directory.
 
     Raises:
-        ConfigError: the store would not survive a kill.
+        ConfigError: The store would not survive a kill.
     """
     if is_memory_url(backend):
         raise ConfigError(
@@ -273,8 +282,8 @@ def store_of_each_node(backend: str) -> str:
         )
     if "{node}" in backend or "://" not in backend:
         return backend
-    place, question, options = backend.partition("?")
-    path = place.rpartition("/")[2]
+    location, separator, options = backend.partition("?")
+    path = location.rpartition("/")[2]
     stem, dot, suffix = path.rpartition(".")
     named = f"{stem}-{{node}}.{suffix}" if dot and stem else f"{path}-{{node}}"
-    return place.removesuffix(path) + named + question + options
+    return location.removesuffix(path) + named + separator + options

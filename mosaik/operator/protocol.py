@@ -1,38 +1,40 @@
-"""What a node and its operator say to each other: one request, and frames until the answer has ended.
+"""The messages on the control socket: one request, then a sequence of response frames.
 
-A request is a line of JSON. A frame is ``length (4 bytes) ‖ kind (1) ‖ body``: pieces of a backup, a value in
-JSON, or the error in which the answer ends.
+A request is one line of JSON. A frame is ``length (4 bytes) ‖ kind (1 byte) ‖ body``. The response to
+``inspect`` is a `NodeReport`. The response to ``backup`` is the node's peer id, then the backup's bytes.
 """
 
 from __future__ import annotations
 
-import asyncio
-import socket
 import struct
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import asynccontextmanager, suppress
 from enum import IntEnum
-from pathlib import Path
 from typing import Final, Literal
 
 import msgspec
 
-from mosaik.errors import DialError, StorageUnavailable
 from mosaik.groups.status import GroupReport
-from mosaik.operator.socket import connected_socket
 
-__all__ = ["MAX_FRAME", "MAX_REQUEST", "Kind", "NodeReport", "Request", "frame", "frames_of"]
+__all__ = [
+    "FRAME_HEADER",
+    "MAX_FRAME",
+    "MAX_REQUEST",
+    "ControlFrame",
+    "ControlRequest",
+    "NodeReport",
+    "encode_frame",
+]
 
-#: Bytes of a request, and of a frame's body.
+#: Maximum size of a request and of a frame's body, in bytes.
 MAX_REQUEST: Final = 4096
 MAX_FRAME: Final = 1 << 20
-#: Seconds in which a node must say something.
-_PATIENCE: Final = 30.0
-_HEAD: Final = struct.Struct(">IB")
+FRAME_HEADER: Final = struct.Struct(">IB")
 
 
-class Kind(IntEnum):
-    """What a frame holds. ``END`` and ``ERROR`` are the last."""
+class ControlFrame(IntEnum):
+    """The kind of a response frame: a JSON value, backup data, or the end of the response.
+
+    A response ends with ``END`` or with ``ERROR``, whose body is the message.
+    """
 
     VALUE = 1
     DATA = 2
@@ -40,21 +42,21 @@ class Kind(IntEnum):
     ERROR = 4
 
 
-class Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What is asked: where the node stands, or a backup of what is committed."""
+class ControlRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A request for the node's status, or for a backup of its committed entries."""
 
     op: Literal["inspect", "backup"]
 
 
 class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
-    """A running node.
+    """The status of a running node.
 
     Attributes:
-        peer: its id, in hex.
-        pid: its process.
-        version: of its mosaik.
-        addresses: where it can be dialled.
-        group: where its group stands.
+        peer: The node's peer id, in hex.
+        pid: Its process id.
+        version: Its mosaik version.
+        addresses: The addresses at which it can be dialed.
+        group: The status of its group.
     """
 
     peer: str
@@ -64,64 +66,6 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     group: GroupReport
 
 
-def frame(kind: Kind, body: bytes = b"") -> bytes:
-    """A frame's bytes."""
-    return _HEAD.pack(len(body), kind) + body
-
-
-@asynccontextmanager
-async def frames_of(
-    data_dir: Path, request: Request
-) -> AsyncGenerator[AsyncIterator[tuple[Kind, bytes]], None]:
-    """Asks the node that runs in a directory; gives the frames of its answer but for the last.
-
-    Raises:
-        DialError: no node runs there, or it ended before its answer had.
-        StorageUnavailable: it answered with an error, which the message names.
-    """
-    connecting = asyncio.ensure_future(asyncio.to_thread(connected_socket, data_dir))
-    try:
-        connection = await asyncio.shield(connecting)
-    except asyncio.CancelledError:
-        # A thread cannot be cancelled: it connects all the same, and the socket is closed then.
-        connecting.add_done_callback(_hang_up)
-        raise
-    reader, writer = await asyncio.open_unix_connection(sock=connection)
-    try:
-        writer.write(msgspec.json.encode(request) + b"\n")
-        yield _frames(reader, data_dir)
-    finally:
-        writer.close()
-        with suppress(ConnectionError):
-            await writer.wait_closed()
-
-
-def _hang_up(connecting: asyncio.Future[socket.socket]) -> None:
-    if not connecting.cancelled() and connecting.exception() is None:
-        connecting.result().close()
-
-
-async def _frames(
-    reader: asyncio.StreamReader, data_dir: Path
-) -> AsyncIterator[tuple[Kind, bytes]]:
-    while True:
-        try:
-            async with asyncio.timeout(_PATIENCE):
-                length, number = _HEAD.unpack(await reader.readexactly(_HEAD.size))
-                if length > MAX_FRAME:
-                    raise DialError(f"the node in {data_dir} sent a frame of {length} bytes")
-                body = await reader.readexactly(length)
-            kind = Kind(number)
-        except TimeoutError:
-            raise DialError(
-                f"the node in {data_dir} said nothing for {_PATIENCE:g} s; is it stopped?"
-            ) from None
-        except (asyncio.IncompleteReadError, ConnectionError, ValueError) as error:
-            raise DialError(
-                f"the node in {data_dir} ended before its answer had; ask again"
-            ) from error
-        if kind is Kind.ERROR:
-            raise StorageUnavailable(body.decode(errors="replace"))
-        if kind is Kind.END:
-            return
-        yield kind, body
+def encode_frame(kind: ControlFrame, body: bytes = b"") -> bytes:
+    """Return the bytes of a frame."""
+    return FRAME_HEADER.pack(len(body), kind) + body

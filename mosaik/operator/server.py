@@ -1,7 +1,7 @@
-"""A running node's side of the socket at which its operator asks.
+"""The node's side of the control socket.
 
-A request is short and comes at once, answers are taken as they are made, and few are made at a time: what
-the operator's tools do, or somebody who got that far, stalls no node.
+A slow or hostile client must not stall the node. The server therefore limits the size of a request,
+the time to send it, the time to read each frame, and the number of concurrent requests.
 """
 
 from __future__ import annotations
@@ -21,23 +21,30 @@ import mosaik
 from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import IdentityError, MosaikError
 from mosaik.groups.status import GroupReport
-from mosaik.operator.protocol import MAX_FRAME, MAX_REQUEST, Kind, NodeReport, Request, frame
-from mosaik.operator.socket import listening_socket, peer_uid, remove_socket
+from mosaik.operator.protocol import (
+    MAX_FRAME,
+    MAX_REQUEST,
+    ControlFrame,
+    ControlRequest,
+    NodeReport,
+    encode_frame,
+)
+from mosaik.operator.socket import create_listener, peer_uid, remove_socket
 from mosaik.transport.listener import Listener
 
-__all__ = ["Served", "serving_operator"]
+__all__ = ["InspectableGroup", "serve_control_socket"]
 
 _logger = logging.getLogger("mosaik.node")
 _quiet: Final = RateLimitedLog(_logger)
 
-#: Seconds for a request to come, and for a frame to be taken.
-_PATIENCE: Final = 10.0
-#: Answers that are made at a time.
-_MOST: Final = 4
+#: Seconds that a client has to send its request, and to read each frame.
+_TIMEOUT: Final = 10.0
+#: Maximum number of concurrent requests.
+_MAX_CONCURRENT: Final = 4
 
 
-class Served(Protocol):
-    """A group, as its operator sees it."""
+class InspectableGroup(Protocol):
+    """The methods of a group that the control socket needs."""
 
     async def inspect(self) -> GroupReport: ...
 
@@ -45,108 +52,120 @@ class Served(Protocol):
 
 
 @asynccontextmanager
-async def serving_operator(
+async def serve_control_socket(
     data_dir: Path,
-    group: Served,
+    group: InspectableGroup,
     peer: bytes,
     addresses: Callable[[], tuple[str, ...]],
     *,
     allow_group_access: bool = False,
 ) -> AsyncGenerator[None, None]:
-    """Answers at the socket in the data directory while the block runs.
+    """Serve the control socket in the data directory while the block runs.
+
+    If the socket cannot be created, log a warning and run the block without it.
 
     Args:
-        data_dir: the node's, whose lock this process holds.
-        group: what is asked about.
-        peer: the node's id.
-        addresses: where the node can be dialled.
-        allow_group_access: as in `listening_socket`.
+        data_dir: The node's data directory. This process must hold its lock.
+        group: The group to report on and back up.
+        peer: The node's peer id.
+        addresses: Returns the addresses at which the node can be dialed.
+        allow_group_access: Also replace a stale socket that another user owns.
 
     Raises:
-        IdentityError: something that is not a socket lies in its place.
+        IdentityError: The socket's path is taken by something other than a socket, or by another
+            user's socket.
     """
     try:
-        listening = listening_socket(data_dir, allow_group_access=allow_group_access)
+        listening = create_listener(data_dir, allow_group_access=allow_group_access)
     except OSError as error:
-        # A node serves its group on a file system without sockets, too.
-        _logger.warning("`mosaik node inspect` and `backup` will not work: %s", error)
+        # A node must still run on a file system that does not support sockets.
+        _logger.warning(
+            "cannot create the control socket, so `mosaik node inspect` and `backup` will "
+            "not work: %s",
+            error,
+        )
         yield
         return
-    desk = _Desk(group, peer, addresses)
-    server = Listener(listening, desk.accept, _not_accepted)
+    handler = _RequestHandler(group, peer, addresses)
+    server = Listener(listening, handler.accept, _log_accept_error)
     try:
         yield
     finally:
         server.close()
-        await desk.close()
-        with suppress(OSError, IdentityError):  # whoever removed it has done our work
+        await handler.close()
+        with suppress(OSError, IdentityError):  # the socket may have been removed already
             remove_socket(data_dir)
 
 
-def _not_accepted(error: OSError) -> None:
-    _quiet.warning("cannot accept an operator's connection: %s", error)
+def _log_accept_error(error: OSError) -> None:
+    _quiet.warning("cannot accept a control connection: %s", error)
 
 
-class _Desk:
-    """Answers requests, each on a connection of its own."""
+class _RequestHandler:
+    """Serves one request per connection."""
 
     def __init__(
-        self, group: Served, peer: bytes, addresses: Callable[[], tuple[str, ...]]
+        self, group: InspectableGroup, peer: bytes, addresses: Callable[[], tuple[str, ...]]
     ) -> None:
         self._group = group
         self._peer = peer
         self._addresses = addresses
-        self._busy: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[None]] = set()
 
     def accept(self, connection: socket.socket) -> None:
-        """Starts to answer a new connection."""
+        """Start serving a new connection."""
         task = asyncio.create_task(self._serve(connection), name="mosaik operator")
-        self._busy.add(task)
-        task.add_done_callback(self._busy.discard)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     async def _serve(self, connection: socket.socket) -> None:
         reader, writer = await asyncio.open_unix_connection(sock=connection, limit=MAX_REQUEST)
-        await self.answer(reader, writer)
+        await self.handle(reader, writer)
 
-    async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answers one request and closes the connection."""
+    async def handle(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serve one request and close the connection."""
         try:
-            await self._answer(reader, writer)
+            await self._dispatch(reader, writer)
         except TimeoutError:
-            _logger.info("an operator's connection was given up: it was too slow")
+            _logger.info("closed a control connection: the client timed out")
         except ConnectionError as error:
-            _logger.info("an operator's connection was given up: %s", error)
+            _logger.info("lost a control connection: %s", error)
         finally:
             writer.close()
 
     async def close(self) -> None:
-        """Ends the answers that are being made."""
-        await asyncio.sleep(0)  # a task that has not started yet would never close its socket
-        tasks = list(self._busy)
+        """Cancel the requests in progress."""
+        await asyncio.sleep(0)  # let new tasks start, or they would never close their sockets
+        tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # Read before anything is refused: closing with bytes unread would take the refusal along.
+    async def _dispatch(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        # Read the request before rejecting it. Closing a socket with unread data resets the
+        # connection, and the client would not receive the error.
         try:
-            async with asyncio.timeout(_PATIENCE):
+            async with asyncio.timeout(_TIMEOUT):
                 line = await reader.readline()
-            request = msgspec.json.decode(line, type=Request)
+            request = msgspec.json.decode(line, type=ControlRequest)
         except (ValueError, msgspec.MsgspecError) as error:
-            return await _refuse(writer, f"the node does not understand the request: {error}")
+            return await _send_error(writer, f"invalid control request: {error}")
         uid = peer_uid(writer.get_extra_info("socket"))
         if uid not in {os.geteuid(), 0}:
-            return await _refuse(writer, f"user {uid} may not ask this node")
-        if len(self._busy) > _MOST:
-            return await _refuse(writer, "the node is answering others; ask again in a moment")
+            return await _send_error(
+                writer, f"permission denied: user {uid} may not control this node"
+            )
+        if len(self._tasks) > _MAX_CONCURRENT:
+            return await _send_error(
+                writer, "the node is serving too many control requests; retry shortly"
+            )
         try:
             if request.op == "inspect":
                 await self._inspect(writer)
             else:
                 await self._backup(writer)
         except MosaikError as error:
-            await _refuse(writer, str(error))
+            await _send_error(writer, str(error))
 
     async def _inspect(self, writer: asyncio.StreamWriter) -> None:
         report = NodeReport(
@@ -156,28 +175,28 @@ class _Desk:
             addresses=self._addresses(),
             group=await self._group.inspect(),
         )
-        await _send(writer, Kind.VALUE, msgspec.json.encode(report))
-        await _send(writer, Kind.END)
+        await _send(writer, ControlFrame.VALUE, msgspec.json.encode(report))
+        await _send(writer, ControlFrame.END)
 
     async def _backup(self, writer: asyncio.StreamWriter) -> None:
-        await _send(writer, Kind.VALUE, msgspec.json.encode(self._peer.hex()))
-        async with aclosing(self._group.stream_backup()) as pieces:
-            async for piece in pieces:
-                for at in range(0, len(piece), MAX_FRAME):
-                    await _send(writer, Kind.DATA, piece[at : at + MAX_FRAME])
-        await _send(writer, Kind.END)
+        await _send(writer, ControlFrame.VALUE, msgspec.json.encode(self._peer.hex()))
+        async with aclosing(self._group.stream_backup()) as chunks:
+            async for chunk in chunks:
+                for start in range(0, len(chunk), MAX_FRAME):
+                    await _send(writer, ControlFrame.DATA, chunk[start : start + MAX_FRAME])
+        await _send(writer, ControlFrame.END)
 
 
-async def _send(writer: asyncio.StreamWriter, kind: Kind, body: bytes = b"") -> None:
-    """Sends a frame, as soon as the other side has taken most of what came before.
+async def _send(writer: asyncio.StreamWriter, kind: ControlFrame, body: bytes = b"") -> None:
+    """Send a frame, and wait until the client has read most of the buffered data.
 
     Raises:
-        TimeoutError: it does not.
+        TimeoutError: The client reads too slowly.
     """
-    writer.write(frame(kind, body))
-    async with asyncio.timeout(_PATIENCE):
+    writer.write(encode_frame(kind, body))
+    async with asyncio.timeout(_TIMEOUT):
         await writer.drain()
 
 
-async def _refuse(writer: asyncio.StreamWriter, why: str) -> None:
-    await _send(writer, Kind.ERROR, why.encode())
+async def _send_error(writer: asyncio.StreamWriter, message: str) -> None:
+    await _send(writer, ControlFrame.ERROR, message.encode())

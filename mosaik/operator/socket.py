@@ -1,8 +1,8 @@
-"""The socket in a node's data directory, at which its operator asks and nobody else.
+"""The Unix socket in a node's data directory, restricted to the node's user.
 
-The directory is opened first and the socket named under its descriptor, because a socket's address holds no
-more than 107 bytes and paths are longer than that. Both sides ask the kernel who the other is: what lies
-under the name may have been put there by somebody else.
+A socket address holds at most 107 bytes, and data directories can have longer paths. The socket is
+therefore addressed through an open descriptor of the directory. Both sides check the other's user
+id with the kernel, because another user may have replaced the socket file.
 """
 
 from __future__ import annotations
@@ -19,92 +19,97 @@ from typing import Final
 from mosaik._util.descriptors import new_socket
 from mosaik.errors import DialError, IdentityError
 
-__all__ = ["NAME", "connected_socket", "listening_socket", "peer_uid", "remove_socket"]
+__all__ = ["SOCKET_NAME", "connect_socket", "create_listener", "peer_uid", "remove_socket"]
 
-NAME: Final = "node.sock"
-#: Seconds in which the kernel must have connected us.
-_PATIENCE: Final = 10.0
+SOCKET_NAME: Final = "node.sock"
+#: Seconds to wait for a connection.
+_TIMEOUT: Final = 10.0
 _BACKLOG: Final = 8
 _CREDENTIALS: Final = struct.Struct("iII")
 
 
-def listening_socket(data_dir: Path, *, allow_group_access: bool = False) -> socket.socket:
-    """The socket of the node that holds the lock of this directory; replaces what a killed one left.
+def create_listener(data_dir: Path, *, allow_group_access: bool = False) -> socket.socket:
+    """Create the node's listening socket, replacing a stale one left by a killed node.
 
     Args:
-        data_dir: the node's data directory.
-        allow_group_access: also replace another user's socket. On a volume that a group shares, the previous
-            node may have run under another user id.
+        data_dir: The node's data directory. This process must hold its lock.
+        allow_group_access: Also replace another user's socket. On a group-shared volume, the
+            previous node may have run under another user id.
 
     Raises:
-        IdentityError: something else lies in its place.
-        OSError: the file system has no sockets.
+        IdentityError: The path is taken by something other than a socket, or by another user's
+            socket.
+        OSError: The file system does not support sockets.
     """
-    with _opened(data_dir) as directory:
-        _remove(directory, data_dir / NAME, any_owner=allow_group_access)
+    with _open_directory(data_dir) as directory:
+        _remove(directory, data_dir / SOCKET_NAME, any_owner=allow_group_access)
         listening = new_socket(socket.AF_UNIX)
         try:
-            # On Linux the mode of a socket that has no name yet is the one that the name gets.
+            # On Linux, bind() gives the file the mode of the unbound socket.
             os.fchmod(listening.fileno(), 0o600)
             listening.bind(_address(directory))
             listening.listen(_BACKLOG)
-        except BaseException:  # whatever it was, the socket is closed
+        except BaseException:  # close the socket on any failure
             listening.close()
             raise
         return listening
 
 
 def remove_socket(data_dir: Path) -> None:
-    """Removes the node's own socket.
+    """Remove the node's own socket, if it exists.
 
     Raises:
-        IdentityError: something else lies in its place.
+        IdentityError: The path is taken by something other than this user's socket.
     """
-    with _opened(data_dir) as directory:
-        _remove(directory, data_dir / NAME)
+    with _open_directory(data_dir) as directory:
+        _remove(directory, data_dir / SOCKET_NAME)
 
 
-def connected_socket(data_dir: Path) -> socket.socket:
-    """A connection with the node that runs in this directory.
+def connect_socket(data_dir: Path) -> socket.socket:
+    """Connect to the node that runs in a data directory. Blocks.
 
     Raises:
-        DialError: none does, or what answers is not that node.
+        DialError: No node runs there, or the socket or its listener belongs to an unexpected user.
     """
-    path = data_dir / NAME
+    path = data_dir / SOCKET_NAME
     try:
-        with _opened(data_dir) as directory:
-            owner = _owner(directory, path)
+        with _open_directory(data_dir) as directory:
+            owner = _socket_owner(directory, path)
             if owner not in {os.geteuid(), os.fstat(directory).st_uid}:
-                raise DialError(f"{path} belongs to user {owner}; no node of ours made it")
+                raise DialError(
+                    f"{path} belongs to user {owner}, who is neither you nor the directory's owner"
+                )
             connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
             try:
-                connection.settimeout(_PATIENCE)
+                connection.settimeout(_TIMEOUT)
                 connection.connect(_address(directory))
                 if (uid := peer_uid(connection)) != owner:
-                    raise DialError(f"a process of user {uid} answers at {path}, not its owner's")
-            except BaseException:  # whatever it was, the socket is closed
+                    raise DialError(
+                        f"the listener at {path} runs as user {uid}, not as the socket's owner"
+                    )
+            except BaseException:  # close the socket on any failure
                 connection.close()
                 raise
             return connection
     except (FileNotFoundError, ConnectionRefusedError, NotADirectoryError) as error:
         raise DialError(
-            f"no `mosaik node` runs in {data_dir}. For a stopped node, use `mosaik log`. A node that is "
-            "embedded in another program has no control socket"
+            f"no `mosaik node` runs in {data_dir}. For a stopped node, use `mosaik log`. "
+            "A node that is embedded in another program has no control socket"
         ) from error
     except (OSError, IdentityError) as error:
-        raise DialError(f"the node in {data_dir} cannot be asked: {error}") from error
+        raise DialError(f"cannot connect to the node in {data_dir}: {error}") from error
 
 
 def peer_uid(connection: socket.socket) -> int:
-    """The user whose process is at the other end."""
+    """Return the user id of the process at the other end of a connection."""
     size = _CREDENTIALS.size
-    found = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
-    uid: int = _CREDENTIALS.unpack(found)[1]
+    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
+    uid: int = _CREDENTIALS.unpack(credentials)[1]
     return uid
 
 
 @contextmanager
-def _opened(data_dir: Path) -> Generator[int]:
+def _open_directory(data_dir: Path) -> Generator[int]:
     directory = os.open(data_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         yield directory
@@ -113,28 +118,28 @@ def _opened(data_dir: Path) -> Generator[int]:
 
 
 def _address(directory: int) -> str:
-    return f"/proc/self/fd/{directory}/{NAME}"
+    return f"/proc/self/fd/{directory}/{SOCKET_NAME}"
 
 
-def _owner(directory: int, path: Path) -> int:
-    """Whose socket lies there. A link is not followed.
+def _socket_owner(directory: int, path: Path) -> int:
+    """Return the user id of the socket file's owner, without following symbolic links.
 
     Raises:
-        IdentityError: something else does.
+        IdentityError: The file is not a socket.
     """
-    found = os.stat(NAME, dir_fd=directory, follow_symlinks=False)
-    if not stat.S_ISSOCK(found.st_mode):
+    status = os.stat(SOCKET_NAME, dir_fd=directory, follow_symlinks=False)
+    if not stat.S_ISSOCK(status.st_mode):
         raise IdentityError(f"{path} is not a socket; remove it, or give the node another data_dir")
-    return found.st_uid
+    return status.st_uid
 
 
 def _remove(directory: int, path: Path, *, any_owner: bool = False) -> None:
     try:
-        owner = _owner(directory, path)
+        owner = _socket_owner(directory, path)
     except FileNotFoundError:
         return
     if owner != os.geteuid() and not any_owner:
         raise IdentityError(
             f"{path} belongs to user {owner}; remove it, run as its owner, or set allow_group_access"
         )
-    os.unlink(NAME, dir_fd=directory)
+    os.unlink(SOCKET_NAME, dir_fd=directory)

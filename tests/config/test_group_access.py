@@ -13,7 +13,7 @@ from mosaik import GroupKey, Network
 from mosaik.cli import main
 from mosaik.config import Config
 from mosaik.errors import ConfigError, IdentityError
-from mosaik.operator.socket import NAME, listening_socket
+from mosaik.operator.socket import SOCKET_NAME, create_listener
 from mosaik.primitives.peer import SecretKey
 from mosaik.tickets import EdDsaSigningKey, load_signing_key, load_verifying_key
 from mosaik.transport.identity import read_key_file, write_key_file
@@ -144,9 +144,9 @@ def test_stale_control_socket_of_another_user_is_replaced_with_the_setting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with socket.socket(socket.AF_UNIX) as stale:
-        stale.bind(NAME)
+        stale.bind(SOCKET_NAME)
     user = os.geteuid() + 1
     monkeypatch.setattr(os, "geteuid", lambda: user)
     with pytest.raises(IdentityError, match="allow_group_access"):
-        listening_socket(tmp_path)
-    listening_socket(tmp_path, allow_group_access=True).close()
+        create_listener(tmp_path)
+    create_listener(tmp_path, allow_group_access=True).close()

@@ -8,8 +8,8 @@ from typing import Any, cast
 
 import pytest
 
-from mosaik.demo.load import Load
-from mosaik.demo.records import Record, generations
+from mosaik.demo.load import LoadGenerator
+from mosaik.demo.records import DemoRecord, generations
 from mosaik.errors import ApplyError, MosaikError, Offline, OutcomeUnknown
 from mosaik.groups import Pending
 from mosaik.primitives.position import Applied
@@ -58,18 +58,20 @@ class ScriptedGroup:
 
 async def replicate(
     answer: Answer, *, rounds: int = 1, window: int = 4
-) -> tuple[Load, ScriptedGroup]:
+) -> tuple[LoadGenerator, ScriptedGroup]:
     group = ScriptedGroup(answer)
-    records = [Record(f"k{number}", "v") for number in range(10)]
+    records = [DemoRecord(f"k{number}", "v") for number in range(10)]
     acknowledged = 0
 
     def progress() -> None:
         nonlocal acknowledged
         acknowledged += 1
         if acknowledged > 10 * (rounds - 1):
-            load.enough()
+            load.finish()
 
-    load = Load(cast("Any", group), generations(records), window=window, on_progress=progress)
+    load = LoadGenerator(
+        cast("Any", group), generations(records), window=window, on_progress=progress
+    )
     await load.run()
     return load, group
 
@@ -113,7 +115,7 @@ async def test_what_is_unknown_is_never_sent_again() -> None:
 
 async def test_a_command_that_was_done_before_is_noticed() -> None:
     load, group = await replicate(lambda number, _: Applied(number, "v" if number == 4 else None))
-    assert load.ledger.twice == [group.sent[3]]
+    assert load.ledger.duplicates == [group.sent[3]]
 
 
 async def test_anything_else_ends_the_run() -> None:

@@ -9,8 +9,8 @@ from typing import Any, cast
 
 import pytest
 
-from mosaik.demo.report import Report
-from mosaik.demo.run import PATIENCE, DemoStalled, Options, _Killer
+from mosaik.demo.report import DemoReport
+from mosaik.demo.run import TIMEOUT, DemoOptions, DemoStalled, _Killer
 from mosaik.testing.simulation.world.loop import VirtualLoop
 from mosaik.testing.simulation.world.scheduler import Scheduler
 
@@ -27,9 +27,9 @@ class Scene:
         )
         cluster: Any = SimpleNamespace(nodes=[], directory=Path("here"))
         group: Any = SimpleNamespace(leader=None)
-        report = Report(backend="sqlite", nodes=3)
+        report = DemoReport(backend="sqlite", nodes=3)
         with loop.running():
-            self.killer = _Killer(Options(), cluster, group, report, cast("Any", None))
+            self.killer = _Killer(DemoOptions(), cluster, group, report, cast("Any", None))
             self.waiting: asyncio.Task[None] = loop.create_task(
                 self.killer._until("forty commands", lambda: self.killer._acknowledged >= COUNT)
             )
@@ -42,17 +42,17 @@ def test_each_acknowledgement_gives_the_next_one_its_time() -> None:
     """Long lines on a slow disk: slow, and not stalled."""
     scene = Scene()
     for number in range(1, COUNT + 1):
-        scene.scheduler.at(number * 0.9 * PATIENCE, scene.killer.acknowledged)
-    scene.scheduler.run_until(COUNT * PATIENCE)
+        scene.scheduler.at(number * 0.9 * TIMEOUT, scene.killer.on_acknowledged)
+    scene.scheduler.run_until(COUNT * TIMEOUT)
     assert scene.waiting.result() is None
 
 
 def test_without_an_acknowledgement_it_ends() -> None:
     scene = Scene()
-    scene.scheduler.at(5.0, scene.killer.acknowledged)
-    scene.scheduler.run_until(5.0 + 0.99 * PATIENCE)
+    scene.scheduler.at(5.0, scene.killer.on_acknowledged)
+    scene.scheduler.run_until(5.0 + 0.99 * TIMEOUT)
     assert not scene.waiting.done()
-    scene.scheduler.run_until(5.0 + 1.01 * PATIENCE)
+    scene.scheduler.run_until(5.0 + 1.01 * TIMEOUT)
     with pytest.raises(
         DemoStalled, match=r"no command was acknowledged for 10 s, .* forty commands"
     ):

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from mosaik.demo.load import Ledger
-from mosaik.demo.records import Record, generations, library_records, line_records
-from mosaik.demo.run import store_of_each_node
-from mosaik.demo.verify import Findings, check_answers, check_log, check_logs_equal, check_state
+from mosaik.demo.load import CommandLedger
+from mosaik.demo.records import DemoRecord, generations, library_records, line_records
+from mosaik.demo.run import per_node_url
+from mosaik.demo.verify import DemoFindings, check_log, check_logs_equal, check_results, check_state
 from mosaik.errors import ConfigError
 from mosaik.machines import Map
 from mosaik.primitives.encoding.codec import Codec
@@ -32,8 +32,8 @@ def make_log(*commands: tuple[str, str]) -> Log:
 
 
 @pytest.fixture
-def ledger() -> Ledger:
-    ledger = Ledger()
+def ledger() -> CommandLedger:
+    ledger = CommandLedger()
     ledger.sent = {"a": "1", "b": "2", "c": "3"}
     ledger.acknowledged = {"a": 2, "b": 3}
     ledger.unknown = {"c"}
@@ -44,8 +44,10 @@ GOOD = (("a", "1"), ("b", "2"))
 
 
 @pytest.mark.parametrize("commands", [GOOD, (*GOOD, ("c", "3"))], ids=["not done", "done"])
-def test_an_unknown_command_may_be_there_or_not(ledger: Ledger, commands: tuple[Any, ...]) -> None:
-    findings = Findings()
+def test_an_unknown_command_may_be_there_or_not(
+    ledger: CommandLedger, commands: tuple[Any, ...]
+) -> None:
+    findings = DemoFindings()
     check_state(findings, "n", dict(commands), ledger)
     check_log(findings, "n", make_log(*commands), ledger)
     check_logs_equal(findings, ["n", "m"], [make_log(*commands), make_log(*commands)])
@@ -62,20 +64,20 @@ WRONG_STATES: list[tuple[dict[str, str], set[str], str]] = [
 
 @pytest.mark.parametrize(("state", "lost", "message"), WRONG_STATES)
 def test_a_state_that_is_wrong(
-    ledger: Ledger, state: dict[str, str], lost: set[str], message: str
+    ledger: CommandLedger, state: dict[str, str], lost: set[str], message: str
 ) -> None:
-    findings = Findings()
+    findings = DemoFindings()
     check_state(findings, "n", state, ledger)
     assert findings.lost == lost
     assert message in findings.messages[0]
 
 
-def test_a_command_that_was_applied_twice(ledger: Ledger) -> None:
-    findings = Findings()
-    check_answers(findings, ledger)
+def test_a_command_that_was_applied_twice(ledger: CommandLedger) -> None:
+    findings = DemoFindings()
+    check_results(findings, ledger)
     assert findings.messages == []
-    ledger.twice = ["a"]
-    check_answers(findings, ledger)
+    ledger.duplicates = ["a"]
+    check_results(findings, ledger)
     assert (findings.lost, findings.messages) == (
         {"a"},
         ["answers: 1 commands that were applied twice: a"],
@@ -93,9 +95,9 @@ WRONG_LOGS: list[tuple[tuple[tuple[str, str], ...], set[str], str]] = [
 
 @pytest.mark.parametrize(("commands", "lost", "message"), WRONG_LOGS)
 def test_a_log_that_is_wrong(
-    ledger: Ledger, commands: tuple[Any, ...], lost: set[str], message: str
+    ledger: CommandLedger, commands: tuple[Any, ...], lost: set[str], message: str
 ) -> None:
-    findings = Findings()
+    findings = DemoFindings()
     check_log(findings, "n", make_log(*commands), ledger)
     assert findings.lost >= lost
     assert any(message in each for each in findings.messages)
@@ -103,13 +105,13 @@ def test_a_log_that_is_wrong(
 
 @pytest.mark.parametrize("other", [GOOD[:1], (("a", "1"), ("b", "x"))], ids=["shorter", "changed"])
 def test_logs_that_differ(other: tuple[Any, ...]) -> None:
-    findings = Findings()
+    findings = DemoFindings()
     check_logs_equal(findings, ["n", "m"], [make_log(*GOOD), make_log(*other)])
     assert "the logs differ from entry 3 on" in findings.messages[0]
 
 
 def test_a_key_is_never_sent_twice() -> None:
-    source = generations([Record("x", "1"), Record("y", "2")])
+    source = generations([DemoRecord("x", "1"), DemoRecord("y", "2")])
     keys = [record.key for _ in range(3) for record in next(source)]
     assert len(set(keys)) == 6
 
@@ -143,9 +145,9 @@ def test_lines_that_cannot_be_replicated(lines: list[str]) -> None:
     ],
 )
 def test_every_node_gets_a_store_of_its_own(backend: str, each: str) -> None:
-    assert store_of_each_node(backend) == each
+    assert per_node_url(backend) == each
 
 
 def test_a_store_that_forgets_is_refused() -> None:
     with pytest.raises(ConfigError, match="survives"):
-        store_of_each_node("memory://")
+        per_node_url("memory://")

@@ -10,8 +10,8 @@ from typing import Any, Final, cast
 
 from mosaik.errors import StorageUnavailable
 from mosaik.groups.status import GroupReport
-from mosaik.operator.protocol import _HEAD, MAX_REQUEST, Kind, frame
-from mosaik.operator.server import _Desk
+from mosaik.operator.protocol import FRAME_HEADER, MAX_REQUEST, ControlFrame, encode_frame
+from mosaik.operator.server import _RequestHandler
 from tests.fuzz.network import loop
 from tests.fuzz.target import Target
 
@@ -25,7 +25,7 @@ class Group:
         raise StorageUnavailable("the group has ended")
 
     async def stream_backup(self) -> AsyncGenerator[bytes, None]:
-        yield b"piece"
+        yield b"chunk"
 
 
 @cache
@@ -57,10 +57,12 @@ async def answered(data: bytes) -> None:
     reader, writer = asyncio.StreamReader(limit=MAX_REQUEST), Writer()
     reader.feed_data(data)
     reader.feed_eof()
-    await _Desk(Group(), bytes(32), lambda: ()).answer(reader, cast("Any", writer))
+    await _RequestHandler(Group(), bytes(32), lambda: ()).handle(reader, cast("Any", writer))
     assert writer.closed
-    ends = writer.said.endswith(frame(Kind.END))
-    assert ends or writer.said.startswith(_HEAD.pack(len(writer.said) - _HEAD.size, Kind.ERROR))
+    ends = writer.said.endswith(encode_frame(ControlFrame.END))
+    assert ends or writer.said.startswith(
+        FRAME_HEADER.pack(len(writer.said) - FRAME_HEADER.size, ControlFrame.ERROR)
+    )
 
 
 def ask(data: bytes) -> None:

@@ -22,8 +22,8 @@ from mosaik.groups.status import GroupReport, LogReport, MemberReport
 from mosaik.operator import protocol
 from mosaik.operator import server as node_server
 from mosaik.operator.protocol import NodeReport
-from mosaik.operator.server import serving_operator
-from mosaik.operator.socket import NAME, connected_socket, listening_socket
+from mosaik.operator.server import serve_control_socket
+from mosaik.operator.socket import SOCKET_NAME, connect_socket, create_listener
 from tests.storage.support import PEER
 
 Capsys = pytest.CaptureFixture[str]
@@ -52,8 +52,8 @@ REPORT = GroupReport(
 class Group:
     """Answers what it was told to, as fast as it is asked."""
 
-    def __init__(self, *pieces: bytes) -> None:
-        self.pieces = pieces
+    def __init__(self, *chunks: bytes) -> None:
+        self.chunks = chunks
         self.error: Exception | None = None
         self.ended = asyncio.Event()
 
@@ -62,8 +62,8 @@ class Group:
 
     async def stream_backup(self) -> AsyncGenerator[bytes, None]:
         try:
-            for piece in self.pieces:
-                yield piece
+            for chunk in self.chunks:
+                yield chunk
             if self.error is not None:
                 raise self.error
         finally:
@@ -71,7 +71,7 @@ class Group:
 
 
 def served(directory: Path, group: Group) -> AbstractAsyncContextManager[None]:
-    return serving_operator(directory, group, PEER, lambda: ("127.0.0.1:1",))
+    return serve_control_socket(directory, group, PEER, lambda: ("127.0.0.1:1",))
 
 
 @pytest.fixture
@@ -102,12 +102,12 @@ async def test_a_node_tells_where_it_stands(directory: Path) -> None:
 
 
 async def test_a_backup_arrives_as_it_was_sent(directory: Path, tmp_path: Path) -> None:
-    pieces = (b"a", b"b" * 3_000_000, b"c" * (1 << 20), b"d")
+    chunks = (b"a", b"b" * 3_000_000, b"c" * (1 << 20), b"d")
     done: list[int] = []
-    async with served(directory, Group(*pieces)):
+    async with served(directory, Group(*chunks)):
         target, size = await _write(directory, tmp_path / "file", done.append)
-    assert target.read_bytes() == b"".join(pieces)
-    assert size == sum(done) == sum(map(len, pieces))
+    assert target.read_bytes() == b"".join(chunks)
+    assert size == sum(done) == sum(map(len, chunks))
     assert stat.S_IMODE(target.stat().st_mode) == 0o600
 
 
@@ -147,7 +147,7 @@ async def test_a_node_that_ends_in_the_middle_leaves_nothing_behind(
 async def test_whoever_hangs_up_ends_the_backup(directory: Path) -> None:
     group = Group(*[b"x" * 1_000_000] * 1000)
     async with served(directory, group):
-        connection = await asyncio.to_thread(connected_socket, directory)
+        connection = await asyncio.to_thread(connect_socket, directory)
         connection.sendall(b'{"op": "backup"}\n')
         await asyncio.to_thread(connection.recv, 1)
         assert not group.ended.is_set()
@@ -173,7 +173,7 @@ async def test_the_socket_is_its_owner_s_alone(directory: Path) -> None:
     before = os.umask(0)
     try:
         async with served(directory, Group()):
-            assert stat.S_IMODE((directory / NAME).stat().st_mode) == 0o600
+            assert stat.S_IMODE((directory / SOCKET_NAME).stat().st_mode) == 0o600
     finally:
         os.umask(before)
     assert not list(directory.iterdir())
@@ -181,7 +181,7 @@ async def test_the_socket_is_its_owner_s_alone(directory: Path) -> None:
 
 async def ask(directory: Path, request: bytes) -> bytes:
     """Whatever the node answers to these bytes, until it hangs up."""
-    connection = await asyncio.to_thread(connected_socket, directory)
+    connection = await asyncio.to_thread(connect_socket, directory)
     reader, writer = await asyncio.open_unix_connection(sock=connection)
     try:
         writer.write(request)
@@ -211,7 +211,7 @@ async def test_what_is_no_request_is_refused(directory: Path, request_: bytes) -
 async def test_who_asks_nothing_is_given_up(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node_server, "_PATIENCE", 0.05)
+    monkeypatch.setattr(node_server, "_TIMEOUT", 0.05)
     async with served(directory, Group()):
         assert await ask(directory, b'{"op"') == b""
 
@@ -219,10 +219,10 @@ async def test_who_asks_nothing_is_given_up(
 async def test_who_takes_no_answer_is_given_up(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node_server, "_PATIENCE", 0.2)
+    monkeypatch.setattr(node_server, "_TIMEOUT", 0.2)
     group = Group(*[b"x" * 1_000_000] * 1000)
     async with served(directory, group):
-        connection = await asyncio.to_thread(connected_socket, directory)
+        connection = await asyncio.to_thread(connect_socket, directory)
         connection.sendall(b'{"op": "backup"}\n')
         await asyncio.wait_for(group.ended.wait(), 10)
         connection.close()
@@ -230,7 +230,7 @@ async def test_who_takes_no_answer_is_given_up(
 
 async def test_few_are_answered_at_a_time(directory: Path) -> None:
     async with served(directory, Group()):
-        waiting = [await asyncio.to_thread(connected_socket, directory) for _ in range(4)]
+        waiting = [await asyncio.to_thread(connect_socket, directory) for _ in range(4)]
         assert b"answering others" in await ask(directory, b'{"op": "inspect"}\n')
         for each in waiting:
             each.sendall(b'{"op": "inspect"}\n')
@@ -242,8 +242,8 @@ async def test_few_are_answered_at_a_time(directory: Path) -> None:
 
 
 async def test_what_a_killed_node_left_is_replaced(directory: Path) -> None:
-    listening_socket(directory).close()
-    assert (directory / NAME).is_socket()
+    create_listener(directory).close()
+    assert (directory / SOCKET_NAME).is_socket()
     with pytest.raises(DialError, match="no `mosaik node` runs"):
         await _report(directory)
     async with served(directory, Group()):
@@ -252,32 +252,32 @@ async def test_what_a_killed_node_left_is_replaced(directory: Path) -> None:
 
 @pytest.mark.parametrize("kind", ["file", "link"])
 async def test_nothing_else_is_replaced_or_followed(kind: str, directory: Path) -> None:
-    place = directory / NAME
+    place = directory / SOCKET_NAME
     if kind == "file":
         place.write_text("precious")
     else:
         (directory / "elsewhere").mkdir()
-        listening_socket(directory / "elsewhere").close()
-        place.symlink_to(directory / "elsewhere" / NAME)
+        create_listener(directory / "elsewhere").close()
+        place.symlink_to(directory / "elsewhere" / SOCKET_NAME)
     with pytest.raises(IdentityError, match="is not a socket"):
         async with served(directory, Group()):
             pass
     assert place.read_text() == "precious" if kind == "file" else place.is_symlink()
     with pytest.raises(DialError, match="is not a socket"):
-        connected_socket(directory)
+        connect_socket(directory)
 
 
 async def test_another_user_s_socket_is_neither_replaced_nor_asked(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    listening_socket(directory).close()
+    create_listener(directory).close()
     monkeypatch.setattr("mosaik.operator.socket._owner", somebody)
     with pytest.raises(IdentityError, match="belongs to user 12345"):
         async with served(directory, Group()):
             pass
-    assert (directory / NAME).is_socket()
+    assert (directory / SOCKET_NAME).is_socket()
     with pytest.raises(DialError, match="no node of ours made it"):
-        connected_socket(directory)
+        connect_socket(directory)
 
 
 async def test_a_socket_that_another_user_serves_is_not_believed(
@@ -286,7 +286,7 @@ async def test_a_socket_that_another_user_serves_is_not_believed(
     async with served(directory, Group()):
         monkeypatch.setattr("mosaik.operator.socket.peer_uid", somebody)
         with pytest.raises(DialError, match="a process of user 12345 answers"):
-            connected_socket(directory)
+            connect_socket(directory)
 
 
 async def test_a_file_system_without_sockets_stops_no_node(
@@ -295,7 +295,7 @@ async def test_a_file_system_without_sockets_stops_no_node(
     def refuse(*_: object, **__: object) -> None:
         raise OSError(95, "Operation not supported")
 
-    monkeypatch.setattr(node_server, "listening_socket", refuse)
+    monkeypatch.setattr(node_server, "create_listener", refuse)
     async with served(directory, Group()):
         pass
     assert "will not work" in caplog.text
@@ -333,7 +333,7 @@ def test_the_node_is_found_by_its_settings(
 
 def test_a_listener_that_says_nonsense_is_named(tmp_path: Path) -> None:
     async def speak(nonsense: bytes) -> None:
-        listening = listening_socket(tmp_path)
+        listening = create_listener(tmp_path)
 
         async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.readline()
@@ -346,11 +346,15 @@ def test_a_listener_that_says_nonsense_is_named(tmp_path: Path) -> None:
         finally:
             server.close()
 
-    frame = protocol.frame
+    encode_frame = protocol.encode_frame
     for nonsense, message in [
         (b"\xff\xff\xff\xff\x02", "a frame of 4294967295 bytes"),
-        (frame(protocol.Kind.VALUE, b"{}") + frame(protocol.Kind.END), "does not understand"),
-        (frame(protocol.Kind.END), "does not understand"),
+        (
+            encode_frame(protocol.ControlFrame.VALUE, b"{}")
+            + encode_frame(protocol.ControlFrame.END),
+            "does not understand",
+        ),
+        (encode_frame(protocol.ControlFrame.END), "does not understand"),
         (b"\0\0\0\0\x09", "ended before"),
         (b"", "ended before"),
     ]:
@@ -397,7 +401,7 @@ async def test_who_is_asked_no_more_while_we_connect_is_let_go(
         assert may_connect.wait(10)
         return ours
 
-    monkeypatch.setattr(protocol, "connected_socket", connect_late)
+    monkeypatch.setattr(protocol, "connect_socket", connect_late)
     asking = asyncio.create_task(_report(tmp_path))
     await asyncio.to_thread(begun.wait)
     asking.cancel()

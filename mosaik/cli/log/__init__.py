@@ -6,19 +6,21 @@ from typing import Final
 
 import click
 
-from mosaik.cli.lazy import Lazy, LazyGroup
+from mosaik.cli.lazy import LazyCommand, LazyGroup
 
 __all__ = ["log"]
 
 _COMMANDS: Final = {
-    "inspect": Lazy("mosaik.cli.log.inspect:inspect", "Show whose logs a store holds."),
-    "dump": Lazy("mosaik.cli.log.dump:dump", "Print entries, one a line."),
-    "verify": Lazy("mosaik.cli.log.verify:verify", "Read everything; name every bad entry."),
-    "copy": Lazy("mosaik.cli.log.copy:copy", "Move a store to another place or backend."),
-    "backup": Lazy("mosaik.cli.log.backup:backup", "Write a store's logs into one file."),
-    "restore": Lazy("mosaik.cli.log.restore:restore", "Make a store of a backup."),
-    "reset": Lazy("mosaik.cli.log.reset:reset", "Give logs up; the node begins anew."),
-    "rebind": Lazy("mosaik.cli.log.rebind:rebind", "Carry a log over to changed parameters."),
+    "inspect": LazyCommand("mosaik.cli.log.inspect:inspect", "Show whose logs a store holds."),
+    "dump": LazyCommand("mosaik.cli.log.dump:dump", "Print entries, one a line."),
+    "verify": LazyCommand("mosaik.cli.log.verify:verify", "Read everything; name every bad entry."),
+    "copy": LazyCommand("mosaik.cli.log.copy:copy", "Move a store to another place or backend."),
+    "backup": LazyCommand("mosaik.cli.log.backup:backup", "Write a store's logs into one file."),
+    "restore": LazyCommand("mosaik.cli.log.restore:restore", "Make a store of a backup."),
+    "reset": LazyCommand("mosaik.cli.log.reset:reset", "Give logs up; the node begins anew."),
+    "rebind": LazyCommand(
+        "mosaik.cli.log.rebind:rebind", "Carry a log over to changed parameters."
+    ),
 }
 
 

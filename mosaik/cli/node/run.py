@@ -18,7 +18,7 @@ from typing import Any, Final, TypeGuard, TypeVar
 
 import click
 
-from mosaik.cli.lazy import Lazy, LazyGroup
+from mosaik.cli.lazy import LazyCommand, LazyGroup
 from mosaik.cli.local_classes import allow_local_stores, search_working_directory
 from mosaik.cli.node.stdio import EventWriter, answer_requests
 from mosaik.config import PATH_VARIABLE, Config
@@ -42,8 +42,8 @@ _SWITCH_INTERVAL: Final = 0.0005
 
 
 _COMMANDS: Final = {
-    "inspect": Lazy("mosaik.cli.node.status:inspect", "Show where a running node stands."),
-    "backup": Lazy("mosaik.cli.node.status:backup", "Back up a running node's group."),
+    "inspect": LazyCommand("mosaik.cli.node.status:inspect", "Show where a running node stands."),
+    "backup": LazyCommand("mosaik.cli.node.status:backup", "Back up a running node's group."),
 }
 
 
@@ -261,9 +261,9 @@ async def _operated(network: Network, group: Group[Any, Any, Any]) -> AsyncGener
     if network.data_dir is None:
         yield
         return
-    from mosaik.operator.server import serving_operator
+    from mosaik.operator.server import serve_control_socket
 
-    async with serving_operator(
+    async with serve_control_socket(
         network.data_dir,
         group,
         network.peer,

@@ -6,15 +6,19 @@ from typing import Final
 
 import click
 
-from mosaik.cli.lazy import Lazy, LazyGroup
+from mosaik.cli.lazy import LazyCommand, LazyGroup
 
 __all__ = ["storage"]
 
 _COMMANDS: Final = {
-    "list": Lazy("mosaik.cli.storage.backends:list_", "Show which backends there are."),
-    "check": Lazy("mosaik.cli.storage.check:check", "Try a backend on every rule of the contract."),
-    "bench": Lazy("mosaik.cli.storage.bench:bench", "Measure this disk with each backend."),
-    "upgrade": Lazy("mosaik.cli.storage.upgrade:upgrade", "Bring a store to the newest format."),
+    "list": LazyCommand("mosaik.cli.storage.backends:list_", "Show which backends there are."),
+    "check": LazyCommand(
+        "mosaik.cli.storage.check:check", "Try a backend on every rule of the contract."
+    ),
+    "bench": LazyCommand("mosaik.cli.storage.bench:bench", "Measure this disk with each backend."),
+    "upgrade": LazyCommand(
+        "mosaik.cli.storage.upgrade:upgrade", "Bring a store to the newest format."
+    ),
 }
 
 

@@ -20,8 +20,8 @@ from typing import Any
 from mosaik import ConsensusConfig, Consistency, Group, GroupKey, Network
 from mosaik.errors import DialError
 from mosaik.machines import Counter
-from mosaik.operator.server import serving_operator
-from mosaik.operator.socket import connected_socket
+from mosaik.operator.server import serve_control_socket
+from mosaik.operator.socket import connect_socket
 from mosaik.transport.address import HostPort
 from tests.waiting import until
 
@@ -85,11 +85,13 @@ async def unfinished(
 ) -> set[str]:
     """Starts connections that stay incomplete. Returns the application's ends of them."""
     assert network.data_dir is not None
-    await stack.enter_async_context(serving_operator(network.data_dir, group, network.peer, tuple))
+    await stack.enter_async_context(
+        serve_control_socket(network.data_dir, group, network.peer, tuple)
+    )
     silent = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
     before = set(descriptors().values())
     ours = [
-        stack.enter_context(connected_socket(network.data_dir)),
+        stack.enter_context(connect_socket(network.data_dir)),
         stack.enter_context(socket.create_connection(HostPort.parse(network.addresses[0]))),
     ]
 
