@@ -14,7 +14,7 @@ import msgspec
 import mosaik
 from bench.contestant import run_client
 from bench.load import KEYS, VALUE, Loop, Sample
-from mosaik.cli.node.run import run
+from mosaik.cli.node.run import run_async
 from mosaik.errors import QueryOffline
 from mosaik.groups import Group, GroupKey
 from mosaik.groups.config import ConsensusConfig, Observer
@@ -102,7 +102,9 @@ def main(arguments: list[str]) -> None:
     parser.add_argument("addresses", nargs="+")
     given = parser.parse_args(arguments)
     key = GroupKey.from_file(given.key)
-    sample = run(_client(key, given.addresses, given.outstanding, given.seconds, given.warm_up))
+    sample = run_async(
+        _client(key, given.addresses, given.outstanding, given.seconds, given.warm_up)
+    )
     print(msgspec.json.encode(sample).decode())
 
 

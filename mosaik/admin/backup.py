@@ -27,17 +27,27 @@ import asyncio
 import errno
 import os
 import struct
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, BinaryIO, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, BinaryIO, Final, NamedTuple, Protocol, TypeVar, cast
 from zlib import crc32
 
 import msgspec
 from blake3 import blake3
 
 from mosaik._util.fs import sync_directory
-from mosaik.admin.copy import LogHeader, ProgressCallback, follow
+from mosaik._version import __version__
+from mosaik.admin.copy import (
+    LogHeader,
+    ProgressCallback,
+    follow,
+    intact_header,
+    read_header,
+    require_finished,
+)
+from mosaik.admin.progress import ProgressTracker, log_warning, no_progress
 from mosaik.errors import (
     CodecError,
     ConfigError,
@@ -51,8 +61,13 @@ from mosaik.primitives.entry import Corruption, Entry, join_sealed, split_sealed
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import GroupLog
+from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.store import EngineStore
+from mosaik.storage.store.verify import scan_inspected_log
 
 __all__ = [
+    "BackupResult",
+    "back_up_store",
     "BACKUP_FORMAT",
     "BackupContents",
     "BackupHeader",
@@ -453,3 +468,114 @@ class _Reader:
 
     def _damaged(self, what: str, index: int = 0) -> CorruptEntry:
         return CorruptEntry(index, f"the backup {self._name} is damaged: {what}")
+
+
+# -- backing up a stopped node ----------------------------------------------------------------------
+
+
+class BackupResult(NamedTuple):
+    """A backup's path, its size in bytes, and the logs in it."""
+
+    path: Path
+    size: int
+    logs: list[LogHeader]
+
+
+def back_up_store(
+    url: str,
+    target: Path,
+    *,
+    data_dir: Path | None = None,
+    salvage: bool = False,
+    progress: ProgressTracker = no_progress,
+    warn: Callable[[str], None] = log_warning,
+) -> BackupResult:
+    """Write all logs of a stopped node to a backup file. Blocks, and runs its own event loop.
+
+    Args:
+        url: A storage URL, or a bare backend name together with ``data_dir``.
+        target: A file that does not exist yet, or a directory in which to create one.
+        data_dir: The node's data directory.
+        salvage: Back up a corrupt log up to its first corrupt entry, instead of failing. Later entries
+            are omitted even if they were acknowledged.
+        progress: Receives the phase "backing up".
+        warn: Called with each corruption and truncation while salvaging.
+
+    Raises:
+        ConfigError: The store has no logs.
+        CorruptEntry: A log is corrupt and cannot be salvaged, or is an incomplete copy.
+        StorageUnavailable: The store cannot be opened, or the file exists or cannot be written.
+    """
+    with open_offline(url, data_dir=data_dir) as store:
+        redacted = store.describe().url
+        if salvage:
+            engine = as_engine_store(store)
+            logs = [_salvage(engine, group, warn) for group, _ in engine.survey()]
+        else:
+            logs = [(read_header(each, log := store.log(each)), log) for each in store.logs()]
+        headers = [header for header, _ in logs]
+        if not headers:
+            raise ConfigError(f"{redacted} holds no logs")
+        require_finished(headers, redacted)
+        peer = headers[0].identity.peer
+        path = backup_path(target.absolute(), peer)
+        backup_header = BackupHeader(
+            made_ms=time.time_ns() // 1_000_000,
+            version=__version__,
+            url=redacted,
+            peer=peer,
+            hot=False,
+        )
+        with progress("backing up", sum(header.count for header in headers)) as advance:
+            chunks = stream_backup(backup_header, logs, _inline_runner(advance))
+            size = asyncio.run(write_backup(path, chunks))
+    return BackupResult(path, size, headers)
+
+
+def _inline_runner(advance: Callable[[int], None]) -> BlockingRunner:
+    """Return a runner that reads on the event loop, which has no other work, and counts the entries."""
+
+    async def run(work: Callable[[], T]) -> T:
+        result = work()
+        entries: object = result
+        if isinstance(entries, list):
+            advance(len(cast("list[object]", entries)))
+        return result
+
+    return run
+
+
+def _salvage(
+    store: EngineStore, group: bytes, warn: Callable[[str], None]
+) -> tuple[LogHeader, GroupLog[Any]]:
+    """Return a log, with a header that ends before its first corrupt entry.
+
+    Raises:
+        CorruptEntry: The log lost more than entries, or its first entry is corrupt.
+    """
+    inspected = store.look(group)
+    log, url = inspected.log, store.describe().url
+    header = intact_header(log.identity, log)
+    findings = list(scan_inspected_log(inspected))
+    if inspected.error is not None or (inspected.loss and not inspected.repair_end):
+        # The last entries may be ones that were truncated and replaced by acknowledged entries.
+        reasons = "; ".join(finding.reason for finding in findings if not finding.first)
+        raise CorruptEntry(
+            0, f"cannot tell which entries of this log are valid: {reasons}", url=url
+        )
+    first_corrupt = next((finding.first for finding in findings if finding.first), 0)
+    end = header.tail
+    if 0 < first_corrupt <= end.index:
+        last = log.get(first_corrupt - 1)
+        end = (
+            LogId(last.term, last.index, last.checksum) if last is not None else header.last_pruned
+        )
+    # Truncate in any case: the hard state may refer to entries beyond the intact end.
+    header = truncate_header(header, end)
+    for finding in findings:
+        warn(f"group {short(group)}: {finding}")
+    if first_corrupt:
+        if not header.count:
+            raise CorruptEntry(first_corrupt, "no intact entry precedes the corruption", url=url)
+        warn(f"group {short(group)}: the backup ends at entry {header.tail.index}")
+    return header, log

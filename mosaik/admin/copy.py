@@ -14,19 +14,28 @@ not run, for the one would answer for what only the other remembers.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from itertools import zip_longest
-from typing import Any, Final
+from pathlib import Path
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from mosaik.errors import CorruptEntry, StorageError, StorageMismatch
+from mosaik.admin.progress import ProgressTracker, log_warning, no_progress
+from mosaik.errors import ConfigError, CorruptEntry, StorageError, StorageMismatch
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.ids import short
-from mosaik.storage.contract import GroupLog, LogIdentity, Store
+from mosaik.storage.contract import Capability, GroupLog, LogIdentity, Store
+from mosaik.storage.offline import as_engine_store, open_offline, require_file_owner
+from mosaik.storage.registry import open_storage
 
 __all__ = [
+    "CopyResult",
+    "copy_store",
+    "require_durable",
+    "warn_if_incomplete",
     "LogHeader",
     "ProgressCallback",
     "activate_logs",
@@ -301,3 +310,109 @@ def _difference(identity: LogIdentity, what: str, store: Store) -> StorageError:
         f"the copy of group {short(identity.group)} differs from its source: {what}; do not use it",
         url=store.describe().url,
     )
+
+
+class CopyResult(NamedTuple):
+    """The URLs of a copy's source and target, without passwords, and the logs that were copied."""
+
+    source: str
+    target: str
+    logs: list[LogHeader]
+
+
+def copy_store(
+    source: str,
+    target: str,
+    *,
+    data_dir: Path | None = None,
+    progress: ProgressTracker = no_progress,
+    warn: Callable[[str], None] = log_warning,
+) -> CopyResult:
+    """Copy all logs of a stopped node to an empty store, then read both stores and compare them.
+
+    The copy is the same replica as the source. Run only one of the two.
+
+    Args:
+        source: The storage URL or backend name of the store to copy.
+        target: The storage URL or backend name of the new store. The backends may differ.
+        data_dir: The node's data directory. Required if the source is on a database server.
+        progress: Receives the phases "copying" and "comparing".
+        warn: Called with a message if a failure leaves an incomplete store behind.
+
+    Raises:
+        ConfigError: The source has no logs, or the target is the source or is not durable.
+        StorageMismatch: The target already holds logs, or belongs to another node.
+        CorruptEntry: The source is corrupt.
+        StorageError: The target cannot be written, or differs from the source afterwards.
+    """
+    with open_offline(source, data_dir=data_dir) as old:
+        source_url = old.describe().url
+        if data_dir is None and _lacks_watermark(old):
+            raise ConfigError(
+                f"cannot tell whether {source_url} was rolled back without the watermark in the node's data "
+                "directory; pass --data-dir"
+            )
+        # Read all headers first, to fail before the target is created.
+        headers = [read_header(identity, old.log(identity)) for identity in old.logs()]
+        if not headers:
+            raise ConfigError(f"{source_url} holds no logs, so there is nothing to copy")
+        require_finished(headers, source_url)
+        total, peer = sum(header.count for header in headers), headers[0].identity.peer
+
+        require_file_owner(target, data_dir=data_dir)
+        with closing(open_storage(target, peer=peer, data_dir=data_dir)) as new:
+            target_url = new.describe().url
+            if new.key == old.key:
+                raise ConfigError(f"{target_url} is the source itself; choose another target")
+            require_durable(new)
+            require_empty(new)
+            with warn_if_incomplete(target_url, warn), progress("copying", total) as advance:
+                # Quarantine all logs first: a node that finds no log for a group creates an empty one.
+                for header in headers:
+                    begin_log(new, header)
+                for header in headers:
+                    copy_log(old, new, header.identity, advance)
+
+        # Reopen the target, to compare what a node will actually find.
+        with (
+            warn_if_incomplete(target_url, warn),
+            closing(open_storage(target, peer=peer, data_dir=data_dir)) as new,
+            progress("comparing", total) as advance,
+        ):
+            for header in headers:
+                require_equal(old, new, header.identity, advance)
+            activate_logs(new, headers)
+    return CopyResult(source_url, target_url, headers)
+
+
+def require_durable(store: Store) -> None:
+    """Reject a target store that does not outlive this process.
+
+    Raises:
+        ConfigError: The store is volatile.
+    """
+    description = store.describe()
+    if Capability.KILL_SAFE not in description.capabilities:
+        raise ConfigError(
+            f"{description.url} does not outlive this process; choose a durable store"
+        )
+
+
+@contextmanager
+def warn_if_incomplete(url: str, warn: Callable[[str], None]) -> Generator[None]:
+    """Warn that a store is incomplete if the block that fills it fails or is interrupted."""
+    try:
+        yield
+    except BaseException:  # including Ctrl-C
+        warn(
+            f"the store at {url} is incomplete: do not start a node on it. Remove it before you retry"
+        )
+        raise
+
+
+def _lacks_watermark(store: Store) -> bool:
+    """Return True if the store's watermark is not next to it, as with a database server."""
+    try:
+        return as_engine_store(store).header is None
+    except ConfigError:
+        return False  # a backend without an engine keeps no watermark in the data directory

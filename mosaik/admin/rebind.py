@@ -7,12 +7,28 @@ stopped; a node where it was not done does not find the others.
 
 from __future__ import annotations
 
-from mosaik.errors import ConfigError
-from mosaik.primitives.ids import short
-from mosaik.storage.contract import LogIdentity, Store
-from mosaik.storage.offline import as_engine_store
+from pathlib import Path
+from typing import Any, Final, NamedTuple
 
-__all__ = ["rebind"]
+import msgspec
+
+from mosaik.errors import CodecError, ConfigError
+from mosaik.machines.machine import StateMachine
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.ids import short
+from mosaik.primitives.session_header import SessionOp, unwrap
+from mosaik.storage.contract import LogIdentity, Store
+from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.url import StorageURL
+
+__all__ = ["RebindResult", "rebind_store", "rebind"]
+
+#: How many of a log's newest entries a new state machine must be able to decode.
+_CHECKED_ENTRIES: Final = 1000
+#: Backends on which several nodes' stores can share one database.
+_SERVER_SCHEMES: Final = ("postgresql", "mariadb")
 
 
 def rebind(store: Store, identity: LogIdentity) -> LogIdentity:
@@ -37,3 +53,77 @@ def rebind(store: Store, identity: LogIdentity) -> LogIdentity:
         f"the store {inner.url} holds no log under this group key (its logs: "
         f"{', '.join(short(held.group) for held in inner.logs()) or 'none'})"
     )
+
+
+class RebindResult(NamedTuple):
+    """A store's URL without a password, and the identity of its log before and after a rebind."""
+
+    url: str
+    old: LogIdentity
+    new: LogIdentity
+
+    @property
+    def changes(self) -> dict[str, tuple[str | None, str]]:
+        """The old and new value of each changed component. The old value is None if it was not set."""
+        return {
+            name: (self.old.components.get(name), value)
+            for name, value in self.new.components.items()
+            if self.old.components.get(name) != value
+        }
+
+
+def rebind_store(
+    url: str, data_dir: Path, identity: LogIdentity, machine: StateMachine[Any, Any, Any]
+) -> RebindResult:
+    """Move a stopped node's log to a new identity, and update the node's manifest.
+
+    Args:
+        url: The storage URL or backend name of the node's store.
+        data_dir: The node's data directory. The caller should hold its lock.
+        identity: The new identity. Its key selects the log.
+        machine: The state machine that will apply the log.
+
+    Raises:
+        ConfigError: No log has this key, or the machine cannot decode the log's recent commands.
+        StorageMismatch: The store belongs to another node.
+    """
+    location = _node_store_url(url, identity.peer)
+    # Open the store twice, because a log that was opened for reading cannot be moved.
+    with open_offline(location, data_dir=data_dir) as store:
+        _require_decodable(store, identity, machine)
+    with open_offline(location, data_dir=data_dir) as store:
+        result = RebindResult(store.describe().url, rebind(store, identity), identity)
+    Manifest(data_dir).rebind(result.old, identity)
+    return result
+
+
+def _node_store_url(url: str, peer: bytes) -> StorageURL:
+    """Return the URL of this node's store. On a database server, its name defaults to the peer id."""
+    parsed = StorageURL.parse(url)
+    if parsed.scheme.rpartition("+")[2] not in _SERVER_SCHEMES or parsed.query.get("store"):
+        return parsed
+    return msgspec.structs.replace(parsed, query={**parsed.query, "store": short(peer)})
+
+
+def _require_decodable(
+    store: Store, identity: LogIdentity, machine: StateMachine[Any, Any, Any]
+) -> None:
+    """Reject a new state machine that cannot decode the log's recent commands."""
+    old = next((each for each in store.logs() if each.key == identity.key), None)
+    if old is None or old.components.get("machine") == identity.components.get("machine"):
+        return
+    decode = Codec[Any](machine.command_type).decode
+    log = store.log(old)
+    start, end = log.available()
+    for entry in log.get_range(max(start + 1, end - _CHECKED_ENTRIES + 1), end):
+        if entry.kind is not EntryKind.COMMAND:
+            continue
+        try:
+            header, command = unwrap(entry.payload)
+            if header is None or header.op is SessionOp.COMMAND:
+                decode(command)
+        except CodecError as error:
+            raise ConfigError(
+                f"cannot rebind the log: {type(machine).__name__} cannot decode the command in entry "
+                f"{entry.index} ({error}); to start a separate group, use a new group key"
+            ) from error

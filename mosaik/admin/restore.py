@@ -23,16 +23,32 @@ the two diverge.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Collection, Sequence
+from contextlib import closing, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
-from mosaik.admin.backup import read_runs
-from mosaik.admin.copy import LogHeader, ProgressCallback, begin_log, complete_log, fill_log
-from mosaik.errors import ConfigError
+from mosaik.admin.backup import BackupContents, read_runs
+from mosaik.admin.copy import (
+    LogHeader,
+    ProgressCallback,
+    activate_logs,
+    begin_log,
+    complete_log,
+    fill_log,
+    index_reporter,
+    require_durable,
+    require_empty,
+    warn_if_incomplete,
+)
+from mosaik.admin.progress import ProgressTracker, log_warning, no_progress
+from mosaik.admin.selection import select_groups
+from mosaik.errors import ConfigError, UnexpectedStore
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId
-from mosaik.primitives.ids import Digest
+from mosaik.primitives.ids import Digest, short
 from mosaik.primitives.membership import (
     Configuration,
     Member,
@@ -42,9 +58,22 @@ from mosaik.primitives.membership import (
     next_store_id,
 )
 from mosaik.storage.contract import LogIdentity, Store
+from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.data_dir.store_check import StoreCheck
+from mosaik.storage.offline import require_file_owner
+from mosaik.storage.registry import open_storage
 from mosaik.storage.store.batch import STORE_ID_SIZE
+from mosaik.transport.identity import Identity
 
-__all__ = ["as_new_replica", "force_new_cluster", "is_bootstrapped", "restore_log"]
+__all__ = [
+    "RestoreResult",
+    "restore_store",
+    "select_new_clusters",
+    "as_new_replica",
+    "force_new_cluster",
+    "is_bootstrapped",
+    "restore_log",
+]
 
 
 def is_bootstrapped(head: LogHeader) -> bool:
@@ -162,3 +191,121 @@ def restore_log(
         log.append([entry])
     complete_log(log, made)
     return made
+
+
+class RestoreResult(NamedTuple):
+    """A restored store's URL without a password, the peer id of its node, and its logs."""
+
+    url: str
+    peer: bytes
+    logs: list[LogHeader]
+
+
+def select_new_clusters(contents: BackupContents, prefixes: Sequence[str]) -> list[bytes]:
+    """Return the groups of a backup for which to force a new cluster.
+
+    Args:
+        contents: The result of `check_backup`.
+        prefixes: Prefixes of hex group ids. May be empty if the backup holds only one group.
+
+    Raises:
+        ConfigError: The selection is ambiguous, or a selected log cannot start a new cluster.
+    """
+    headers = {header.identity.group: header for header in contents.logs}
+    groups = [*headers]
+    if prefixes:
+        groups = [group for prefix in prefixes for group in select_groups(groups, prefix)]
+    elif len(groups) > 1:
+        raise ConfigError(
+            f"the backup holds the logs of {len(groups)} groups ({', '.join(map(short, groups))}); select "
+            "those that lost their quorum with --group. The others are restored as new replicas of their "
+            "existing clusters"
+        )
+    for group in groups:
+        force_new_cluster(headers[group], 0)  # a dry run, to fail before anything is written
+    return groups
+
+
+def restore_store(
+    backup: Path,
+    contents: BackupContents,
+    url: str,
+    *,
+    data_dir: Path | None = None,
+    new_clusters: Collection[bytes] = (),
+    allow_group_access: bool = False,
+    progress: ProgressTracker = no_progress,
+    warn: Callable[[str], None] = log_warning,
+) -> RestoreResult:
+    """Create a store from a backup, with a new replica id for each log, and verify it.
+
+    Args:
+        backup: The backup file.
+        contents: The result of `check_backup` for that file.
+        url: The storage URL or backend name of the new store.
+        data_dir: The data directory of the node that will own the store. A node key is created there if
+            there is none. Without a directory, the store belongs to the node that was backed up.
+        new_clusters: Groups that start a new cluster with this node as the only voter.
+        allow_group_access: Accept a node key that its Unix group can access.
+        progress: Receives the phases "restoring" and "verifying".
+        warn: Called with a message if a failure leaves an incomplete store behind.
+
+    Raises:
+        ConfigError: The store is not durable, or a log cannot start a new cluster.
+        StorageMismatch: The store already holds logs, or belongs to another node.
+        StorageError: The store cannot be written, or fails verification.
+    """
+    require_file_owner(url, data_dir=data_dir)
+    peer = contents.head.peer if data_dir is None else _load_peer_id(data_dir, allow_group_access)
+    with closing(open_storage(url, peer=peer, data_dir=data_dir)) as store:
+        redacted = store.describe().url
+        require_durable(store)
+        require_empty(store)
+        total = sum(header.count for header in contents.logs)
+        with warn_if_incomplete(redacted, warn), progress("restoring", total) as advance:
+            # Quarantine all logs first: a node that finds no log for a group creates an empty one.
+            for header in contents.logs:
+                begin_log(store, as_new_replica(header, peer))
+            logs = [
+                restore_log(
+                    store,
+                    backup,
+                    header,
+                    peer,
+                    new_cluster=header.identity.group in new_clusters,
+                    replaces=_expected_store_id(data_dir, header),
+                    report=advance,
+                )
+                for header in contents.logs
+            ]
+
+    # Reopen the store, to verify what a node will actually find.
+    with (
+        warn_if_incomplete(redacted, warn),
+        closing(open_storage(url, peer=peer, data_dir=data_dir)) as store,
+    ):
+        with progress("verifying", sum(header.count for header in logs)) as advance:
+            for header in logs:
+                log = store.log(header.identity)
+                store.verify(log, index_reporter(log.last_pruned.index, advance))
+        activate_logs(store, logs)
+        if data_dir is not None:
+            for header in logs:
+                check = StoreCheck(data_dir.absolute(), header.identity)
+                check.adopt(url, store.log(header.identity))
+    return RestoreResult(redacted, peer, logs)
+
+
+def _load_peer_id(data_dir: Path, allow_group_access: bool) -> bytes:
+    with closing(
+        Identity.in_directory(data_dir, allow_group_access=allow_group_access)
+    ) as identity:
+        return bytes(identity.peer)
+
+
+def _expected_store_id(data_dir: Path | None, header: LogHeader) -> bytes:
+    """Return the store id in the node's manifest, which may be newer than the backup's, or ``b""``."""
+    with suppress(UnexpectedStore):  # a corrupt manifest entry is replaced after the restore
+        if data_dir is not None and (entry := Manifest(data_dir).get(header.identity)) is not None:
+            return bytes.fromhex(entry.store)
+    return b""

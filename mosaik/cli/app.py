@@ -39,9 +39,7 @@ _COMMANDS: Final = {
     "log": LazyCommand(
         "mosaik.cli.log:log", "Inspect, copy, back up and restore a stopped node's logs."
     ),
-    "node": LazyCommand(
-        "mosaik.cli.node.run:node", "Run a node, or inspect or back up a running one."
-    ),
+    "node": LazyCommand("mosaik.cli.node:node", "Run a node, or inspect or back up a running one."),
     "recover": LazyCommand(
         "mosaik.cli.recover:recover", "Recover a group from corruption or permanent quorum loss."
     ),

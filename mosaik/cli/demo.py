@@ -14,8 +14,9 @@ from typing import TextIO
 import click
 import msgspec
 
-from mosaik.cli.node.run import run
-from mosaik.cli.output import open_progress
+from mosaik.cli.node.run import run_async
+from mosaik.cli.options import json_option
+from mosaik.cli.output import ProgressBar, progress_bar
 from mosaik.demo import DemoOptions, DemoRecord, library_records, line_records, run_demo
 from mosaik.errors import ConfigError
 
@@ -55,7 +56,7 @@ __all__ = ["demo"]
     show_default="random",
     help="Seed for the timing of the kills.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@json_option
 def demo(
     backend: str,
     nodes: int,
@@ -73,40 +74,56 @@ def demo(
 
     Exits with status 1 if an acknowledged write is lost.
     """
-    records = read_records(source)
+    records = _read_records(source)
     options = DemoOptions(backend=backend, nodes=nodes, kills=kills, records=records, seed=seed)
-    place = directory or Path(tempfile.mkdtemp(prefix="mosaik-demo-"))
+    work_dir = directory or Path(tempfile.mkdtemp(prefix="mosaik-demo-"))
     try:
-        place.mkdir(parents=True, exist_ok=True)
-        empty = not any(place.iterdir())
+        work_dir.mkdir(parents=True, exist_ok=True)
+        empty = not any(work_dir.iterdir())
     except OSError as error:
         raise ConfigError(
-            f"cannot use {place} as the demo's directory: {error.strerror}"
+            f"cannot use {work_dir} as the demo's directory: {error.strerror}"
         ) from error
     if not empty:
-        raise ConfigError(f"{place} is not empty; the demo needs a directory of its own")
+        raise ConfigError(f"{work_dir} is not empty; the demo needs a directory of its own")
     try:
-        with open_progress(kills) as progress:
-            report = run(run_demo(options, place, progress))
+        with progress_bar("starting", kills, "kills") as bar:
+            report = run_async(run_demo(options, work_dir, _BarProgress(bar)))
     except BaseException:  # including Ctrl-C: leave no empty directory behind
         with suppress(OSError):
-            place.rmdir()  # fails, as intended, if a node has written to it
+            work_dir.rmdir()  # fails, as intended, if a node has written to it
         raise
     for finding in report.findings:
         click.echo(finding, err=True)
     if directory is None and report.ok:
-        shutil.rmtree(place)
+        shutil.rmtree(work_dir)
     else:
-        click.echo(f"the nodes' files are in {place}", err=True)
+        click.echo(f"the nodes' files are in {work_dir}", err=True)
     if as_json:
         click.echo(json.dumps(msgspec.to_builtins(report)))
     else:
         click.echo(report.details())
-        click.echo(report.line())
+        click.echo(report.summary())
     if not report.ok:
         sys.exit(1)
 
 
-def read_records(source: TextIO | None) -> list[DemoRecord]:
+def _read_records(source: TextIO | None) -> list[DemoRecord]:
     """Return the lines of the input or, without one, the standard library's checksums."""
     return library_records() if source is None else line_records(source)
+
+
+class _BarProgress:
+    """Shows the demo's progress as a bar that counts kills."""
+
+    def __init__(self, bar: ProgressBar) -> None:
+        self._bar = bar
+        self._kills = 0
+
+    def stage(self, text: str) -> None:
+        self._bar.print(text)
+
+    def update(self, *, acknowledged: int, leader: str, term: int, kills: int) -> None:
+        self._bar.label = f"{acknowledged:,} acknowledged, leader {leader}, term {term}"
+        self._bar(kills - self._kills)
+        self._kills = kills

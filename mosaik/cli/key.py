@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
@@ -10,8 +9,8 @@ from typing import Final
 import click
 
 from mosaik._util.secret_file import KeyFile
-from mosaik.cli.options import group_access_option
-from mosaik.cli.output import field_lines
+from mosaik.cli.options import group_access_option, json_option
+from mosaik.cli.output import format_fields, print_json, print_lines
 from mosaik.errors import ConfigError
 from mosaik.groups.key import GroupKey
 from mosaik.tickets import (
@@ -83,7 +82,7 @@ def generate(path: Path, kind: str, public: Path | None) -> None:
 
 @key.command()
 @click.argument("path", type=_file)
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 @group_access_option
 def show(path: Path, as_json: bool, allow_group_access: bool) -> None:
     """Show the kind and fingerprint of the key in PATH.
@@ -92,10 +91,9 @@ def show(path: Path, as_json: bool, allow_group_access: bool) -> None:
     """
     fields = _describe_key(path, allow_group_access)
     if as_json:
-        click.echo(json.dumps(fields, indent=2))
+        print_json(fields)
         return
-    click.echo(str(path))
-    click.echo("\n".join(field_lines(fields.items())))
+    print_lines([str(path), *format_fields(fields.items())])
 
 
 def _describe_key(path: Path, allow_group_access: bool) -> dict[str, str]:

@@ -1,29 +1,88 @@
-"""Tables for a terminal of 80 columns, and for whatever reads them through a pipe.
+"""Output shared by the commands: tables, JSON, confirmation prompts and the progress bar.
 
-Shows a long run: a bar on a terminal, else a line now and then.
-
-Shows how far a long piece of work is: a bar on a terminal, else a line now and then.
+Results go to standard output and fit 80 columns. Prompts and progress go to standard error.
 """
 
 from __future__ import annotations
 
+import json
 import sys
 import time
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
 from textwrap import wrap
 from typing import TYPE_CHECKING, Final
 
-from mosaik.demo.run import Progress
+import click
+import msgspec
 
-__all__ = ["Count", "counting", "field_lines", "open_progress", "printable", "table_lines"]
+from mosaik.errors import ConfigError
 
+if TYPE_CHECKING:
+    from rich.progress import Progress
+
+__all__ = [
+    "QUARANTINED",
+    "ProgressBar",
+    "confirm",
+    "format_components",
+    "format_count",
+    "format_fields",
+    "format_size",
+    "format_suspect",
+    "format_table",
+    "print_json",
+    "print_lines",
+    "print_warning",
+    "printable",
+    "progress_bar",
+]
+
+#: The value of a quarantined replica's ``quarantined`` field in a report.
+QUARANTINED: Final = "yes (this replica does not vote or replicate)"
 
 _WIDTH: Final = 80
+_SIZE_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
+#: Seconds between two progress lines when there is no terminal.
+_LINE_INTERVAL: Final = 5.0
 
 
-def table_lines(rows: Iterable[Sequence[object]]) -> list[str]:
-    """Lines with the cells of each row below those of the row before. The first row is the head."""
+def print_json(value: object) -> None:
+    """Print a value as indented JSON. It may contain structs."""
+    click.echo(json.dumps(msgspec.to_builtins(value), indent=2))
+
+
+def print_lines(lines: Iterable[str]) -> None:
+    """Print lines to standard output."""
+    click.echo("\n".join(lines))
+
+
+def print_warning(message: str) -> None:
+    """Print a message to standard error, with the same prefix as an error."""
+    click.echo(f"mosaik: {message}", err=True)
+
+
+def confirm(consequences: Iterable[str], word: str) -> None:
+    """Print the consequences of a destructive operation, and require the user to type a word.
+
+    Raises:
+        ConfigError: The user typed something else, or standard input has ended.
+    """
+    for line in consequences:
+        click.echo(line, err=True)
+    click.echo(f"Type '{word}' to continue: ", nl=False, err=True)
+    reply = sys.stdin.readline()
+    if not reply:
+        click.echo(err=True)
+        raise ConfigError(
+            "aborted: no confirmation on standard input; pass --yes to skip the prompt"
+        )
+    if reply.strip() != word:
+        raise ConfigError("aborted: nothing was changed")
+
+
+def format_table(rows: Iterable[Sequence[object]]) -> list[str]:
+    """Format rows as lines with aligned columns."""
     texts = [[str(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(*texts, strict=True)]
     return [
@@ -32,12 +91,12 @@ def table_lines(rows: Iterable[Sequence[object]]) -> list[str]:
     ]
 
 
-def field_lines(fields: Iterable[tuple[str, object]], *, indent: int = 2) -> list[str]:
-    """Lines with a name and a value each; a value that is too long for one goes on below itself."""
-    shown = [(name, str(value)) for name, value in fields]
-    width = max((len(name) for name, _ in shown), default=0)
+def format_fields(fields: Iterable[tuple[str, object]], *, indent: int = 2) -> list[str]:
+    """Format names and values as two columns, wrapping long values."""
+    texts = [(name, str(value)) for name, value in fields]
+    width = max((len(name) for name, _ in texts), default=0)
     lines: list[str] = []
-    for name, value in shown:
+    for name, value in texts:
         parts = wrap(
             value, _WIDTH - indent - width - 2, break_long_words=False, break_on_hyphens=False
         )
@@ -46,122 +105,99 @@ def field_lines(fields: Iterable[tuple[str, object]], *, indent: int = 2) -> lis
     return lines
 
 
+def format_count(count: int, noun: str) -> str:
+    """Format a count with a regular noun: ``1 log``, ``2 logs``."""
+    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
+
+
+def format_size(size: float) -> str:
+    """Format a number of bytes in binary units: ``1.5 MiB``."""
+    unit = 0
+    while size >= 1024 and unit < len(_SIZE_UNITS) - 1:
+        size, unit = size / 1024, unit + 1
+    return f"{size:.{1 if unit else 0}f} {_SIZE_UNITS[unit]}"
+
+
+def format_components(components: Mapping[str, str]) -> str:
+    """Format the components of a group id as ``name=value`` pairs."""
+    return ", ".join(f"{name}={printable(value)}" for name, value in components.items())
+
+
+def format_suspect(first: int, last: int) -> str:
+    """Describe a suspect tail: corrupt entries that may or may not have been acknowledged."""
+    return f"{first} to {last} (corrupt; may have been acknowledged)"
+
+
 def printable(text: str) -> str:
-    """The text without anything that a terminal would obey: what a log holds, others have written."""
+    """Escape control characters, so that untrusted text cannot send commands to a terminal."""
     if text.isprintable():
         return text
     return "".join(
-        each if each.isprintable() else each.encode("unicode_escape").decode() for each in text
+        char if char.isprintable() else char.encode("unicode_escape").decode() for char in text
     )
 
 
-if TYPE_CHECKING:
-    from rich.progress import Progress as Bar
-    from rich.progress import TaskID
+class ProgressBar:
+    """A bar on a terminal, or a line every few seconds elsewhere. Create one with `progress_bar`.
 
-
-@contextmanager
-def open_progress(kills: int) -> Generator[Progress]:
-    """A bar where standard error is a terminal and rich is installed, plain lines elsewhere."""
-    try:
-        from rich.console import Console
-        from rich.progress import (
-            BarColumn,
-            MofNCompleteColumn,
-            SpinnerColumn,
-            TextColumn,
-            TimeElapsedColumn,
-        )
-        from rich.progress import Progress as Bar
-    except ImportError:
-        yield _Lines()
-        return
-    console = Console(stderr=True)
-    if not console.is_terminal:
-        yield _Lines()
-        return
-    columns = (SpinnerColumn(), TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn())
-    with Bar(
-        *columns, TextColumn("kills"), TimeElapsedColumn(), console=console, transient=True
-    ) as bar:
-        yield _Bar(bar, bar.add_task("", total=kills))
-
-
-class _Bar:
-    def __init__(self, bar: Bar, task: TaskID) -> None:
-        self._bar = bar
-        self._task = task
-
-    def say(self, text: str) -> None:
-        self._bar.console.print(text, highlight=False)
-
-    def show(self, *, acknowledged: int, leader: str, term: int, kills: int) -> None:
-        text = f"acknowledged {acknowledged:>7}  leader {leader}  term {term}"
-        self._bar.update(self._task, description=text, completed=kills)
-
-
-class _Lines:
-    def __init__(self) -> None:
-        self._kills = -1
-
-    def say(self, text: str) -> None:
-        sys.stderr.write(text + "\n")
-
-    def show(self, *, acknowledged: int, leader: str, term: int, kills: int) -> None:
-        if kills == self._kills:
-            return
-        self._kills = kills
-        self.say(f"kills {kills}  acknowledged {acknowledged}  leader {leader}  term {term}")
-
-
-#: Called with how much was done since the last call.
-Count = Callable[[int], None]
-#: Seconds between two lines.
-_PAUSE: Final = 5.0
-
-
-@contextmanager
-def counting(what: str, total: int | None, unit: str = "entries") -> Generator[Count]:
-    """Shows progress on standard error while the block runs.
-
-    Args:
-        what: is done, as in ``verifying``.
-        total: how much there is of it; None where that shows only at the end.
-        unit: what is counted.
+    Attributes:
+        label: The text before the count. A change shows at the next call.
     """
-    try:
-        from rich.console import Console
-        from rich.progress import (
-            BarColumn,
-            MofNCompleteColumn,
-            Progress,
-            TextColumn,
-            TimeRemainingColumn,
-        )
-    except ImportError:
-        yield _lines(what, total, unit)
+
+    def __init__(self, label: str, total: int | None, unit: str, bar: Progress | None) -> None:
+        self.label = label
+        self._total = total
+        self._unit = unit
+        self._bar = bar
+        self._task = bar.add_task(label, total=total) if bar is not None else None
+        self._completed = 0
+        self._printed_at = time.monotonic()
+
+    def __call__(self, count: int) -> None:
+        """Advance by the number of units completed since the previous call."""
+        self._completed += count
+        if self._bar is not None and self._task is not None:
+            self._bar.update(self._task, description=self.label, completed=self._completed)
+        elif (now := time.monotonic()) - self._printed_at >= _LINE_INTERVAL:
+            self._printed_at = now
+            of_total = "" if self._total is None else f" of {self._total:,}"
+            self.print(f"{self.label}: {self._completed:,}{of_total} {self._unit}")
+
+    def print(self, line: str) -> None:
+        """Print a line to standard error without garbling the bar."""
+        if self._bar is not None:
+            self._bar.console.print(line, highlight=False, markup=False)
+        else:
+            sys.stderr.write(f"{line}\n")
+
+
+@contextmanager
+def progress_bar(label: str, total: int | None, unit: str = "entries") -> Generator[ProgressBar]:
+    """Show progress on standard error while the block runs. This is a `ProgressTracker`."""
+    bar = _rich_progress(unit)
+    if bar is None:
+        yield ProgressBar(label, total, unit, None)
         return
+    with bar:
+        yield ProgressBar(label, total, unit, bar)
+
+
+def _rich_progress(unit: str) -> Progress | None:
+    """Return an animated display if rich is installed and standard error is a terminal."""
+    try:
+        from rich import progress
+        from rich.console import Console
+    except ImportError:
+        return None
     console = Console(stderr=True)
     if not console.is_terminal:
-        yield _lines(what, total, unit)
-        return
-    columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn())
-    with Progress(
-        *columns, TextColumn(unit), TimeRemainingColumn(), console=console, transient=True
-    ) as bar:
-        task = bar.add_task(what, total=total)
-        yield lambda count: bar.advance(task, count)
-
-
-def _lines(what: str, total: int | None, unit: str) -> Count:
-    done, told = 0, time.monotonic()
-
-    def report(count: int) -> None:
-        nonlocal done, told
-        done += count
-        if (now := time.monotonic()) - told >= _PAUSE:
-            told = now
-            of = "" if total is None else f" of {total:,}"
-            sys.stderr.write(f"{what}: {done:,}{of} {unit}\n")
-
-    return report
+        return None
+    return progress.Progress(
+        progress.TextColumn("{task.description}"),
+        progress.BarColumn(),
+        progress.MofNCompleteColumn(),
+        progress.TextColumn(unit),
+        progress.TimeRemainingColumn(),
+        console=console,
+        transient=True,
+    )

@@ -1,4 +1,4 @@
-"""``mosaik simulate``: whole groups on virtual time, under faults, from seeds."""
+"""``mosaik simulate``: run deterministic fault simulations of a group."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any, TextIO
 import click
 
 from mosaik._util.validation import did_you_mean
-from mosaik.cli.output import counting
+from mosaik.cli.options import json_option
+from mosaik.cli.output import progress_bar
 from mosaik.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -23,27 +24,44 @@ __all__ = ["simulate"]
 
 @click.command()
 @click.option(
-    "--seeds", type=click.IntRange(1), help="How many; 50, or 1 with --seed.", show_default=False
+    "--seeds",
+    type=click.IntRange(1),
+    help="Number of seeds to run.  [default: 50, or 1 with --seed]",
+    show_default=False,
 )
-@click.option("--seed", type=click.IntRange(0), help="The first; 0 when not given.")
-@click.option("--quorum-loss", is_flag=True, help="Destroy too much, and expect a refusal.")
-@click.option("--trace", is_flag=True, help="Of one seed: print everything that happens.")
-@click.option("--shrink/--no-shrink", default=True, help="Look for the least that still fails.")
-@click.option("--faults", help="Of one seed: only these, separated by commas.")
-@click.option("--seconds", type=click.FloatRange(1), help="Of one seed: virtual seconds.")
-@click.option("--nodes", type=click.IntRange(3, 9), help="Of one seed: how many found the group.")
-@click.option("--joiners", type=click.IntRange(0, 9), help="Of one seed: how many join later.")
-@click.option("--clients", type=click.IntRange(1, 99), help="Of one seed: how many ask.")
+@click.option("--seed", type=click.IntRange(0), help="First seed.  [default: 0]")
+@click.option(
+    "--quorum-loss",
+    is_flag=True,
+    help="Destroy a quorum, and check that the group refuses to continue.",
+)
+@click.option("--trace", is_flag=True, help="Print every event (one seed only).")
+@click.option("--shrink/--no-shrink", default=True, help="Minimize a failing scenario.")
+@click.option("--faults", help="Comma-separated faults to inject (one seed only).")
+@click.option(
+    "--seconds", type=click.FloatRange(1), help="Duration in virtual seconds (one seed only)."
+)
+@click.option(
+    "--nodes", type=click.IntRange(3, 9), help="Number of initial voters (one seed only)."
+)
+@click.option(
+    "--joiners", type=click.IntRange(0, 9), help="Number of nodes that join later (one seed only)."
+)
+@click.option("--clients", type=click.IntRange(1, 99), help="Number of clients (one seed only).")
 @click.option(
     "--min-commands",
     type=click.IntRange(0),
-    help="Of one seed: go on until so many are acknowledged.",
+    help="Run until this many commands are acknowledged (one seed only).",
 )
 @click.option(
-    "--min-faults", type=click.IntRange(0), help="Of one seed: and so many faults happened."
+    "--min-faults",
+    type=click.IntRange(0),
+    help="Run until this many faults were injected (one seed only).",
 )
-@click.option("--workers", type=click.IntRange(1), help="Processes; one a core when not given.")
-@click.option("--json", "as_json", is_flag=True, help="Print the outcome as JSON.")
+@click.option(
+    "--workers", type=click.IntRange(1), help="Number of processes.  [default: one per core]"
+)
+@json_option
 def simulate(
     seeds: int | None,
     seed: int | None,
@@ -54,11 +72,14 @@ def simulate(
     as_json: bool,
     **changes: Any,
 ) -> None:
-    """Run whole groups on virtual time, with faulty networks, clocks, processes and disks.
+    """Run deterministic fault simulations of a group.
 
-    Every seed is one run, and the same seed is the same run each time. What is broken is printed with the
-    command that shows it again, and with the least that still breaks it. Ends with status 1 if a rule was
-    broken, or if fifty seeds or more reached so little that they show nothing; fewer are not asked for that.
+    Runs the real code on virtual time, with faults in networks, clocks, processes and disks. The
+    same seed always gives the same run. Each violation is printed with a command that replays it,
+    and the first one also with a minimized scenario.
+
+    Exits with status 1 if a property is violated, or if a run of 50 or more seeds covered too few
+    situations to be meaningful.
     """
     changes = {name: value for name, value in changes.items() if value is not None}
     from mosaik.testing.simulation.seeds import MIN_SEEDS
@@ -66,24 +87,24 @@ def simulate(
     if trace or changes:
         if seed is None:
             raise click.UsageError(
-                "--trace and what changes a run need one seed: name it by --seed"
+                "--trace and the scenario options apply to a single seed; pass --seed"
             )
         if seeds not in (None, 1):
             raise click.UsageError(
-                "--trace and what changes a run need one seed: leave out --seeds"
+                "--trace and the scenario options apply to a single seed; omit --seeds"
             )
         seeds = None
     if seed is not None and seeds is None:
-        passed = _one(seed, quorum_loss, trace, shrink and not trace, changes, as_json)
+        passed = _run_one(seed, quorum_loss, trace, shrink and not trace, changes, as_json)
     else:
         workers = workers or os.cpu_count() or 1
-        passed = _many(seed or 0, seeds or MIN_SEEDS, quorum_loss, shrink, workers, as_json)
+        passed = _run_many(seed or 0, seeds or MIN_SEEDS, quorum_loss, shrink, workers, as_json)
     if not passed:
         raise click.exceptions.Exit(1)
 
 
-def _many(
-    first: int, seeds: int, quorum_loss: bool, shrunk: bool, workers: int, as_json: bool
+def _run_many(
+    first: int, seeds: int, quorum_loss: bool, shrink: bool, workers: int, as_json: bool
 ) -> bool:
     from mosaik.testing.simulation import Summary, run_seeds
     from mosaik.testing.simulation.runner import (
@@ -97,91 +118,92 @@ def _many(
     def replay(seed: int) -> str:
         return replay_command(seed, quorum_loss=quorum_loss)
 
-    summary, began = Summary({} if quorum_loss else MIN_COVERAGE, replay), time.monotonic()
-    with counting("simulating", seeds, "seeds") as count:
+    summary, started = Summary({} if quorum_loss else MIN_COVERAGE, replay), time.monotonic()
+    with progress_bar("simulating", seeds, "seeds") as count:
         run = run_quorum_loss if quorum_loss else run_seed
-        for outcome in run_seeds(run, first, seeds, workers=workers):
-            summary.add(outcome)
-            if outcome.violation:  # a long run may be interrupted before its summary
-                failed = (
-                    f"seed {outcome.seed}: {outcome.violation}\n  replay: {replay(outcome.seed)}"
-                )
+        for result in run_seeds(run, first, seeds, workers=workers):
+            summary.add(result)
+            if result.violation:  # print it now, since a long run may be interrupted
+                failed = f"seed {result.seed}: {result.violation}\n  replay: {replay(result.seed)}"
                 click.echo(failed, err=True)
             count(1)
-    summary.seconds = time.monotonic() - began
+    summary.seconds = time.monotonic() - started
     report = summary.report()
     lines = list(summary.lines())
-    if shrunk and summary.failures:
+    if shrink and summary.failures:
         seed = summary.failures[0].seed
-        least = _least(seed, scenario_for_seed(seed, quorum_loss=quorum_loss), quorum_loss)
-        report |= least
-        lines += _shown(least)
+        minimized = _shrink(seed, scenario_for_seed(seed, quorum_loss=quorum_loss), quorum_loss)
+        report |= minimized
+        lines += _shrunk_lines(minimized)
     click.echo(json.dumps(report, indent=2) if as_json else "\n".join(lines))
     return summary.passed
 
 
-def _least(seed: int, scenario: Scenario, quorum_loss: bool) -> dict[str, dict[str, str]]:
-    """What to add to a report: the least of a failing scenario that still fails."""
+def _shrink(seed: int, scenario: Scenario, quorum_loss: bool) -> dict[str, dict[str, str]]:
+    """Shrink a failing scenario, and return the fields to add to the report."""
     from mosaik.testing.simulation.runner import replay_command, shrink
 
-    with counting("shrinking", None, "scenarios") as count:
-        least = shrink(seed, scenario, progress=lambda: count(1))
-    if least is None:
+    with progress_bar("shrinking", None, "scenarios") as count:
+        minimized = shrink(seed, scenario, progress=lambda: count(1))
+    if minimized is None:
         return {}
-    command = replay_command(seed, least.scenario, quorum_loss=quorum_loss)
-    return {"shrunk": {"replay": command, "violation": least.outcome.violation}}
+    command = replay_command(seed, minimized.scenario, quorum_loss=quorum_loss)
+    return {"shrunk": {"replay": command, "violation": minimized.outcome.violation}}
 
 
-def _shown(least: dict[str, dict[str, str]]) -> list[str]:
-    return [f"{name}: {it['violation']}\n  replay: {it['replay']}" for name, it in least.items()]
+def _shrunk_lines(minimized: dict[str, dict[str, str]]) -> list[str]:
+    return [
+        f"{name}: {item['violation']}\n  replay: {item['replay']}"
+        for name, item in minimized.items()
+    ]
 
 
-def _one(
-    seed: int, quorum_loss: bool, trace: bool, shrunk: bool, changes: dict[str, Any], as_json: bool
+def _run_one(
+    seed: int, quorum_loss: bool, trace: bool, shrink: bool, changes: dict[str, Any], as_json: bool
 ) -> bool:
     from mosaik.testing.simulation.runner import replay_command, run_seed, scenario_for_seed
 
-    scenario = _changed(scenario_for_seed(seed, quorum_loss=quorum_loss), changes)
-    outcome = run_seed(seed, scenario, trace=_trace_to(as_json) if trace else None)
+    scenario = _customize(scenario_for_seed(seed, quorum_loss=quorum_loss), changes)
+    result = run_seed(seed, scenario, trace=_trace_stream(as_json) if trace else None)
     replay = replay_command(seed, scenario, quorum_loss=quorum_loss)
-    least = _least(seed, scenario, quorum_loss) if shrunk and outcome.violation else {}
+    minimized = _shrink(seed, scenario, quorum_loss) if shrink and result.violation else {}
     if as_json:
         report = {
             "seed": seed,
-            "hash": f"{outcome.hash:08x}",
-            "steps": outcome.steps,
-            "counts": dict(outcome.counts),
-            "violation": outcome.violation,
+            "hash": f"{result.hash:08x}",
+            "steps": result.steps,
+            "counts": dict(result.counts),
+            "violation": result.violation,
             "replay": replay,
         }
-        click.echo(json.dumps(report | least, indent=2))
+        click.echo(json.dumps(report | minimized, indent=2))
     else:
-        click.echo(f"seed {seed}: hash {outcome.hash:08x}, {outcome.steps} steps")
-        for name, count in sorted(outcome.counts.items()):
+        click.echo(f"seed {seed}: hash {result.hash:08x}, {result.steps} steps")
+        for name, count in sorted(result.counts.items()):
             click.echo(f"  {name:<26}{count:6}")
-        click.echo(outcome.violation or "no rule was broken")
-        if outcome.violation and not trace:
-            click.echo("\n".join([f"  replay: {replay}", *_shown(least)]))
-    return not outcome.violation
+        click.echo(result.violation or "no violations")
+        if result.violation and not trace:
+            click.echo("\n".join([f"  replay: {replay}", *_shrunk_lines(minimized)]))
+    return not result.violation
 
 
-def _trace_to(as_json: bool) -> TextIO:
-    """Standard output is the outcome's alone when a program reads it."""
+def _trace_stream(as_json: bool) -> TextIO:
+    """Return the stream for the trace. With --json, standard output carries only the result."""
     return sys.stderr if as_json else sys.stdout
 
 
-def _changed(scenario: Scenario, changes: dict[str, Any]) -> Scenario:
+def _customize(scenario: Scenario, changes: dict[str, Any]) -> Scenario:
     from mosaik.testing.simulation.scenario import FAULTS
 
-    chosen = changes.pop("faults", None)
-    if chosen is not None:
-        names = [name.strip() for name in chosen.split(",") if name.strip()]
+    fault_list = changes.pop("faults", None)
+    if fault_list is not None:
+        names = [name.strip() for name in fault_list.split(",") if name.strip()]
         for name in names:
             if name not in FAULTS:
-                raise ConfigError(f"no fault is called {name!r}; {did_you_mean(name, FAULTS)}")
+                raise ConfigError(f"unknown fault {name!r}; {did_you_mean(name, FAULTS)}")
         faults = {name: scenario.faults.get(name, FAULTS[name]) for name in names}
         changes |= {"faults": faults}
     if changes:
-        # What is changed need not reach what a whole run must, unless that is said.
+        # A customized scenario has no minimum counts unless the user sets them.
         changes = {"min_commands": 0, "min_faults": 0, **changes}
     return replace(scenario, **changes)

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 import click
 
-from mosaik.cli.options import group_access_option
-from mosaik.cli.output import field_lines, printable
+from mosaik.cli.options import group_access_option, json_option
+from mosaik.cli.output import format_fields, printable
 from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion
@@ -101,7 +101,7 @@ def issue(
 
 @ticket.command()
 @click.argument("token")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def inspect(token: str, as_json: bool) -> None:
     """Show the claims of TOKEN without verifying them.
 
@@ -121,7 +121,7 @@ def inspect(token: str, as_json: bool) -> None:
     rows += [(name, _format_time(at)) for name, at in times.items()]
     rows += [(printable(name), printable(json.dumps(v))) for name, v in claims.private.items()]
     click.echo("claims (not verified):")
-    click.echo("\n".join(field_lines(rows)))
+    click.echo("\n".join(format_fields(rows)))
 
 
 @ticket.command()
@@ -143,7 +143,7 @@ def inspect(token: str, as_json: bool) -> None:
 @click.option("--issuer", "issuers", multiple=True, help="Accepted issuer; repeatable.")
 @click.option("--audience", "audiences", multiple=True, help="Accepted audience; repeatable.")
 @click.option("--allow-non-expiring", is_flag=True, help="Accept a ticket that never expires.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 @group_access_option
 def verify(
     token: str,

@@ -17,8 +17,8 @@ from typing import Final, Protocol
 
 import msgspec
 
-import mosaik
 from mosaik._util.logging import RateLimitedLog
+from mosaik._version import __version__
 from mosaik.errors import IdentityError, MosaikError
 from mosaik.groups.status import GroupReport
 from mosaik.operator.protocol import (
@@ -171,7 +171,7 @@ class _RequestHandler:
         report = NodeReport(
             peer=self._peer.hex(),
             pid=os.getpid(),
-            version=mosaik.__version__,
+            version=__version__,
             addresses=self._addresses(),
             group=await self._group.inspect(),
         )

@@ -1,4 +1,4 @@
-"""``mosaik log``: the logs in the stores of nodes that are stopped."""
+"""``mosaik log``: commands that work on the store of a stopped node."""
 
 from __future__ import annotations
 
@@ -10,20 +10,26 @@ from mosaik.cli.lazy import LazyCommand, LazyGroup
 
 __all__ = ["log"]
 
+_SUMMARIES: Final = {
+    "inspect": "Summarize the logs in a store.",
+    "dump": "Print log entries, one per line.",
+    "verify": "Check every entry for corruption.",
+    "copy": "Copy a store to another location or backend.",
+    "backup": "Back up a store's logs to a file.",
+    "restore": "Create a store from a backup.",
+    "reset": "Discard logs, so that the node rejoins as a new replica.",
+    "rebind": "Keep a log across a change of the group's parameters.",
+}
 _COMMANDS: Final = {
-    "inspect": LazyCommand("mosaik.cli.log.inspect:inspect", "Show whose logs a store holds."),
-    "dump": LazyCommand("mosaik.cli.log.dump:dump", "Print entries, one a line."),
-    "verify": LazyCommand("mosaik.cli.log.verify:verify", "Read everything; name every bad entry."),
-    "copy": LazyCommand("mosaik.cli.log.copy:copy", "Move a store to another place or backend."),
-    "backup": LazyCommand("mosaik.cli.log.backup:backup", "Write a store's logs into one file."),
-    "restore": LazyCommand("mosaik.cli.log.restore:restore", "Make a store of a backup."),
-    "reset": LazyCommand("mosaik.cli.log.reset:reset", "Give logs up; the node begins anew."),
-    "rebind": LazyCommand(
-        "mosaik.cli.log.rebind:rebind", "Carry a log over to changed parameters."
-    ),
+    name: LazyCommand(f"mosaik.cli.log.{name}:{name}", summary)
+    for name, summary in _SUMMARIES.items()
 }
 
 
 @click.group(cls=LazyGroup, lazy=_COMMANDS)
 def log() -> None:
-    """Look into closed stores, copy, back up and restore them."""
+    """Inspect, copy, back up and restore a stopped node's logs.
+
+    Identify a store by its URL, such as sqlite:///var/lib/app/raft.db, or by a backend name with
+    --data-dir, such as `sqlite --data-dir /var/lib/app`. For a running node, use `mosaik node`.
+    """

@@ -1,8 +1,9 @@
-"""An entry's payload, as people and programs can read it without the state machine that wrote it."""
+"""Formats log entries for ``mosaik log dump``, without the state machine that wrote them."""
 
 from __future__ import annotations
 
 import json
+from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
@@ -13,63 +14,99 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.ids import short
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.session_header import SessionOp, unwrap
+from mosaik.storage.store.verify import Finding
 
-__all__ = ["decoded", "shown"]
+__all__ = ["decode_payload", "entry_fields", "format_entry", "format_payload"]
 
 
-def shown(entry: Entry[Any], limit: int) -> str:
-    """The payload in one line of so many characters at most, and nothing that a terminal would obey."""
+def entry_fields(item: Entry[Any] | Finding) -> dict[str, Any]:
+    """Return the JSON fields of an entry, or of a range of corrupt entries."""
+    if isinstance(item, Finding):
+        return {"index": item.first, "last": item.last, "corruption": item.reason}
+    fields: dict[str, Any] = {
+        "index": item.index,
+        "term": item.term,
+        "kind": item.kind.name.lower(),
+        "time_ms": item.time_ms,
+        "checksum": f"{item.checksum:08x}",
+        "size": len(item.payload),
+    }
+    try:
+        if (header := item.session) is not None:
+            fields["session"] = {**header._asdict(), "op": header.op.name.lower()}
+        return {**fields, "payload": decode_payload(item.payload)}
+    except ValueError:
+        return {**fields, "hex": item.payload.hex()}
+
+
+def format_entry(item: Entry[Any] | Finding, limit: int) -> str:
+    """Format an entry, or a range of corrupt entries, on one line. See `format_payload` for ``limit``."""
+    if isinstance(item, Finding):
+        return str(item)
+    try:
+        time = datetime.fromtimestamp(item.time_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.%f")
+        timestamp = f"{time[:-3]}Z"
+    except (OverflowError, ValueError, OSError):
+        timestamp = f"{item.time_ms} ms"
+    kind, payload = item.kind.name.lower(), format_payload(item, limit)
+    return f"{item.index:>8}  term {item.term:<4} {timestamp}  {kind:<8} {payload}".rstrip()
+
+
+def format_payload(entry: Entry[Any], limit: int) -> str:
+    """Format a payload on one line without control characters, shortened after ``limit`` characters."""
     payload = entry.payload
     if not payload:
         return ""
     try:
         if entry.kind is EntryKind.CONFIG:
-            text = _members(payload)
-        elif (header := entry.session) is not None:
-            of_machine = header.op is SessionOp.COMMAND
-            text = f"{header}: {_text(decoded(payload))}" if of_machine else str(header)
+            text = _format_members(payload)
+        elif (header := entry.session) is None:
+            text = _format_command(payload)
+        elif header.op is SessionOp.COMMAND:
+            text = f"{header}: {_format_command(payload)}"
         else:
-            text = _text(decoded(payload))
+            text = str(header)
     except (ValueError, CodecError):
-        # Two digits are one byte, so no more than half as many bytes can be shown.
-        text = f"{payload[: limit // 2 + 1].hex()}"
+        text = payload[
+            : limit // 2 + 1
+        ].hex()  # two digits per byte, and just enough to exceed the limit
     if len(text) > limit:
         return f"{text[:limit]}... ({len(payload):,} bytes)"
     return text
 
 
-def decoded(payload: bytes) -> Any:
-    """What MessagePack's bytes mean, made of what JSON knows; bytes become text in hex after ``0x``.
+def decode_payload(payload: bytes) -> Any:
+    """Decode a MessagePack command into JSON types, skipping any session header.
 
-    Of a session's payload it is the command.
+    Byte strings become hex with a ``0x`` prefix.
 
     Raises:
-        ValueError: they are not MessagePack, or mean what cannot be shown.
+        ValueError: The payload is not MessagePack, or has no JSON equivalent.
     """
     _, command = unwrap(payload)
     if not command:
         return None
     try:
-        plain = msgspec.to_builtins(
+        value = msgspec.to_builtins(
             msgspec.msgpack.decode(command), str_keys=True, builtin_types=(bytes,)
         )
-        # There and back: what is left of JSON's limits shows now.
-        return json.loads(json.dumps(plain, default=_hex, allow_nan=False))
+        # The round trip rejects what JSON cannot represent, such as infinity.
+        return json.loads(json.dumps(value, default=_bytes_to_hex, allow_nan=False))
     except (msgspec.MsgspecError, TypeError, ValueError, RecursionError, OverflowError) as error:
-        raise ValueError(f"it cannot be shown: {error}") from error
+        raise ValueError(f"cannot convert the payload to JSON: {error}") from error
 
 
-def _text(value: Any) -> str:
-    return printable(json.dumps(value, ensure_ascii=False, separators=(",", ":")))
+def _format_command(payload: bytes) -> str:
+    return printable(json.dumps(decode_payload(payload), ensure_ascii=False, separators=(",", ":")))
 
 
-def _hex(value: object) -> str:
+def _bytes_to_hex(value: object) -> str:
     if isinstance(value, bytes):
         return f"0x{value.hex()}"
-    raise TypeError(f"{type(value).__name__} is nothing that JSON knows")
+    raise TypeError(f"{type(value).__name__} is not a JSON type")
 
 
-def _members(payload: bytes) -> str:
+def _format_members(payload: bytes) -> str:
     members = configuration_codec.decode(payload).members
     return ", ".join(
         f"{member.role.name.lower()} {short(member.replica.peer)}/{member.replica.store[:3].hex()}"

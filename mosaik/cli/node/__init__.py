@@ -1,3 +1,92 @@
-"""node."""
+"""``mosaik node``: run a node, or inspect or back up a running one."""
 
-__all__: list[str] = []
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+import click
+
+from mosaik.cli.config import load_config
+from mosaik.cli.lazy import LazyCommand, LazyGroup
+from mosaik.cli.options import GROUP_ACCESS_HELP, config_option
+
+__all__ = ["node"]
+
+_COMMANDS: Final = {
+    "inspect": LazyCommand("mosaik.cli.node.status:inspect", "Show the status of a running node."),
+    "backup": LazyCommand(
+        "mosaik.cli.node.status:backup", "Back up a running node's log to a file."
+    ),
+}
+
+
+@click.group(
+    cls=LazyGroup,
+    lazy=_COMMANDS,
+    invoke_without_command=True,
+    subcommand_metavar="[COMMAND [ARGS]...]",
+)
+@click.pass_context
+@config_option
+@click.option("--data-dir", metavar="DIR", help="Directory for the node's key, lock and store.")
+@click.option("--listen", metavar="HOST:PORT", help="Address to listen on.")
+@click.option(
+    "--bootstrap", metavar="HOST:PORT", multiple=True, help="Address of another node; repeatable."
+)
+@click.option("--storage", metavar="URL", help="Backend name or storage URL.")
+@click.option("--key-file", metavar="FILE", help="Group key file.")
+@click.option(
+    "--machine", metavar="MODULE:NAME", help="State machine factory.  [default: a map of strings]"
+)
+@click.option("--allow-group-access", is_flag=True, help=GROUP_ACCESS_HELP)
+@click.option(
+    "--leave-on-shutdown/--no-leave-on-shutdown",
+    default=None,
+    help="On SIGTERM or SIGINT, leave the group and delete this node's log.",
+)
+@click.option("--events", is_flag=True, help="Print events to standard output as JSON lines.")
+@click.option("--control", is_flag=True, hidden=True, help="Serve requests on standard input.")
+@click.option("--parent", type=int, hidden=True, help="Exit when the process with this id exits.")
+@click.option("--apply-trace", is_flag=True, hidden=True, help="Record every applied command.")
+def node(
+    ctx: click.Context,
+    config_file: str | None,
+    data_dir: str | None,
+    listen: str | None,
+    bootstrap: tuple[str, ...],
+    storage: str | None,
+    key_file: str | None,
+    machine: str | None,
+    allow_group_access: bool,
+    leave_on_shutdown: bool | None,
+    events: bool,
+    control: bool,
+    parent: int | None,
+    apply_trace: bool,
+) -> None:
+    """Run a node, or inspect or back up a running one.
+
+    Without a command, runs one node of a group until SIGTERM or SIGINT. The options override the
+    configuration file. If the group requires tickets, SIGHUP reloads the ticket and the issuer's keys.
+    """
+    if ctx.invoked_subcommand is not None:
+        defaults = {"config_file": config_file, "data_dir": data_dir}
+        ctx.default_map = dict.fromkeys(_COMMANDS, defaults)
+        return
+    from mosaik.cli.node.run import exit_with_parent, run_node
+
+    if parent is not None:
+        exit_with_parent(parent)
+    arguments = {
+        "network.data_dir": data_dir,
+        "network.listen": listen,
+        "network.bootstrap": list(bootstrap) or None,
+        "network.allow_group_access": allow_group_access or None,
+        "storage.url": storage,
+        "group.key_file": key_file,
+        "group.machine": machine,
+        "group.leave_on_shutdown": leave_on_shutdown,
+    }
+    load = partial(load_config, config_file, arguments)
+    run_node(load, events=events, control=control, apply_trace=apply_trace)

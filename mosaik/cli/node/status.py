@@ -1,136 +1,110 @@
-"""``mosaik node inspect`` and ``backup``: what a running node tells its operator."""
+"""``mosaik node inspect`` and ``backup``: commands that talk to a running node."""
 
 from __future__ import annotations
 
 import asyncio
-import json
-from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Final
 
 import click
-import msgspec
 
-from mosaik.admin.backup import backup_path, write_backup
-from mosaik.cli.node.run import load_config
-from mosaik.cli.options import human_size, json_option
-from mosaik.cli.output import Count, counting, field_lines, printable, table_lines
-from mosaik.errors import ConfigError, DialError
+from mosaik.cli.config import load_config
+from mosaik.cli.options import config_option, json_option
+from mosaik.cli.output import (
+    QUARANTINED,
+    format_components,
+    format_fields,
+    format_size,
+    format_suspect,
+    format_table,
+    print_json,
+    print_lines,
+    progress_bar,
+)
+from mosaik.errors import ConfigError
 from mosaik.groups.status import GroupReport
-from mosaik.operator.protocol import Kind, NodeReport, Request, frames_of
+from mosaik.operator.client import back_up_node, inspect_node
+from mosaik.operator.protocol import NodeReport
 
 __all__ = ["backup", "inspect"]
 
-F = TypeVar("F", bound=Callable[..., Any])
+_data_dir_option: Final = click.option(
+    "--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="The node's data directory."
+)
 
 
-def _place(command: F) -> F:
-    """Adds the options that say which node is meant."""
-    config = click.option(
-        "--config", "path", type=click.Path(), help="The node's file of settings [./mosaik.toml]."
-    )
-    data_dir = click.option(
-        "--data-dir", type=click.Path(path_type=Path), help="The node's data directory."
-    )
-    return config(data_dir(command))
-
-
-def _data_dir(path: str | None, data_dir: Path | None) -> Path:
+def _data_dir(config_file: str | None, data_dir: Path | None) -> Path:
     if data_dir is None:
-        configured = load_config(path, {}).network.data_dir
+        configured = load_config(config_file, {}).network.data_dir
         if configured is None:
-            raise ConfigError("say where the node lives: --data-dir, or [network] data_dir")
+            raise ConfigError("no data directory; pass --data-dir, or set [network] data_dir")
         data_dir = Path(configured)
     return data_dir.absolute()
 
 
 @click.command()
-@_place
+@config_option
+@_data_dir_option
 @json_option
-def inspect(path: str | None, data_dir: Path | None, as_json: bool) -> None:
-    """Show where a running node and its group stand: who leads, who counts, the log and its store."""
-    report = asyncio.run(_report(_data_dir(path, data_dir)))
+def inspect(config_file: str | None, data_dir: Path | None, as_json: bool) -> None:
+    """Show the status of a running node.
+
+    Prints its role, leader, term and indices, its store, and the members of its group.
+    """
+    report = asyncio.run(inspect_node(_data_dir(config_file, data_dir)))
     if as_json:
-        click.echo(json.dumps(msgspec.to_builtins(report), indent=2))
+        print_json(report)
     else:
-        click.echo("\n".join(_lines(report)))
+        print_lines(_lines(report))
 
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path))
-@_place
+@config_option
+@_data_dir_option
 @json_option
-def backup(file: Path, path: str | None, data_dir: Path | None, as_json: bool) -> None:
-    """Write all that a running node's group has committed into FILE, which must not be there.
+def backup(file: Path, config_file: str | None, data_dir: Path | None, as_json: bool) -> None:
+    """Back up a running node's committed entries to FILE.
 
-    The node goes on meanwhile. In a directory the file gets a name of its own. It is readable by you
-    alone, and whoever reads it reads every command; `mosaik log restore` makes a store of it.
+    The node keeps serving meanwhile. FILE must not exist. If it is a directory, a file named after
+    the node and the time is created in it.
+
+    The backup contains every command unencrypted, and only you can read it. Restore it with `mosaik
+    log restore`.
     """
-    place = _data_dir(path, data_dir)
-    with counting("backing up", None, "bytes") as count:
-        target, size = asyncio.run(_write(place, file.absolute(), count))
+    directory = _data_dir(config_file, data_dir)
+    with progress_bar("backing up", None, "bytes") as count:
+        target, size = asyncio.run(back_up_node(directory, file.absolute(), count))
     if as_json:
-        click.echo(json.dumps({"file": str(target), "bytes": size}, indent=2))
+        print_json({"file": str(target), "bytes": size})
     else:
-        click.echo(f"{target}: {human_size(size)}")
-
-
-async def _report(data_dir: Path) -> NodeReport:
-    async with frames_of(data_dir, Request("inspect")) as frames:
-        (body,) = [body async for kind, body in frames if kind is Kind.VALUE] or [b""]
-    return _decoded(body, NodeReport, data_dir)
-
-
-async def _write(data_dir: Path, file: Path, count: Count) -> tuple[Path, int]:
-    async with frames_of(data_dir, Request("backup")) as frames:
-        _, body = await anext(frames, (Kind.END, b""))
-        peer = bytes.fromhex(_decoded(body, str, data_dir))
-        target = backup_path(file, peer)
-        return target, await write_backup(target, _pieces(frames), count)
-
-
-async def _pieces(frames: AsyncIterator[tuple[Kind, bytes]]) -> AsyncIterator[bytes]:
-    async for _, body in frames:
-        yield body
-
-
-T = TypeVar("T")
-
-
-def _decoded(body: bytes, of: type[T], data_dir: Path) -> T:
-    try:
-        return msgspec.json.decode(body, type=of)
-    except msgspec.MsgspecError as error:
-        raise DialError(
-            f"the node in {data_dir} answers what this mosaik does not understand: {error}; "
-            f"is it of another version?"
-        ) from error
+        click.echo(f"{target}: {format_size(size)}")
 
 
 def _lines(report: NodeReport) -> list[str]:
     group = report.group
     lines = [
         f"node {report.peer[:10]}",
-        *field_lines(
+        *format_fields(
             [
-                ("process", report.pid),
+                ("pid", report.pid),
                 ("version", report.version),
                 ("addresses", ", ".join(report.addresses)),
             ]
         ),
         "",
         f"group {group.group[:10]}",
-        *field_lines(_group_fields(group)),
+        *format_fields(_group_fields(group)),
         "",
     ]
-    rows = [("MEMBER", "STORE", "ROLE", "BONDED", "LEADS", "KIND")]
-    for each in group.members:
-        me = " (this)" if each.peer == report.peer else ""
-        bonded, leads = ("yes" if it else "no" for it in (each.bonded, each.is_leader))
-        store = f"{each.store[:10]}.{each.incarnation}"
-        kind = "volatile" if each.volatile else "durable"
-        rows.append((f"{each.peer[:10]}{me}", store, each.role, bonded, leads, kind))
-    return [*lines, *table_lines(rows)]
+    rows = [("MEMBER", "REPLICA", "ROLE", "CONNECTED", "LEADER", "STORAGE")]
+    for member in group.members:
+        marker = " (this)" if member.peer == report.peer else ""
+        connected, leader = ("yes" if flag else "no" for flag in (member.bonded, member.is_leader))
+        store = f"{member.store[:10]}.{member.incarnation}"
+        kind = "volatile" if member.volatile else "durable"
+        rows.append((f"{member.peer[:10]}{marker}", store, member.role, connected, leader, kind))
+    return [*lines, *format_table(rows)]
 
 
 def _group_fields(group: GroupReport) -> list[tuple[str, object]]:
@@ -139,30 +113,28 @@ def _group_fields(group: GroupReport) -> list[tuple[str, object]]:
         ("role", group.role),
         ("leader", group.leader[:10] if group.leader else "unknown"),
         ("term", group.term),
-        ("last", group.last_index),
-        ("committed", group.commit_index),
-        ("applied", group.applied),
-        ("cluster_id", group.cluster_id[:10] or "none yet"),
-        ("kind", group.kind or "not known yet"),
-        (
-            "parts",
-            ", ".join(f"{name}={printable(value)}" for name, value in group.components.items()),
-        ),
+        ("last index", group.last_index),
+        ("commit index", group.commit_index),
+        ("applied index", group.applied),
+        ("cluster id", group.cluster_id[:10] or "none (not bootstrapped)"),
+        ("storage", group.kind or "unknown"),
+        ("components", format_components(group.components)),
     ]
-    fields += [("refused", f"{count} {name}") for name, count in sorted(group.refused.items())]
+    fields += [
+        ("refused peers", f"{count} {name}") for name, count in sorted(group.refused.items())
+    ]
     if group.quarantined:
-        fields.append(("quarantine", "yes: it takes no part in anything"))
+        fields.append(("quarantined", QUARANTINED))
     if group.cluster_lost:
-        fields.append(("lost", "yes: a majority forgot; it refuses writes"))
+        fields.append(("cluster lost", "yes (in-memory voters lost the log; writes are disabled)"))
     if (log := group.log) is not None:
         fields += [
             ("store", log.url),
             ("engine", log.engine),
             ("sync", log.sync),
-            ("declares", ", ".join(log.capabilities) or "nothing"),
-            ("pruned", log.pruned_index or "none"),
+            ("capabilities", ", ".join(log.capabilities) or "none"),
+            ("last pruned", log.pruned_index or "none"),
         ]
         if log.suspect:
-            first, last = log.suspect
-            fields.append(("suspect", f"{first} to {last}: damaged beyond the watermark"))
+            fields.append(("suspect tail", format_suspect(*log.suspect)))
     return fields

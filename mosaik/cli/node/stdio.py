@@ -1,10 +1,12 @@
-"""Events for another program, as JSON lines, in the order in which they happen.
+"""The JSON-lines protocol between a node and the program that started it.
 
-What whoever started a node may ask of it over its standard input, one JSON object a line.
+With ``--events``, the node writes one JSON object per event to standard output, in order:
+``listening``, ``leader``, ``online``, ``offline``, ``left`` and ``stopped``.
 
-Requests are ``{"id": 1, "op": "query", "value": …}``; each is answered by an ``answer`` event with the
-same id and a ``result`` or an ``error``. A line that is no request is answered without an id. The end of the
-input asks the node to stop.
+With ``--control``, it also reads one request per line from standard input, such as ``{"id": 1,
+"op": "query", "value": …}``. Each request gets a ``response`` event with the same id and a
+``result`` or an ``error``. An invalid request gets a response with a null id. The node stops when
+standard input ends.
 """
 
 from __future__ import annotations
@@ -25,72 +27,78 @@ import msgspec
 from mosaik.groups import Consistency, Group
 from mosaik.machines import StateMachine
 
-__all__ = ["EventWriter", "Request", "answer_requests"]
+__all__ = ["EventWriter", "ReportEvent", "StdioRequest", "serve_requests"]
 
 
-#: Seconds that a node which ends leaves its reader for the last events.
-_PATIENCE: Final = 2.0
-#: Seconds between two attempts to write where there is no room.
-_PAUSE: Final = 0.5
+#: Seconds that a stopping node waits for its last events to be written.
+_CLOSE_TIMEOUT: Final = 2.0
+#: Seconds between write attempts while the disk is full.
+_RETRY_DELAY: Final = 0.5
+#: Maximum length of a request, in bytes. A longer one stops the node.
+_MAX_LINE: Final = 64 * 1024 * 1024
+#: Seconds between two probes of the event loop in ``measure_stall``.
+_TICK: Final = 0.002
+
+#: Called with an event's name, and its fields as keywords.
+ReportEvent = Callable[..., None]
 
 
 class EventWriter:
-    """Writes events to what was standard output, from a thread of its own.
+    """Writes events to the original standard output from a dedicated thread.
 
-    A reader that has stopped reading blocks that thread and not the node, nor its end. What the application
-    prints goes to standard error from now on. No program that it starts inherits the events' end, and keeps
-    the reader waiting when the node has ended.
+    A stalled reader blocks only that thread, not the node or its shutdown. Standard output is
+    redirected to standard error, so the application's prints cannot corrupt the events. Child
+    processes do not inherit the events' descriptor, so the reader sees end-of-file when the node
+    exits.
     """
 
     def __init__(self) -> None:
         sys.stdout.flush()
-        # No buffered file: one that a blocked thread holds aborts the interpreter when that ends.
+        # Use a raw descriptor: the interpreter aborts at exit if a blocked thread holds a buffered
+        # file.
         self._output: Final = os.dup(sys.stdout.fileno())
         os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
         self._lines: Final[SimpleQueue[bytes]] = SimpleQueue()
         self._thread: Final = Thread(target=self._write, name="mosaik-events", daemon=True)
         self._thread.start()
 
-    def report(self, event: str, **more: Any) -> None:
-        """Tells of an event; does not wait."""
-        self._lines.put(json.dumps({"event": event, **more}).encode() + b"\n")
+    def report(self, event: str, **fields: Any) -> None:
+        """Queue an event without blocking."""
+        self._lines.put(json.dumps({"event": event, **fields}).encode() + b"\n")
 
     def close(self) -> None:
-        """Waits for the last events to be written, for a while."""
+        """Wait briefly for the queued events to be written."""
         self._lines.put(b"")
-        self._thread.join(_PATIENCE)
+        self._thread.join(_CLOSE_TIMEOUT)
 
     def _write(self) -> None:
-        read = True
+        has_reader = True
         while line := self._lines.get():
-            while line and read:
+            while line and has_reader:
                 try:
                     line = line[os.write(self._output, line) :]
                 except (BrokenPipeError, ConnectionResetError):
-                    read = False  # nobody reads any more
-                except BlockingIOError:  # whoever has the other end too has changed it
+                    has_reader = False  # discard further events
+                except BlockingIOError:  # another process that shares the descriptor set O_NONBLOCK
                     select.select([], [self._output], [])
-                except OSError:  # a file on a full disk
-                    time.sleep(_PAUSE)  # nothing tells of room, and nobody waits for this thread
+                except OSError:  # the output is a file on a full disk
+                    time.sleep(
+                        _RETRY_DELAY
+                    )  # no event signals free space, and only this thread waits
 
 
-#: A longer line ends the conversation.
-_MAX_LINE: Final = 64 * 1024 * 1024
-#: How often a watched event loop is looked at, in seconds.
-_TICK: Final = 0.002
-
-
-class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """One request.
+class StdioRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """A request on standard input.
 
     Attributes:
-        id: comes back with the answer.
-        op: ``execute`` and ``query`` take a command or query as ``value``; ``status`` tells where the
-            node stands; ``transfer`` hands leadership over; ``reaches`` waits until it has applied the
-            log up to ``value``; ``stall`` watches the event loop for
-            ``value`` seconds and tells the longest time that it did not turn.
-        value: as msgspec writes the machine's commands and queries in JSON.
-        strong: whether a query must see everything acknowledged before it.
+        id: Returned in the response.
+        op: ``execute`` and ``query`` take a command or a query as ``value``. ``status`` returns the
+            leader and the log position. ``transfer_leadership`` transfers leadership to another
+            voter. ``wait_applied`` waits until the applied index reaches ``value``.
+            ``measure_stall`` watches the event loop for ``value`` seconds and returns its longest
+            stall.
+        value: The argument, in msgspec's JSON encoding.
+        strong: Whether a query must be linearizable.
     """
 
     id: int
@@ -101,10 +109,10 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     strong: bool = True
 
 
-async def answer_requests(
-    group: Group[Any, Any, Any], machine: StateMachine[Any, Any, Any], report: Callable[..., None]
+async def serve_requests(
+    group: Group[Any, Any, Any], machine: StateMachine[Any, Any, Any], report: ReportEvent
 ) -> None:
-    """Answers requests until standard input ends."""
+    """Serve requests until standard input ends."""
     reader = asyncio.StreamReader(limit=_MAX_LINE)
     transport, _ = await asyncio.get_running_loop().connect_read_pipe(
         lambda: asyncio.StreamReaderProtocol(reader), sys.stdin
@@ -113,32 +121,34 @@ async def answer_requests(
         async with asyncio.TaskGroup() as tasks:
             while line := await reader.readline():
                 try:
-                    request = msgspec.json.decode(line, type=Request)
+                    request = msgspec.json.decode(line, type=StdioRequest)
                 except (msgspec.MsgspecError, RecursionError) as error:
                     report(
-                        "response", id=None, error=f"{type(error).__name__}: no request: {error}"
+                        "response",
+                        id=None,
+                        error=f"{type(error).__name__}: invalid request: {error}",
                     )
                     continue
-                tasks.create_task(_answer(request, group, machine, report))
+                tasks.create_task(_respond(request, group, machine, report))
     finally:
         transport.close()
 
 
 async def _longest_stall(seconds: float) -> float:
-    """How long, in seconds, the event loop let a timer wait that was due."""
+    """Return the longest delay, in seconds, with which the event loop ran a due timer."""
     loop = asyncio.get_running_loop()
-    longest, end = 0.0, loop.time() + seconds
-    while (now := loop.time()) < end:
-        await asyncio.sleep(_TICK)  # the timer that is watched
+    longest, deadline = 0.0, loop.time() + seconds
+    while (now := loop.time()) < deadline:
+        await asyncio.sleep(_TICK)  # the timer being measured
         longest = max(longest, loop.time() - now - _TICK)
     return longest
 
 
-async def _answer(
-    request: Request,
+async def _respond(
+    request: StdioRequest,
     group: Group[Any, Any, Any],
     machine: StateMachine[Any, Any, Any],
-    report: Callable[..., None],
+    report: ReportEvent,
 ) -> None:
     try:
         result = await _perform(request, group, machine)
@@ -148,7 +158,7 @@ async def _answer(
 
 
 async def _perform(
-    request: Request, group: Group[Any, Any, Any], machine: StateMachine[Any, Any, Any]
+    request: StdioRequest, group: Group[Any, Any, Any], machine: StateMachine[Any, Any, Any]
 ) -> Any:
     match request.op:
         case "execute":

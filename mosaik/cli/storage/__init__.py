@@ -1,4 +1,4 @@
-"""``mosaik storage``: backends, and the stores that they keep."""
+"""``mosaik storage``: list, test, benchmark and upgrade storage backends."""
 
 from __future__ import annotations
 
@@ -11,17 +11,19 @@ from mosaik.cli.lazy import LazyCommand, LazyGroup
 __all__ = ["storage"]
 
 _COMMANDS: Final = {
-    "list": LazyCommand("mosaik.cli.storage.backends:list_", "Show which backends there are."),
+    "list": LazyCommand("mosaik.cli.storage.backends:list_", "List the installed backends."),
     "check": LazyCommand(
-        "mosaik.cli.storage.check:check", "Try a backend on every rule of the contract."
+        "mosaik.cli.storage.check:check", "Run the conformance tests on a backend."
     ),
-    "bench": LazyCommand("mosaik.cli.storage.bench:bench", "Measure this disk with each backend."),
+    "bench": LazyCommand(
+        "mosaik.cli.storage.bench:bench", "Measure each backend's append latency on a disk."
+    ),
     "upgrade": LazyCommand(
-        "mosaik.cli.storage.upgrade:upgrade", "Bring a store to the newest format."
+        "mosaik.cli.storage.upgrade:upgrade", "Upgrade a store to the current format."
     ),
 }
 
 
 @click.group(cls=LazyGroup, lazy=_COMMANDS)
 def storage() -> None:
-    """Storage backends."""
+    """List, test, benchmark and upgrade storage backends."""

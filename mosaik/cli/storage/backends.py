@@ -1,35 +1,43 @@
-"""``mosaik storage list``: which backends there are."""
+"""``mosaik storage list``: list the installed backends."""
 
 from __future__ import annotations
 
-import json
-
 import click
-import msgspec
 
-from mosaik.cli.output import table_lines
+from mosaik.cli.options import json_option
+from mosaik.cli.output import format_table, print_json, print_lines
 from mosaik.storage import list_backends
 
 __all__ = ["list_"]
 
 
 @click.command("list")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 def list_(as_json: bool) -> None:
-    """Show every backend that is registered, whether it imports, and the capabilities that it declares."""
+    """List the installed backends and their capabilities.
+
+    A backend is not available if its dependencies are missing. The reason is printed below the
+    table.
+    """
     backends = list_backends()
     if as_json:
-        click.echo(json.dumps(msgspec.to_builtins(backends), indent=2))
+        print_json(backends)
         return
-    rows = [("SCHEME", "DISTRIBUTION", "VERSION", "IMPORTS", "DECLARES")]
-    for each in backends:
-        imports = "yes" if each.importable else "no"
-        declares = ", ".join(each.declares) or "nothing"
-        if each.wraps or each.delegates:
-            declares = "wraps another" if each.wraps else "as the class in the URL"
-        rows.append((each.scheme, each.distribution, each.version, imports, declares))
-    click.echo("\n".join(table_lines(rows)))
-    for each in backends:
-        if each.problem:
-            click.echo(f"{each.scheme}: {each.problem}")
-    click.echo("A backend declares its own capabilities. `mosaik storage check SCHEME` tests them.")
+    rows = [("SCHEME", "PACKAGE", "VERSION", "AVAILABLE", "CAPABILITIES")]
+    for backend in backends:
+        available = "yes" if backend.importable else "no"
+        capabilities = ", ".join(backend.declares) or "none"
+        if backend.wraps or backend.delegates:
+            capabilities = (
+                "(those of the wrapped backend)"
+                if backend.wraps
+                else "(those of the class in the URL)"
+            )
+        rows.append(
+            (backend.scheme, backend.distribution, backend.version, available, capabilities)
+        )
+    print_lines(format_table(rows))
+    for backend in backends:
+        if backend.problem:
+            click.echo(f"{backend.scheme}: {backend.problem}")
+    click.echo("Backends declare their capabilities. `mosaik storage check SCHEME` tests them.")

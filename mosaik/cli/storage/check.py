@@ -1,4 +1,4 @@
-"""``mosaik storage check``: what a backend keeps of what it promises."""
+"""``mosaik storage check``: run the conformance tests on a backend."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ import msgspec
 
 from mosaik._util.validation import did_you_mean
 from mosaik.cli.local_classes import search_working_directory
-from mosaik.cli.output import counting
+from mosaik.cli.options import json_option
+from mosaik.cli.output import print_lines, progress_bar
 from mosaik.errors import ConfigError
 from mosaik.storage.backends.user.plugin import class_url
 from mosaik.storage.url import StorageURL
@@ -24,7 +25,7 @@ from mosaik.storage.url import StorageURL
 if TYPE_CHECKING:
     from mosaik.testing.storage import ReportCard, Rule
 
-__all__ = ["check", "template_of"]
+__all__ = ["check", "url_template"]
 
 _WIDTH: Final = 96
 _CLASS: Final = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_][\w.]*")
@@ -32,89 +33,94 @@ _CLASS: Final = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_][\w.]*")
 
 @click.command()
 @click.argument("url")
-@click.option("--json", "as_json", is_flag=True, help="Print the whole card as JSON.")
-@click.option("--only", multiple=True, metavar="ID", help="Try this rule, or rules such as LOG.")
-@click.option("--seed", default=0, show_default=True, help="Of whatever is drawn at random.")
+@json_option
+@click.option(
+    "--only",
+    multiple=True,
+    metavar="ID",
+    help="Run only this rule (LOG-01) or family of rules (LOG); repeatable.",
+)
+@click.option("--seed", default=0, show_default=True, help="Random seed.")
 @click.option(
     "--thorough",
     is_flag=True,
-    help="Try every disk that a power failure may leave, and not a sample; takes minutes.",
+    help="Test every state that a power failure can leave, instead of a sample. Takes minutes.",
 )
-@click.option("--verbose", is_flag=True, help="List the rules that were kept, too.")
+@click.option("--verbose", is_flag=True, help="Also list the rules that passed.")
 def check(
     url: str, as_json: bool, only: Sequence[str], seed: int, thorough: bool, verbose: bool
 ) -> None:
-    """Try every rule of the storage contract on a backend, and print its report card.
+    """Run the conformance tests on a backend, and print a report card.
 
-    URL says how a store of the backend is named: a scheme alone, such as sqlite, or a template such as
-    'sqlite://{dir}/raft.db?sync=os'. Each rule makes stores of its own: {dir} becomes the path of an
-    empty directory, {name} a name that nothing else has, as in 'postgresql://host/db?store={name}'.
-    Existing stores are never touched. What is made outside of {dir} stays there, under names that begin
-    with kit: give a server a database for it. Ends with status 1 if the card does not pass.
+    URL is a backend name such as sqlite, or a template such as 'sqlite://{dir}/raft.db?sync=os' or
+    'postgresql://host/db?store={name}'. Each rule creates its own stores, replacing {dir} with an
+    empty directory and {name} with a unique name. To test a Storage class whose constructor takes a
+    path, pass module:Class instead. The module may be in the working directory.
 
-    In place of a URL, module:Class names a Storage class whose constructor takes a path. The module may be
-    in the working directory.
+    Existing stores are never touched. Stores outside {dir} are not removed, and their names start
+    with "kit", so use a dedicated database on a server.
+
+    Exits with status 1 if the backend fails.
     """
-    from mosaik.testing.storage import BackendUnderTest
-    from mosaik.testing.storage import check_backend as fill_in
+    from mosaik.testing.storage import BackendUnderTest, check_backend
 
     if _CLASS.fullmatch(url):
         search_working_directory()
         url = class_url(url, "{dir}/store")
-    subject, chosen = BackendUnderTest(template_of(url)), _chosen(only)
-    with counting("trying", len(chosen), "rules") as count, _quiet():
-        card = fill_in(
-            subject, seed=seed, thorough=thorough, only=chosen, progress=lambda: count(1)
+    backend, selected = BackendUnderTest(url_template(url)), _select_rules(only)
+    with progress_bar("checking", len(selected), "rules") as count, _hide_warnings():
+        card = check_backend(
+            backend, seed=seed, thorough=thorough, only=selected, progress=lambda: count(1)
         )
     if as_json:
-        shown = msgspec.to_builtins(card) | {"verdicts": card.verdicts, "passed": card.passed}
-        click.echo(json.dumps(shown, indent=2, default=str))
+        fields = msgspec.to_builtins(card) | {"verdicts": card.verdicts, "passed": card.passed}
+        click.echo(json.dumps(fields, indent=2, default=str))
     else:
-        for line in _lines(card, verbose):
-            click.echo(line)
+        print_lines(_lines(card, verbose))
     if not card.passed:
         raise click.exceptions.Exit(1)
 
 
-def template_of(url: str) -> str:
-    """The template by which the kit names its stores.
+def url_template(url: str) -> str:
+    """Return the URL template from which the rules create their stores.
 
     Raises:
-        ConfigError: it names one store, which the rules would damage.
+        ConfigError: The URL names a specific store, which the rules would corrupt.
     """
     if "{dir}" in url or "{name}" in url:
         return url
     parsed = StorageURL.parse(url)
     if parsed.path or parsed.host:
         raise ConfigError(
-            f"the rules make, kill and damage stores, so '{parsed}' must not name one: write {{dir}} where "
-            f"a directory's path belongs, or {{name}} where a store's name does"
+            f"'{parsed}' names a specific store, but the tests corrupt the stores they "
+            f"use; write {{dir}} in place of a directory, or {{name}} in place of a "
+            "store's name"
         )
     return url if parsed.query else f"{url}://{{dir}}/store"
 
 
-def _chosen(only: Sequence[str]) -> Sequence[Rule]:
-    """The rules that were asked for, by their ids or by what these begin with; all without a name.
+def _select_rules(only: Sequence[str]) -> Sequence[Rule]:
+    """Return the rules with these ids or in these families, or all rules if none is specified.
 
     Raises:
-        ConfigError: there is no such rule.
+        ConfigError: A name matches no rule.
     """
     from mosaik.testing.storage import rules
 
-    chosen: list[Rule] = []
+    selected: list[Rule] = []
     for name in (each.upper() for each in only):
-        found = [each for each in rules() if name in {each.id, each.id.partition("-")[0]}]
-        if not found:
+        matches = [each for each in rules() if name in {each.id, each.id.partition("-")[0]}]
+        if not matches:
             raise ConfigError(
-                f"there is no rule {name}; {did_you_mean(name, {each.id for each in rules()})}"
+                f"unknown rule {name}; {did_you_mean(name, {each.id for each in rules()})}"
             )
-        chosen += found
-    return chosen or rules()
+        selected += matches
+    return selected or rules()
 
 
 @contextmanager
-def _quiet() -> Generator[None]:
-    """What the rules provoke worries nobody."""
+def _hide_warnings() -> Generator[None]:
+    """Hide the warnings that the rules provoke on purpose."""
     logger = logging.getLogger("mosaik")
     level = logger.level
     logger.setLevel(logging.ERROR)
@@ -130,12 +136,16 @@ def _lines(card: ReportCard, verbose: bool) -> Generator[str]:
 
     yield f"{card.url} · {card.engine}"
     yield ""
-    for mark in Guarantee:
-        tally = Counter(each.outcome for each in card.results if each.guarantee is mark)
-        told = ", ".join(f"{tally[outcome]} {outcome}" for outcome in RuleOutcome if tally[outcome])
-        if disks := sum(each.crash_states for each in card.results if each.guarantee is mark):
-            told += f"; {disks:,} disks tried that a power failure may leave"
-        yield f"{mark:<22}{card.verdicts[mark]:<14}{told}"
+    for guarantee in Guarantee:
+        tally = Counter(each.outcome for each in card.results if each.guarantee is guarantee)
+        summary = ", ".join(
+            f"{tally[outcome]} {outcome}" for outcome in RuleOutcome if tally[outcome]
+        )
+        if crash_states := sum(
+            each.crash_states for each in card.results if each.guarantee is guarantee
+        ):
+            summary += f"; {crash_states:,} crash states tested"
+        yield f"{guarantee:<22}{card.verdicts[guarantee]:<14}{summary}"
     hidden: set[RuleOutcome] = set() if verbose else {RuleOutcome.PASSED}
     for outcome in reversed(RuleOutcome):
         for each in card.results:

@@ -1,17 +1,16 @@
-"""``mosaik storage upgrade``: a closed store is brought to the format of this version."""
+"""``mosaik storage upgrade``: upgrade a store to the current format."""
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
 import click
 
-from mosaik.cli.node.run import load_config
-from mosaik.cli.options import data_dir_option, json_option
+from mosaik.admin.upgrade import upgrade_store
+from mosaik.cli.config import load_config
+from mosaik.cli.options import config_option, data_dir_option, json_option
+from mosaik.cli.output import print_json
 from mosaik.errors import ConfigError
-from mosaik.storage.offline import open_offline, require_file_owner
-from mosaik.storage.registry import storage_format
 
 __all__ = ["upgrade"]
 
@@ -19,38 +18,35 @@ __all__ = ["upgrade"]
 @click.command()
 @click.argument("url", required=False)
 @data_dir_option
-@click.option(
-    "--config", "path", type=click.Path(), help="Take the store of this file of settings."
-)
+@config_option
 @json_option
-def upgrade(url: str | None, data_dir: Path | None, path: str | None, as_json: bool) -> None:
-    """Bring the closed store at URL to the format of this version.
+def upgrade(url: str | None, data_dir: Path | None, config_file: str | None, as_json: bool) -> None:
+    """Upgrade a stopped node's store to the current format.
 
-    A node does the same when it starts; this does it at a time of your choosing, and says what it did.
-    It is done wholly or not at all, and not undone: an older mosaik refuses the store afterwards.
+    URL defaults to the configured store. A node also upgrades its store when it starts; this command lets
+    you choose the time.
+
+    The upgrade is atomic and irreversible: older versions of mosaik refuse the store afterwards.
     """
     if url is None:
-        url, data_dir = _configured(path, data_dir)
-    elif path is not None:
-        raise ConfigError("say either URL or --config, not both")
-    require_file_owner(url, data_dir=data_dir)
-    before = storage_format(url, data_dir=data_dir)
-    with open_offline(url, data_dir=data_dir) as store:
-        where = store.describe().url
-    after = storage_format(url, data_dir=data_dir)
+        url, data_dir = _configured_store(config_file, data_dir)
+    elif config_file is not None:
+        raise ConfigError("pass either URL or --config, not both")
+    redacted, old, new = upgrade_store(url, data_dir=data_dir)
     if as_json:
-        found = {"url": where, "from": before.current, "to": after.current}
-        click.echo(json.dumps({**found, "upgraded": before.current != after.current}, indent=2))
-    elif before.current == after.current:
-        click.echo(f"{where}: format {after.current} is the newest")
+        print_json({"url": redacted, "from": old, "to": new, "upgraded": old != new})
+    elif old == new:
+        click.echo(f"{redacted}: format {new} is up to date")
     else:
-        click.echo(f"{where}: format {before.current} is now {after.current}")
+        click.echo(f"{redacted}: upgraded from format {old} to {new}")
 
 
-def _configured(path: str | None, data_dir: Path | None) -> tuple[str, Path | None]:
-    config = load_config(path, {})
+def _configured_store(config_file: str | None, data_dir: Path | None) -> tuple[str, Path | None]:
+    config = load_config(config_file, {})
     if config.storage.url is None:
-        raise ConfigError("name the store, or a file of settings whose [storage] url does")
+        raise ConfigError(
+            "no store to upgrade; pass its URL, or set [storage] url in the configuration"
+        )
     if data_dir is None and config.network.data_dir is not None:
         data_dir = Path(config.network.data_dir)
     return config.storage.url, data_dir

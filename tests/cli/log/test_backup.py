@@ -174,7 +174,7 @@ def test_ctrl_c_while_it_is_read_back_leaves_it_quarantined(
     def interrupting(what: str, _: int | None) -> Generator[Callable[[int], None]]:
         yield lambda _: signal.raise_signal(signal.SIGINT) if what == "reading it back" else None
 
-    monkeypatch.setattr("mosaik.cli.log.restore.counting", interrupting)
+    monkeypatch.setattr("mosaik.cli.log.restore.progress_bar", interrupting)
     assert main(["log", "restore", str(file), target]) == 130
     assert "is not finished" in capsys.readouterr().err
     (log,) = said(capsys, "log", "inspect", target, status=1)["logs"]
@@ -198,7 +198,7 @@ def test_sigterm_leaves_no_backup_behind(
         signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
         with monkeypatch.context() as patch:
-            patch.setattr("mosaik.cli.log.backup.counting", ending)
+            patch.setattr("mosaik.cli.log.backup.progress_bar", ending)
             assert main(["log", "backup", url, str(place / "file")]) == 130
         assert signal.getsignal(signal.SIGTERM) is signal.SIG_IGN
     finally:

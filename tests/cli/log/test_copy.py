@@ -196,7 +196,7 @@ def test_ctrl_c_leaves_a_copy_that_can_be_removed(
         yield lambda _: signal.raise_signal(signal.SIGINT)
 
     with monkeypatch.context() as patch:
-        patch.setattr("mosaik.cli.log.copy.counting", interrupting)
+        patch.setattr("mosaik.cli.log.copy.progress_bar", interrupting)
         assert main(["log", "copy", source, target]) == 130
     assert "Remove it before the next attempt" in capsys.readouterr().err
     (log,) = said(capsys, "log", "inspect", target, status=1)["logs"]
@@ -221,7 +221,7 @@ def test_ctrl_c_at_any_moment_leaves_every_log_quarantined(
         # The first log is done when this is called.
         yield lambda _: signal.raise_signal(signal.SIGINT) if what == phase else None
 
-    monkeypatch.setattr("mosaik.cli.log.copy.counting", interrupting)
+    monkeypatch.setattr("mosaik.cli.log.copy.progress_bar", interrupting)
     assert main(["log", "copy", source, target]) == 130
     assert "is not finished: start no node on it" in capsys.readouterr().err
     logs = said(capsys, "log", "inspect", target, status=1)["logs"]

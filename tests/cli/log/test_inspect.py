@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from mosaik.cli import main
-from mosaik.cli.output import field_lines, printable
+from mosaik.cli.output import format_fields, printable
 from mosaik.storage import open_storage
 from mosaik.storage.registry import storage_size
 from mosaik.storage.store.open import StoreLock
@@ -171,8 +171,8 @@ def test_a_store_that_is_open_names_its_holder(
 
 
 def test_long_values_go_on_below_themselves() -> None:
-    assert field_lines([("a", 1), ("bcd", "")]) == ["  a    1", "  bcd"]
-    lines = field_lines([("name", "word " * 30)])
+    assert format_fields([("a", 1), ("bcd", "")]) == ["  a    1", "  bcd"]
+    lines = format_fields([("name", "word " * 30)])
     assert [len(line) <= 80 for line in lines] == [True, True, True]
     assert lines[1].startswith("        word")
 

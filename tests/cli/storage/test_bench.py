@@ -85,7 +85,7 @@ def test_ctrl_c_leaves_nothing_behind(
     def interrupting(*_: object) -> Generator[Callable[[int], None]]:
         yield lambda _: signal.raise_signal(signal.SIGINT)
 
-    monkeypatch.setattr("mosaik.cli.storage.bench.counting", interrupting)
+    monkeypatch.setattr("mosaik.cli.storage.bench.progress_bar", interrupting)
     arguments = ["storage", "bench", "sqlite", "--directory", str(tmp_path), "--seconds", "0.01"]
     assert main(arguments) == 130
     assert not list(tmp_path.iterdir())

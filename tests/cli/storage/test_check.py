@@ -7,7 +7,7 @@ import json
 import pytest
 
 from mosaik.cli.app import main
-from mosaik.cli.storage.check import template_of
+from mosaik.cli.storage.check import url_template
 from mosaik.errors import ConfigError
 
 
@@ -55,13 +55,13 @@ def test_a_broken_promise_ends_with_status_one(capsys: pytest.CaptureFixture[str
     ],
 )
 def test_a_template_names_stores_that_nobody_has(url: str, template: str) -> None:
-    assert template_of(url) == template
+    assert url_template(url) == template
 
 
 @pytest.mark.parametrize("url", ["sqlite:///var/lib/raft.db", "postgresql://host/db"])
 def test_the_url_of_a_store_is_refused(url: str) -> None:
     with pytest.raises(ConfigError, match=r"must not name one: write \{dir\}"):
-        template_of(url)
+        url_template(url)
 
 
 def test_a_password_is_not_printed(capsys: pytest.CaptureFixture[str]) -> None:
@@ -70,7 +70,7 @@ def test_a_password_is_not_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert "memory://me:***@{name}.example" in (out := capsys.readouterr().out)
     assert "et@" not in out
     with pytest.raises(ConfigError) as caught:
-        template_of("postgresql://me:secret@host/db")
+        url_template("postgresql://me:secret@host/db")
     assert "secret" not in str(caught.value)
 
 

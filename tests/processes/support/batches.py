@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.cli.node.run import run
+from mosaik.cli.node.run import run_async
 from mosaik.groups import Consistency, Group, GroupKey
 from mosaik.groups.config import ConsensusConfig, Normal, Observer
 from mosaik.machines import Map
@@ -117,5 +117,5 @@ async def _give(group: Group[Any, Any, Any], machine: WatchedMap) -> Outcome:
 
 if __name__ == "__main__":
     given = msgspec.json.decode(sys.argv[1], type=Settings)
-    outcome = msgspec.to_builtins(run(_main(given)))
+    outcome = msgspec.to_builtins(run_async(_main(given)))
     print(json.dumps({"event": "done", "outcome": outcome}), flush=True)

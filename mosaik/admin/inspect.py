@@ -1,0 +1,192 @@
+"""Summarizes the logs in a stopped node's store, reading only their metadata and their ends."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+import msgspec
+
+from mosaik.errors import CorruptEntry
+from mosaik.primitives.hard_state import LogId
+from mosaik.storage.contract import LogIdentity
+from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.registry import storage_size
+from mosaik.storage.store.log import InspectedLog
+from mosaik.storage.store.store import EngineStore
+from mosaik.storage.url import StorageURL
+
+__all__ = ["LogIdReport", "StoreReport", "StoredLogReport", "inspect_store"]
+
+
+class LogIdReport(msgspec.Struct, frozen=True):
+    """A `LogId` with its checksum in hex. The checksum also covers all earlier entries."""
+
+    term: int
+    index: int
+    checksum: str
+
+    def __str__(self) -> str:
+        if not self.index:
+            return "none"
+        return f"{self.index} (term {self.term}, checksum {self.checksum})"
+
+
+class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
+    """A summary of one log. Ids are in hex.
+
+    If the log's metadata is corrupt, only ``group`` and ``corruption`` are set.
+
+    Attributes:
+        group: The group id.
+        peer: The peer id of the node that owns the log.
+        key: The fingerprint of the group key.
+        components: The other inputs of the group id.
+        store: The replica's store id.
+        incarnation: The replica's incarnation.
+        cluster_id: The cluster id; empty before bootstrap.
+        term: The replica's current term.
+        voted_for: Its vote in that term, as ``peer/store.incarnation``.
+        last_pruned: The last entry that was pruned from the front.
+        last: The last intact entry.
+        watermark: The last entry that is known to have been acknowledged.
+        entries: The number of entries after ``last_pruned``, up to ``last``.
+        suspect: The first and last index of a corrupt tail beyond the watermark.
+        quarantined: Whether the replica is barred from voting and replication, because a copy or restore
+            did not finish or its disk was rolled back.
+        corruption: The corruption that is visible without reading every entry; empty if there is none.
+    """
+
+    group: str
+    peer: str = ""
+    key: str = ""
+    components: Mapping[str, str] = {}
+    store: str = ""
+    incarnation: int = 0
+    cluster_id: str = ""
+    term: int = 0
+    voted_for: str | None = None
+    last_pruned: LogIdReport | None = None
+    last: LogIdReport | None = None
+    watermark: LogIdReport | None = None
+    entries: int = 0
+    suspect: tuple[int, int] | None = None
+    quarantined: bool = False
+    corruption: str = ""
+
+
+class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
+    """A summary of a store. Ids are in hex.
+
+    Attributes:
+        url: The store's URL, without a password.
+        bytes: The size of its files; 0 for a store on a database server.
+        peer: The peer id of the node that owns the store.
+        store: The store's id.
+        engine: The name and version of the storage engine.
+        sync: The sync mode.
+        capabilities: The capabilities that the backend declares.
+        settings: The engine's settings.
+        boot: The id of the operating system boot during which the store was written. It is recorded only
+            for stores that do not sync.
+        logs: The logs in the store.
+        corruption: Why the store could not be opened; empty if it could.
+    """
+
+    url: str
+    bytes: int
+    peer: str = ""
+    store: str = ""
+    engine: str = ""
+    sync: str = ""
+    capabilities: tuple[str, ...] = ()
+    settings: Mapping[str, str] = {}
+    boot: str = ""
+    logs: tuple[StoredLogReport, ...] = ()
+    corruption: str = ""
+
+    @property
+    def ok(self) -> bool:
+        """Whether no corruption is visible and no log is quarantined."""
+        return not self.corruption and not any(
+            log.corruption or log.suspect or log.quarantined for log in self.logs
+        )
+
+
+def inspect_store(url: str, *, data_dir: Path | None = None) -> StoreReport:
+    """Summarize a stopped node's store. Corruption is reported, not raised.
+
+    No entry, term or vote is changed, but the engine may run its own crash recovery.
+
+    Args:
+        url: A storage URL, or a bare backend name together with ``data_dir``.
+        data_dir: The node's data directory.
+
+    Raises:
+        StorageLocked: A process has the store open.
+        StorageUnavailable: The store does not exist or cannot be accessed.
+        StorageFormatTooNew: A newer mosaik wrote the store.
+        ConfigError: The URL is invalid.
+    """
+    size = storage_size(url, data_dir=data_dir)
+    try:
+        with open_offline(url, data_dir=data_dir) as store:
+            return _store_report(as_engine_store(store), size)
+    except CorruptEntry as error:
+        return StoreReport(url=str(StorageURL.parse(url)), bytes=size, corruption=error.reason)
+
+
+def _store_report(store: EngineStore, size: int) -> StoreReport:
+    description, record, header = store.describe(), store.record, store.header
+    return StoreReport(
+        url=description.url,
+        bytes=size,
+        peer=record.peer.hex(),
+        store=record.store.hex(),
+        engine=description.engine,
+        sync=description.sync,
+        capabilities=tuple(sorted(description.capabilities)),
+        settings=description.settings,
+        boot=header.boot.hex() if header is not None and any(header.boot) else "",
+        logs=tuple(_log_report(store, group, identity) for group, identity in store.survey()),
+    )
+
+
+def _log_report(
+    store: EngineStore, group: bytes, identity: LogIdentity | CorruptEntry
+) -> StoredLogReport:
+    if isinstance(identity, CorruptEntry):
+        return StoredLogReport(group=group.hex(), corruption=identity.reason)
+    inspected = store.look(group)
+    log, hard_state = inspected.log, inspected.log.hard_state
+    return StoredLogReport(
+        group=group.hex(),
+        peer=identity.peer.hex(),
+        key=identity.key.hex(),
+        components=identity.components,
+        store=hard_state.store.hex(),
+        incarnation=hard_state.incarnation,
+        cluster_id=hard_state.cluster_id.hex(),
+        term=hard_state.term,
+        voted_for=str(hard_state.voted_for) if hard_state.voted_for is not None else None,
+        last_pruned=_log_id_report(log.last_pruned),
+        last=_log_id_report(log.last_id),
+        watermark=_log_id_report(inspected.mark),
+        entries=log.last_id.index - log.last_pruned.index,
+        suspect=(log.suspect.start, log.suspect.end) if log.suspect else None,
+        quarantined=hard_state.quarantine,
+        corruption=_visible_corruption(inspected),
+    )
+
+
+def _log_id_report(log_id: LogId) -> LogIdReport:
+    return LogIdReport(log_id.term, log_id.index, f"{log_id.checksum:08x}")
+
+
+def _visible_corruption(inspected: InspectedLog) -> str:
+    if inspected.error is not None:
+        return f"cannot read the end of the log: {inspected.error.reason}"
+    last, acknowledged = inspected.log.last_id.index, inspected.mark.index
+    if last < acknowledged:
+        return f"the log ends at {last}, but {acknowledged} entries were acknowledged"
+    return inspected.loss

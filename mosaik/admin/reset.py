@@ -1,0 +1,141 @@
+"""Discards a stopped node's logs, so that the node rejoins their groups as a new replica.
+
+A reset empties logs in the store, and marks their entries in the data directory's manifest so that the
+node accepts the empty logs. It has two steps, `plan_reset` and `apply_reset`, so that the caller can ask
+for confirmation in between.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from mosaik.admin.inspect import StoredLogReport, StoreReport, inspect_store
+from mosaik.admin.selection import select_groups
+from mosaik.errors import ConfigError, CorruptEntry
+from mosaik.primitives.ids import DIGEST_SIZE
+from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
+from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.registry import load_plugin, probe_storage
+from mosaik.storage.url import StorageURL, is_memory_url
+
+__all__ = ["ResetPlan", "apply_reset", "plan_reset"]
+
+
+class ResetPlan(NamedTuple):
+    """The changes that a reset will make.
+
+    Attributes:
+        url: The store's URL as passed by the caller, or None if the store is gone.
+        redacted_url: The URL for display; empty if there is none.
+        data_dir: The data directory with which the store opens.
+        logs: The logs to empty.
+        manifest: The node's manifest, if its data directory is known.
+        entries: The manifest entries to mark as reset.
+    """
+
+    url: str | None
+    redacted_url: str
+    data_dir: Path | None
+    logs: list[StoredLogReport]
+    manifest: Manifest | None
+    entries: list[ManifestEntry]
+
+    @property
+    def missing(self) -> list[ManifestEntry]:
+        """The manifest entries whose logs are not in the store."""
+        keys = {log.key for log in self.logs}
+        return [entry for entry in self.entries if entry.key not in keys]
+
+
+def plan_reset(
+    url: str | None, *, data_dir: Path | None = None, group: str | None = None
+) -> ResetPlan:
+    """Determine what a reset would discard, without changing any log.
+
+    Args:
+        url: A storage URL or a bare backend name. Pass None if the store is gone, to change only the
+            manifest.
+        data_dir: The node's data directory.
+        group: A prefix of the hex id of the only group to reset. Defaults to all groups.
+
+    Raises:
+        ConfigError: The arguments identify no store or no group.
+        CorruptEntry: The store is too corrupt to open.
+        StorageLocked: A process has the store open.
+    """
+    if url is None and data_dir is None:
+        raise ConfigError("pass the store's URL or, if the store is gone, only --data-dir")
+    manifest = Manifest(data_dir.absolute()) if data_dir is not None else None
+    entries = manifest.entries() if manifest is not None else []
+    report = StoreReport(url=StorageURL.redact(url) if url else "", bytes=0)
+    if url is not None and not (manifest and entries and _is_missing(url, manifest.data_dir)):
+        report, data_dir = _inspect(url, data_dir)
+    logs, entries = _select(report, entries, group)
+    if url is None and not entries:
+        raise ConfigError(f"{data_dir} records no log; check the path, or pass a store's URL")
+    return ResetPlan(url, report.url, data_dir, logs, manifest, entries)
+
+
+def apply_reset(plan: ResetPlan) -> Iterator[tuple[str, str | None]]:
+    """Carry out a reset as the result is iterated. Exhaust the iterator to complete it.
+
+    Yields:
+        Each group's id once its log is discarded, with the new store id, both in hex. The store id is
+        None if the node will create the log at its next start.
+
+    Raises:
+        StorageError: The store or the manifest cannot be written. Groups yielded so far stay reset.
+    """
+    if plan.url is not None and plan.logs:
+        with open_offline(plan.url, data_dir=plan.data_dir) as store:
+            for log in plan.logs:
+                hard_state = as_engine_store(store).empty(bytes.fromhex(log.group))
+                yield log.group, hard_state.store.hex() if hard_state is not None else None
+    if plan.manifest is not None:
+        for entry in plan.entries:
+            plan.manifest.mark_reset(entry)
+    emptied = {log.group for log in plan.logs}
+    yield from ((entry.group, None) for entry in plan.missing if entry.group not in emptied)
+
+
+def _is_missing(url: str, data_dir: Path) -> bool:
+    parsed = StorageURL.parse(url)
+    plugin = load_plugin(parsed.scheme.rpartition("+")[2])
+    if getattr(plugin, "remote", False) and not parsed.query.get("store"):
+        return False  # ambiguous: opening the URL reports that it must name a store
+    probe = probe_storage(parsed, peer=bytes(DIGEST_SIZE), data_dir=data_dir)
+    return bool(probe.missing) if probe is not None else is_memory_url(url)
+
+
+def _inspect(url: str, data_dir: Path | None) -> tuple[StoreReport, Path | None]:
+    """Return what the store holds, and the data directory with which it opens."""
+    report = inspect_store(url, data_dir=data_dir)
+    if report.corruption and data_dir is not None and "://" in url:
+        # The watermark in the data directory rejects a rolled-back server. That must not prevent a reset.
+        data_dir, report = None, inspect_store(url)
+    if report.corruption:
+        raise CorruptEntry(
+            0,
+            f"{report.corruption}; its logs cannot be reset individually, so remove the whole store with "
+            f"its sidecar files, and run `mosaik log reset --data-dir DIR`",
+            url=report.url,
+        )
+    return report, data_dir
+
+
+def _select(
+    report: StoreReport, entries: list[ManifestEntry], prefix: str | None
+) -> tuple[list[StoredLogReport], list[ManifestEntry]]:
+    """Return the logs to empty and the manifest entries to mark as reset."""
+    logs = {bytes.fromhex(log.group): log for log in report.logs}
+    if prefix is None:
+        # Resetting a store that the node has moved away from must not affect the store in use.
+        for_store = [entry for entry in entries if same_location(entry.url, report.url)]
+        return [*logs.values()], for_store if logs or for_store else entries
+    [group] = select_groups([*{*logs, *(bytes.fromhex(entry.group) for entry in entries)}], prefix)
+    for_group = [entry for entry in entries if entry.group == group.hex()]
+    if group not in logs:
+        return [], for_group
+    return [logs[group]], for_group or [entry for entry in entries if entry.key == logs[group].key]

@@ -1,0 +1,96 @@
+"""Reads and checks every entry in a stopped node's store."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from mosaik.admin.copy import index_reporter
+from mosaik.admin.progress import ProgressTracker, no_progress
+from mosaik.errors import CorruptEntry
+from mosaik.primitives.ids import short
+from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.store import EngineStore
+from mosaik.storage.store.verify import Finding, scan_inspected_log
+from mosaik.storage.url import StorageURL
+
+__all__ = ["LogFindings", "StoreFindings", "verify_store"]
+
+_QUARANTINED: Final = (
+    "the log is quarantined: `mosaik log copy` or `restore` did not finish, or the disk was rolled back. "
+    "A node on this log does not vote or replicate; keep the original store or backup"
+)
+
+
+class LogFindings(msgspec.Struct, frozen=True):
+    """The result of verifying one log.
+
+    Attributes:
+        group: The group id, in hex.
+        entries: The number of entries that were checked.
+        findings: The problems; empty if the log is intact.
+    """
+
+    group: str
+    entries: int
+    findings: tuple[Finding, ...]
+
+
+class StoreFindings(msgspec.Struct, frozen=True):
+    """The result of verifying a store.
+
+    Attributes:
+        url: The store's URL, without a password.
+        ok: Whether the store and all its logs are intact.
+        logs: The result for each log.
+        corruption: Why the store could not be opened; empty if it could.
+    """
+
+    url: str
+    ok: bool
+    logs: tuple[LogFindings, ...] = ()
+    corruption: str = ""
+
+
+def verify_store(
+    url: str, *, data_dir: Path | None = None, progress: ProgressTracker = no_progress
+) -> StoreFindings:
+    """Check every entry of every log in a stopped node's store. Corruption is reported, not raised.
+
+    Args:
+        url: A storage URL, or a bare backend name together with ``data_dir``.
+        data_dir: The node's data directory.
+        progress: Receives one phase per log.
+
+    Raises:
+        StorageLocked: A process has the store open.
+        StorageUnavailable: The store does not exist or cannot be accessed.
+        StorageFormatTooNew: A newer mosaik wrote the store.
+        ConfigError: The URL is invalid.
+    """
+    redacted = str(StorageURL.parse(url))
+    try:
+        with open_offline(url, data_dir=data_dir) as opened:
+            store = as_engine_store(opened)
+            logs = [
+                LogFindings(group.hex(), 0, (Finding(0, 0, identity.reason),))
+                if isinstance(identity, CorruptEntry)
+                else _verify_log(store, group, progress)
+                for group, identity in store.survey()
+            ]
+    except CorruptEntry as error:
+        return StoreFindings(redacted, False, corruption=str(error))
+    return StoreFindings(redacted, not any(log.findings for log in logs), tuple(logs))
+
+
+def _verify_log(store: EngineStore, group: bytes, progress: ProgressTracker) -> LogFindings:
+    inspected = store.look(group)
+    start = inspected.log.last_pruned.index
+    total = max(inspected.log.last_id.index, inspected.mark.index) - start
+    with progress(f"verifying {short(group)}", total) as advance:
+        findings = tuple(scan_inspected_log(inspected, index_reporter(start, advance)))
+    if inspected.log.hard_state.quarantine:
+        findings = (Finding(0, 0, _QUARANTINED), *findings)
+    return LogFindings(group.hex(), total, findings)
