@@ -62,8 +62,12 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import GroupLog
 from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.maintenance import (
+    inspect_log,
+    scan_inspected_log,
+    survey_logs,
+)
 from mosaik.storage.store.store import EngineStore
-from mosaik.storage.store.verify import scan_inspected_log
 
 __all__ = [
     "BackupResult",
@@ -510,7 +514,7 @@ def back_up_store(
         redacted = store.describe().url
         if salvage:
             engine = as_engine_store(store)
-            logs = [_salvage(engine, group, warn) for group, _ in engine.survey()]
+            logs = [_salvage(engine, group, warn) for group, _ in survey_logs(engine)]
         else:
             logs = [(read_header(each, log := store.log(each)), log) for each in store.logs()]
         headers = [header for header, _ in logs]
@@ -553,7 +557,7 @@ def _salvage(
     Raises:
         CorruptEntry: The log lost more than entries, or its first entry is corrupt.
     """
-    inspected = store.look(group)
+    inspected = inspect_log(store, group)
     log, url = inspected.log, store.describe().url
     header = intact_header(log.identity, log)
     findings = list(scan_inspected_log(inspected))

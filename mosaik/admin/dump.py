@@ -8,6 +8,10 @@ from typing import Any
 from mosaik.primitives.entry import Entry
 from mosaik.storage.contract import Store
 from mosaik.storage.offline import as_engine_store
+from mosaik.storage.store.maintenance import (
+    inspect_log,
+    survey_logs,
+)
 from mosaik.storage.store.verify import Finding, read_past_corruption
 
 __all__ = ["dump_log", "list_groups"]
@@ -15,7 +19,7 @@ __all__ = ["dump_log", "list_groups"]
 
 def list_groups(store: Store) -> list[bytes]:
     """Return the ids of the groups that have a log in a store, including corrupt logs."""
-    return [group for group, _ in as_engine_store(store).survey()]
+    return [group for group, _ in survey_logs(as_engine_store(store))]
 
 
 def dump_log(
@@ -29,7 +33,7 @@ def dump_log(
         first: The first index to read. Defaults to the start of the log.
         last: The last index to read. Defaults to the end of the log.
     """
-    inspected = as_engine_store(store).look(group)
+    inspected = inspect_log(as_engine_store(store), group)
     log, watermark = inspected.log, inspected.mark.index
     start = max(first or 1, log.last_pruned.index + 1)
     end = log.last_id.index if last is None else min(last, log.last_id.index)

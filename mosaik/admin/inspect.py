@@ -12,7 +12,11 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.registry import storage_size
-from mosaik.storage.store.log import InspectedLog
+from mosaik.storage.store.maintenance import (
+    InspectedLog,
+    inspect_log,
+    survey_logs,
+)
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
@@ -148,7 +152,7 @@ def _store_report(store: EngineStore, size: int) -> StoreReport:
         capabilities=tuple(sorted(description.capabilities)),
         settings=description.settings,
         boot=header.boot.hex() if header is not None and any(header.boot) else "",
-        logs=tuple(_log_report(store, group, identity) for group, identity in store.survey()),
+        logs=tuple(_log_report(store, group, identity) for group, identity in survey_logs(store)),
     )
 
 
@@ -157,7 +161,7 @@ def _log_report(
 ) -> StoredLogReport:
     if isinstance(identity, CorruptEntry):
         return StoredLogReport(group=group.hex(), corruption=identity.reason)
-    inspected = store.look(group)
+    inspected = inspect_log(store, group)
     log, hard_state = inspected.log, inspected.log.hard_state
     return StoredLogReport(
         group=group.hex(),

@@ -18,6 +18,9 @@ from mosaik.primitives.ids import DIGEST_SIZE
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.registry import load_plugin, probe_storage
+from mosaik.storage.store.maintenance import (
+    reset_log,
+)
 from mosaik.storage.url import StorageURL, is_memory_url
 
 __all__ = ["ResetPlan", "apply_reset", "plan_reset"]
@@ -91,7 +94,7 @@ def apply_reset(plan: ResetPlan) -> Iterator[tuple[str, str | None]]:
     if plan.url is not None and plan.logs:
         with open_offline(plan.url, data_dir=plan.data_dir) as store:
             for log in plan.logs:
-                hard_state = as_engine_store(store).empty(bytes.fromhex(log.group))
+                hard_state = reset_log(as_engine_store(store), bytes.fromhex(log.group))
                 yield log.group, hard_state.store.hex() if hard_state is not None else None
     if plan.manifest is not None:
         for entry in plan.entries:

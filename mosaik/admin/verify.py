@@ -12,8 +12,13 @@ from mosaik.admin.progress import ProgressTracker, no_progress
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.ids import short
 from mosaik.storage.offline import as_engine_store, open_offline
+from mosaik.storage.store.maintenance import (
+    inspect_log,
+    scan_inspected_log,
+    survey_logs,
+)
 from mosaik.storage.store.store import EngineStore
-from mosaik.storage.store.verify import Finding, scan_inspected_log
+from mosaik.storage.store.verify import Finding
 from mosaik.storage.url import StorageURL
 
 __all__ = ["LogFindings", "StoreFindings", "verify_store"]
@@ -78,7 +83,7 @@ def verify_store(
                 LogFindings(group.hex(), 0, (Finding(0, 0, identity.reason),))
                 if isinstance(identity, CorruptEntry)
                 else _verify_log(store, group, progress)
-                for group, identity in store.survey()
+                for group, identity in survey_logs(store)
             ]
     except CorruptEntry as error:
         return StoreFindings(redacted, False, corruption=str(error))
@@ -86,7 +91,7 @@ def verify_store(
 
 
 def _verify_log(store: EngineStore, group: bytes, progress: ProgressTracker) -> LogFindings:
-    inspected = store.look(group)
+    inspected = inspect_log(store, group)
     start = inspected.log.last_pruned.index
     total = max(inspected.log.last_id.index, inspected.mark.index) - start
     with progress(f"verifying {short(group)}", total) as advance:

@@ -75,7 +75,7 @@ def test_the_backends_are_listed() -> None:
     assert backends["memory"]["distribution"] == "mosaik-raft"
     assert "kill-safe" not in backends["memory"]["declares"]
     table = run("storage", "list").stdout
-    assert table.split()[:5] == ["SCHEME", "DISTRIBUTION", "VERSION", "IMPORTS", "DECLARES"]
+    assert table.split()[:5] == ["SCHEME", "PACKAGE", "VERSION", "AVAILABLE", "CAPABILITIES"]
     assert "mosaik storage check" in table
 
 
@@ -88,8 +88,8 @@ def test_the_backends_are_listed() -> None:
         ("[storage]\nulr = 'x'", "did you mean url?"),
         (
             "[network]\nname = 'x'\n[group]\nkey_file = 'group.key'\nmachine = 'nowhere:thing'",
-            "the state machine 'nowhere:thing' cannot be made: No module named 'nowhere'; start the node "
-            "where that module lies, or set PYTHONPATH",
+            "cannot create the state machine 'nowhere:thing': No module named 'nowhere'; start the node "
+            "in that module's directory, or set PYTHONPATH",
         ),
         (
             "[network]\nname = 'x'\n[group]\nkey_file = 'group.key'\nmachine = 'builtins.py:dict'",
@@ -97,7 +97,7 @@ def test_the_backends_are_listed() -> None:
         ),
         (
             "[network]\nname = 'x'\n[group]\nkey_file = 'group.key'\nmachine = 'builtins:dict'",
-            "makes a dict, not a StateMachine",
+            "returned a dict, not a StateMachine",
         ),
         (
             "[network]\nname = 'x'\n[group]\nkey_file = 'group.key'\nissuer = 'ops'",
@@ -167,7 +167,7 @@ def test_an_output_that_is_full_is_one_line(unbuffered: str) -> None:
             timeout=50,
             check=False,
         )
-    assert done.stderr == "mosaik: the output cannot be written: No space left on device\n"
+    assert done.stderr == "mosaik: cannot write to standard output: No space left on device\n"
     assert done.returncode == 1
 
 

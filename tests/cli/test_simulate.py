@@ -42,7 +42,7 @@ def test_one_seed_says_what_happened(run: Run) -> None:
     assert status == 0
     outcome = run_seed(3)
     assert out.startswith(f"seed 3: hash {outcome.hash:08x}, {outcome.steps} steps\n")
-    assert out.endswith("no rule was broken\n")
+    assert out.endswith("no violations\n")
     assert f"{outcome.counts['acknowledged']}\n" in out
 
 
@@ -82,7 +82,7 @@ def test_what_is_broken_is_shrunk_and_can_be_seen_again(
         run_query(reads._evaluate, query, pending)
 
     monkeypatch.setattr(ReadQueue, "submit", at_once)
-    monkeypatch.setattr(output, "_PAUSE", 0.0)
+    monkeypatch.setattr(output, "_LINE_INTERVAL", 0.0)
     first = next(seed for seed in range(20) if run_seed(seed).violation)
     status, out, err = run("--seeds", "2", "--seed", str(first), "--workers", "1", "--json")
     assert status == 1
@@ -194,15 +194,15 @@ def test_who_is_interrupted_begins_no_other_seed() -> None:
 def test_too_much_destroyed_is_refused(run: Run) -> None:
     status, out, _ = run("--seed", "3", "--quorum-loss")
     assert status == 0
-    assert "no rule was broken" in out
+    assert "no violations" in out
 
 
 @pytest.mark.parametrize(
     ("arguments", "cure"),
     [
-        (("--trace",), "name it by --seed"),
-        (("--nodes", "3"), "name it by --seed"),
-        (("--seed", "1", "--seeds", "2", "--trace"), "leave out --seeds"),
+        (("--trace",), "pass --seed"),
+        (("--nodes", "3"), "pass --seed"),
+        (("--seed", "1", "--seeds", "2", "--trace"), "omit --seeds"),
     ],
 )
 def test_what_is_for_one_seed_needs_one(run: Run, arguments: tuple[str, ...], cure: str) -> None:
@@ -229,5 +229,5 @@ def test_a_group_that_cannot_miss_anybody_is_not_simulated(run: Run) -> None:
 def test_a_fault_that_is_not_known_is_named_with_the_nearest(run: Run) -> None:
     status, _, err = run("--seed", "1", "--faults", "crahs")
     assert status != 0
-    assert "no fault is called 'crahs'" in err
+    assert "unknown fault 'crahs'" in err
     assert "crash" in err

@@ -41,8 +41,8 @@ def test_a_ticket_is_made_looked_at_and_judged(kind: str, tmp_path: Path, capsys
     assert "not verified" in said(capsys, "ticket", "inspect", token)
     judge = ["ticket", "verify", token, "--key", verifying]
     assert said(capsys, *judge, "--peer", PEER, "--issuer", "me").startswith("valid until 2")
-    assert "refused" in said(capsys, *judge, "--peer", OTHER, status=1)
-    assert "refused" in said(capsys, *judge, "--peer", PEER, "--issuer", "you", status=1)
+    assert "rejected" in said(capsys, *judge, "--peer", OTHER, status=1)
+    assert "rejected" in said(capsys, *judge, "--peer", PEER, "--issuer", "you", status=1)
     report = json.loads(said(capsys, *judge, "--peer", OTHER, "--json", status=1))
     assert report["valid"] is False
 
@@ -84,7 +84,7 @@ def test_what_is_wrong_is_named(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = str(tmp_path / "key")
-    assert "no public half" in said(
+    assert "no public key" in said(
         capsys, "key", "generate", path, "--public", path + "2", status=2
     )
     said(capsys, "key", "generate", path, "--kind", "eddsa")
@@ -93,5 +93,5 @@ def test_what_is_wrong_is_named(
     assert "90s, 15m, 6h or 30d" in said(capsys, *issue, PEER, "--expires-in", "soon", status=2)
     assert "NAME=VALUE" in said(capsys, *issue, PEER, "--claim", "x", status=2)
     monkeypatch.setattr("sys.stdin", io.StringIO("no.token"))
-    assert "cannot be read as a ticket" in said(capsys, "ticket", "inspect", "-", status=1)
-    assert "is a file; give what is in it" in said(capsys, "ticket", "inspect", path, status=1)
+    assert "cannot parse the ticket" in said(capsys, "ticket", "inspect", "-", status=1)
+    assert "is a file; pass the token itself" in said(capsys, "ticket", "inspect", path, status=1)

@@ -58,7 +58,7 @@ def test_lines_from_standard_input(tmp_path: Path) -> None:
     [
         (["--backend", "sqllite"], "no storage backend is called 'sqllite'"),
         (["--backend", "sqlite:///nowhere?snyc=os"], "no option 'snyc'; did you mean sync?"),
-        (["--directory", "/proc/nowhere"], "cannot be the demo's directory"),
+        (["--directory", "/proc/nowhere"], "cannot use /proc/nowhere as the demo's directory"),
     ],
 )
 def test_what_cannot_work_is_said_at_once(arguments: list[str], why: str) -> None:

@@ -54,6 +54,6 @@ def test_without_an_acknowledgement_it_ends() -> None:
     assert not scene.waiting.done()
     scene.scheduler.run_until(5.0 + 1.01 * TIMEOUT)
     with pytest.raises(
-        DemoStalled, match=r"no command was acknowledged for 10 s, .* forty commands"
+        DemoStalled, match=r"no command was acknowledged for 10 s while waiting for forty commands"
     ):
         scene.waiting.result()

@@ -57,7 +57,7 @@ def test_an_unknown_command_may_be_there_or_not(
 WRONG_STATES: list[tuple[dict[str, str], set[str], str]] = [
     ({"a": "1"}, {"b"}, "1 acknowledged commands missing or changed: b"),
     ({"a": "1", "b": "x"}, {"b"}, "1 acknowledged commands missing or changed: b"),
-    ({"a": "1", "b": "2", "z": "0"}, set(), "1 values that nobody sent: z"),
+    ({"a": "1", "b": "2", "z": "0"}, set(), "1 values that were never sent: z"),
     ({"a": "1", "b": "2", "c": "x"}, set(), "1 changed values: c"),
 ]
 
@@ -80,16 +80,16 @@ def test_a_command_that_was_applied_twice(ledger: CommandLedger) -> None:
     check_results(findings, ledger)
     assert (findings.lost, findings.messages) == (
         {"a"},
-        ["answers: 1 commands that were applied twice: a"],
+        ["results: 1 commands that were applied twice: a"],
     )
 
 
 WRONG_LOGS: list[tuple[tuple[tuple[str, str], ...], set[str], str]] = [
-    ((("a", "1"),), {"b"}, "not there exactly once: b"),
-    ((*GOOD, ("a", "1")), {"a"}, "not there exactly once: a"),
+    ((("a", "1"),), {"b"}, "not present exactly once: b"),
+    ((*GOOD, ("a", "1")), {"a"}, "not present exactly once: a"),
     ((("b", "2"), ("a", "1")), {"a", "b"}, "at another index: a, b"),
-    ((*GOOD, ("c", "3"), ("c", "3")), set(), "unknown commands more than once: c"),
-    ((*GOOD, ("z", "0")), set(), "commands that nobody sent: z"),
+    ((*GOOD, ("c", "3"), ("c", "3")), set(), "unknown outcome present more than once: c"),
+    ((*GOOD, ("z", "0")), set(), "commands that were never sent: z"),
 ]
 
 

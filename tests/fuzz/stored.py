@@ -16,7 +16,7 @@ from blake3 import blake3
 from mosaik.admin import backup
 from mosaik.admin.copy import LogHeader
 from mosaik.admin.force_new import plan as recovery
-from mosaik.cli.log.payload import shown
+from mosaik.cli.log.payload import format_payload
 from mosaik.config import Config
 from mosaik.errors import CodecError, MosaikError
 from mosaik.groups import ConsensusConfig, GroupKey
@@ -63,7 +63,7 @@ def read_run(blob: bytes) -> None:
     run = split_sealed(blob, decode=Codec[Any](dict[str, int]).decode)
     assert join_sealed(run) == blob
     for entry in run:
-        assert len(shown(entry, 100)) < 150
+        assert len(format_payload(entry, 100)) < 150
         if entry.kind is EntryKind.COMMAND:
             try:
                 assert entry.session is None or entry.session.op in SessionOp

@@ -16,11 +16,12 @@ import msgspec
 import pytest
 
 from mosaik.cli import main
-from mosaik.cli.node.status import _lines, _report, _write
+from mosaik.cli.node.status import _lines
 from mosaik.errors import DialError, IdentityError, StorageUnavailable
 from mosaik.groups.status import GroupReport, LogReport, MemberReport
-from mosaik.operator import protocol
+from mosaik.operator import client, protocol
 from mosaik.operator import server as node_server
+from mosaik.operator.client import back_up_node, inspect_node
 from mosaik.operator.protocol import NodeReport
 from mosaik.operator.server import serve_control_socket
 from mosaik.operator.socket import SOCKET_NAME, connect_socket, create_listener
@@ -96,7 +97,7 @@ def counted(_: int) -> None:
 
 async def test_a_node_tells_where_it_stands(directory: Path) -> None:
     async with served(directory, Group()):
-        found = await _report(directory)
+        found = await inspect_node(directory)
     assert found.group == REPORT
     assert (found.peer, found.pid, found.addresses) == (PEER.hex(), os.getpid(), ("127.0.0.1:1",))
 
@@ -105,7 +106,7 @@ async def test_a_backup_arrives_as_it_was_sent(directory: Path, tmp_path: Path) 
     chunks = (b"a", b"b" * 3_000_000, b"c" * (1 << 20), b"d")
     done: list[int] = []
     async with served(directory, Group(*chunks)):
-        target, size = await _write(directory, tmp_path / "file", done.append)
+        target, size = await back_up_node(directory, tmp_path / "file", done.append)
     assert target.read_bytes() == b"".join(chunks)
     assert size == sum(done) == sum(map(len, chunks))
     assert stat.S_IMODE(target.stat().st_mode) == 0o600
@@ -116,7 +117,7 @@ async def test_a_backup_that_fails_leaves_nothing_behind(directory: Path, tmp_pa
     group.error = StorageUnavailable("the log was closed")
     async with served(directory, group):
         with pytest.raises(StorageUnavailable, match="the log was closed"):
-            await _write(directory, tmp_path / "file", counted)
+            await back_up_node(directory, tmp_path / "file", counted)
     assert not list(tmp_path.glob("file*"))
 
 
@@ -136,10 +137,10 @@ async def test_a_node_that_ends_in_the_middle_leaves_nothing_behind(
 
     group = Hanging()
     async with served(directory, group):
-        writing = asyncio.create_task(_write(directory, tmp_path / "file", counted))
+        writing = asyncio.create_task(back_up_node(directory, tmp_path / "file", counted))
         await begun.wait()
     assert group.ended.is_set()
-    with pytest.raises(DialError, match="ended before its answer had"):
+    with pytest.raises(DialError, match="incomplete response"):
         await writing
     assert not list(tmp_path.glob("file*"))
 
@@ -160,7 +161,7 @@ def test_it_works_on_uvloop(directory: Path) -> None:
 
     async def both() -> None:
         async with served(directory, Group()):
-            assert (await _report(directory)).group == REPORT
+            assert (await inspect_node(directory)).group == REPORT
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(both())
@@ -194,7 +195,7 @@ async def ask(directory: Path, request: bytes) -> bytes:
 async def test_another_user_is_refused(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_server, "peer_uid", somebody)
     async with served(directory, Group()):
-        assert b"user 12345 may not ask" in await ask(directory, b'{"op": "inspect"}\n')
+        assert b"user 12345 may not control" in await ask(directory, b'{"op": "inspect"}\n')
 
 
 @pytest.mark.parametrize(
@@ -204,8 +205,8 @@ async def test_another_user_is_refused(directory: Path, monkeypatch: pytest.Monk
 )
 async def test_what_is_no_request_is_refused(directory: Path, request_: bytes) -> None:
     async with served(directory, Group()):
-        assert b"does not understand" in await ask(directory, request_)
-        assert (await _report(directory)).group == REPORT
+        assert b"invalid control request" in await ask(directory, request_)
+        assert (await inspect_node(directory)).group == REPORT
 
 
 async def test_who_asks_nothing_is_given_up(
@@ -231,7 +232,7 @@ async def test_who_takes_no_answer_is_given_up(
 async def test_few_are_answered_at_a_time(directory: Path) -> None:
     async with served(directory, Group()):
         waiting = [await asyncio.to_thread(connect_socket, directory) for _ in range(4)]
-        assert b"answering others" in await ask(directory, b'{"op": "inspect"}\n')
+        assert b"too many control requests" in await ask(directory, b'{"op": "inspect"}\n')
         for each in waiting:
             each.sendall(b'{"op": "inspect"}\n')
             assert await asyncio.to_thread(each.recv, 1)
@@ -245,9 +246,9 @@ async def test_what_a_killed_node_left_is_replaced(directory: Path) -> None:
     create_listener(directory).close()
     assert (directory / SOCKET_NAME).is_socket()
     with pytest.raises(DialError, match="no `mosaik node` runs"):
-        await _report(directory)
+        await inspect_node(directory)
     async with served(directory, Group()):
-        assert (await _report(directory)).group == REPORT
+        assert (await inspect_node(directory)).group == REPORT
 
 
 @pytest.mark.parametrize("kind", ["file", "link"])
@@ -271,12 +272,12 @@ async def test_another_user_s_socket_is_neither_replaced_nor_asked(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     create_listener(directory).close()
-    monkeypatch.setattr("mosaik.operator.socket._owner", somebody)
+    monkeypatch.setattr("mosaik.operator.socket._socket_owner", somebody)
     with pytest.raises(IdentityError, match="belongs to user 12345"):
         async with served(directory, Group()):
             pass
     assert (directory / SOCKET_NAME).is_socket()
-    with pytest.raises(DialError, match="no node of ours made it"):
+    with pytest.raises(DialError, match="neither you nor the directory's owner"):
         connect_socket(directory)
 
 
@@ -285,7 +286,7 @@ async def test_a_socket_that_another_user_serves_is_not_believed(
 ) -> None:
     async with served(directory, Group()):
         monkeypatch.setattr("mosaik.operator.socket.peer_uid", somebody)
-        with pytest.raises(DialError, match="a process of user 12345 answers"):
+        with pytest.raises(DialError, match="runs as user 12345"):
             connect_socket(directory)
 
 
@@ -342,21 +343,21 @@ def test_a_listener_that_says_nonsense_is_named(tmp_path: Path) -> None:
 
         server = await asyncio.start_unix_server(answer, sock=listening)
         try:
-            await _report(tmp_path)
+            await inspect_node(tmp_path)
         finally:
             server.close()
 
     encode_frame = protocol.encode_frame
     for nonsense, message in [
-        (b"\xff\xff\xff\xff\x02", "a frame of 4294967295 bytes"),
+        (b"\xff\xff\xff\xff\x02", "oversized frame of 4294967295 bytes"),
         (
             encode_frame(protocol.ControlFrame.VALUE, b"{}")
             + encode_frame(protocol.ControlFrame.END),
-            "does not understand",
+            "cannot decode the response",
         ),
-        (encode_frame(protocol.ControlFrame.END), "does not understand"),
-        (b"\0\0\0\0\x09", "ended before"),
-        (b"", "ended before"),
+        (encode_frame(protocol.ControlFrame.END), "cannot decode the response"),
+        (b"\0\0\0\0\x09", "incomplete response"),
+        (b"", "incomplete response"),
     ]:
         with pytest.raises(DialError, match=message):
             asyncio.run(speak(nonsense))
@@ -382,9 +383,9 @@ def test_the_report_fits_80_columns() -> None:
     )
     report = NodeReport(peer=PEER.hex(), pid=1, version="1", addresses=("a:1",), group=group)
     text = "\n".join(_lines(report))
-    assert "7070707070 (this)  cdcdcdcdcd.1  voter  yes     yes" in text
-    assert "8 to 9: damaged" in text
-    assert "takes no part" in text
+    assert "7070707070 (this)  cdcdcdcdcd.1  voter  yes        yes" in text
+    assert "8 to 9 (corrupt" in text
+    assert "does not vote or replicate" in text
     assert "3 NOT_ALLOWED" in text
     assert max(map(len, text.splitlines())) <= 80
     assert json.dumps(msgspec.to_builtins(report))
@@ -401,8 +402,8 @@ async def test_who_is_asked_no_more_while_we_connect_is_let_go(
         assert may_connect.wait(10)
         return ours
 
-    monkeypatch.setattr(protocol, "connect_socket", connect_late)
-    asking = asyncio.create_task(_report(tmp_path))
+    monkeypatch.setattr(client, "connect_socket", connect_late)
+    asking = asyncio.create_task(inspect_node(tmp_path))
     await asyncio.to_thread(begun.wait)
     asking.cancel()
     await asyncio.wait([asking])

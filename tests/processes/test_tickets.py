@@ -11,10 +11,10 @@ from typing import Any, Final, cast
 
 import pytest
 
-from mosaik.cli.node.status import _report
 from mosaik.errors import DialError, StorageUnavailable
 from mosaik.groups.status import GroupReport
 from mosaik.machines import Map
+from mosaik.operator.client import inspect_node
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.tickets import Es256SigningKey, JwtTicketBuilder
 from mosaik.transport import Identity
@@ -91,7 +91,7 @@ async def report(node: ClusterNode) -> GroupReport:
     async with asyncio.timeout(20):
         while True:
             try:
-                return (await _report(node.data_dir)).group
+                return (await inspect_node(node.data_dir)).group
             except (DialError, StorageUnavailable):  # it has only just begun
                 await asyncio.sleep(0.02)  # a node is asked, and says nothing by itself
 

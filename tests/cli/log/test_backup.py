@@ -92,10 +92,10 @@ def test_what_was_never_founded_says_why_it_is_empty(tmp_path: Path, capsys: Cap
     assert main(["log", "backup", "sqlite", str(file), *place]) == 0
     assert main(["log", "restore", str(file), url_of("lmdb", tmp_path)]) == 0
     assert "0 entries" in (output := capsys.readouterr().out)
-    assert "was never founded" in output
+    assert "was never bootstrapped" in output
     _, file = backed_up(tmp_path / "bootstrapped", capsys)
     assert main(["log", "restore", str(file), url_of("lmdb", tmp_path / "bootstrapped")]) == 0
-    assert "was never founded" not in capsys.readouterr().out
+    assert "was never bootstrapped" not in capsys.readouterr().out
 
 
 def test_a_new_history_is_asked_about(
@@ -107,8 +107,8 @@ def test_a_new_history_is_asked_about(
     types(monkeypatch, "yes")
     assert main(arguments) == 1
     output = capsys.readouterr().err
-    assert "majority of the voters is lost" in output
-    assert "nothing was done" in output
+    assert "only after permanent quorum loss" in output
+    assert "nothing was changed" in output
     assert not (tmp_path / "lmdb").exists()
     types(monkeypatch, "new")
     assert main(arguments) == 0
@@ -138,12 +138,12 @@ def test_a_new_history_is_that_of_the_group_that_is_named(
     assert main([*arguments, "--new-cluster", "--yes"]) == 1
     assert "the logs of 2 groups" in capsys.readouterr().err
     assert main([*arguments, "--group", other.group.hex()]) == 1
-    assert "--new-cluster, which is missing" in capsys.readouterr().err
+    assert "--group requires --new-cluster" in capsys.readouterr().err
     assert not (tmp_path / "lmdb").exists()
     types(monkeypatch, "new")
     assert main([*arguments, "--new-cluster", "--group", other.group.hex()[:10]]) == 0
     asked = capsys.readouterr().err
-    assert f"group {other.group.hex()[:10]} is founded anew" in asked
+    assert f"new cluster for group {other.group.hex()[:10]}" in asked
     assert IDENTITY.group.hex()[:10] not in asked
     logs = {log["group"]: log for log in said(capsys, "log", "inspect", target)["logs"]}
     assert logs[IDENTITY.group.hex()]["cluster_id"] == HISTORY.hex()
@@ -155,13 +155,13 @@ def test_a_directory_without_a_key_is_told_of(tmp_path: Path, capsys: Capsys) ->
     arguments = ["log", "restore", str(file), "sqlite", "--data-dir", str(tmp_path / "mistyped")]
     assert main(arguments) == 0
     out, err = capsys.readouterr()
-    assert "mistyped holds no node's key: a new one is made" in err
+    assert "mistyped has no node key, so the store will belong to a new node" in err
     assert f"the backup is of node {PEER.hex()[:10]}" in err
     assert f"from a backup of node {PEER.hex()[:10]}" in out
     (tmp_path / "mistyped" / "sqlite.db").unlink()
     (tmp_path / "mistyped" / "sqlite.db.watermark").unlink()
     assert main(arguments) == 0
-    assert "holds no node's key" not in capsys.readouterr().err
+    assert "has no node key" not in capsys.readouterr().err
 
 
 def test_ctrl_c_while_it_is_read_back_leaves_it_quarantined(
@@ -172,11 +172,11 @@ def test_ctrl_c_while_it_is_read_back_leaves_it_quarantined(
 
     @contextmanager
     def interrupting(what: str, _: int | None) -> Generator[Callable[[int], None]]:
-        yield lambda _: signal.raise_signal(signal.SIGINT) if what == "reading it back" else None
+        yield lambda _: signal.raise_signal(signal.SIGINT) if what == "verifying" else None
 
     monkeypatch.setattr("mosaik.cli.log.restore.progress_bar", interrupting)
     assert main(["log", "restore", str(file), target]) == 130
-    assert "is not finished" in capsys.readouterr().err
+    assert "is incomplete" in capsys.readouterr().err
     (log,) = said(capsys, "log", "inspect", target, status=1)["logs"]
     assert log["quarantined"]
 
@@ -226,7 +226,7 @@ def test_nothing_is_written_over(tmp_path: Path, capsys: Capsys) -> None:
     assert main(["log", "restore", str(file), url]) == 1
     message = capsys.readouterr().err
     assert "holds logs already" in message
-    assert "is not finished" not in message
+    assert "is incomplete" not in message
 
 
 @contextmanager
@@ -278,7 +278,7 @@ def test_a_disk_that_is_full_leaves_a_store_that_takes_no_part(
     said(capsys, "log", "backup", url, str(file))
     target = url_of("lmdb", tmp_path)
     assert main(["log", "restore", str(file), f"full+{target}after=1200KiB"]) == 1
-    assert "is not finished" in capsys.readouterr().err
+    assert "is incomplete" in capsys.readouterr().err
     (log,) = said(capsys, "log", "inspect", target, status=1)["logs"]
     assert log["quarantined"]
 
@@ -294,13 +294,13 @@ def test_a_log_is_given_up_when_the_word_is_typed(
     assert main(["log", "reset", url]) == 1
     output = capsys.readouterr().err
     assert f"group {IDENTITY.group.hex()[:10]}: 1,000 entries (1 to 1000)" in output
-    assert "nothing was done" in output
+    assert "nothing was changed" in output
     (log,) = said(capsys, "log", "inspect", url)["logs"]
     assert (log["entries"], log["store"]) == (1000, ME.store.hex())
     types(monkeypatch, "reset")
     assert main(["log", "reset", url]) == 0
     (log,) = said(capsys, "log", "inspect", url)["logs"]
-    assert (log["entries"], log["vote"], log["watermark"]["index"]) == (0, None, 0)
+    assert (log["entries"], log["voted_for"], log["watermark"]["index"]) == (0, None, 0)
     assert log["store"] not in ("", ME.store.hex())
 
 
@@ -336,7 +336,7 @@ def test_what_was_given_up_is_told_when_another_fails(
     if as_json:
         assert list(json.loads(out)["stores"]) == [first]
     else:
-        assert f"group {first[:10]}: empty" in out
+        assert f"group {first[:10]}: reset; new store id" in out
 
 
 def test_where_nobody_answers_nothing_is_done(
@@ -345,7 +345,7 @@ def test_where_nobody_answers_nothing_is_done(
     url = made("sqlite", tmp_path)
     monkeypatch.setattr("sys.stdin", io.StringIO())
     assert main(["log", "reset", url]) == 1
-    assert "nothing was done: there is nobody to answer; --yes answers" in capsys.readouterr().err
+    assert "aborted: no confirmation on standard input; pass --yes" in capsys.readouterr().err
 
 
 def test_a_log_that_lost_its_end_can_be_given_up(tmp_path: Path, capsys: Capsys) -> None:

@@ -99,7 +99,7 @@ def test_every_log_is_copied(tmp_path: Path, capsys: Capsys) -> None:
     with closing(open_storage("sqlite", peer=PEER, data_dir=tmp_path)) as store:
         store.log(identity("other")).append(entries(5))
     assert main(["log", "copy", "sqlite", "lmdb", "--data-dir", str(tmp_path)]) == 0
-    assert "1,005 entries in 2 logs, read back and equal" in capsys.readouterr().out
+    assert "copied and verified 1,005 entries in 2 logs" in capsys.readouterr().out
 
 
 # -- refused ----------------------------------------------------------------------------------------
@@ -117,7 +117,7 @@ def test_nothing_is_written_over_a_log(tmp_path: Path, capsys: Capsys) -> None:
     before = content(target)
     assert "holds logs already" in refused(capsys, source, target)
     assert content(target) == before
-    assert "name another place" in refused(capsys, source, source)
+    assert "is the source itself" in refused(capsys, source, source)
 
 
 def test_a_destination_of_another_node_is_refused(tmp_path: Path, capsys: Capsys) -> None:
@@ -127,14 +127,14 @@ def test_a_destination_of_another_node_is_refused(tmp_path: Path, capsys: Capsys
 
 
 def test_a_destination_that_forgets_is_refused(tmp_path: Path, capsys: Capsys) -> None:
-    assert "name a durable store" in refused(capsys, made("sqlite", tmp_path), "memory")
+    assert "choose a durable store" in refused(capsys, made("sqlite", tmp_path), "memory")
 
 
 def test_a_destination_that_cannot_be_made_says_why(tmp_path: Path, capsys: Capsys) -> None:
     (tmp_path / "file").touch()
     message = refused(capsys, made("sqlite", tmp_path), f"lmdb://{tmp_path}/file/store")
     assert "cannot be made" in message
-    assert "is not finished" not in message
+    assert "is incomplete" not in message
 
 
 def test_nothing_is_made_of_a_log_that_lost_its_end(tmp_path: Path, capsys: Capsys) -> None:
@@ -176,13 +176,13 @@ def test_a_damaged_entry_leaves_a_copy_that_takes_no_part(tmp_path: Path, capsys
     damage(tmp_path, 500)
     message = refused(capsys, source, target)
     assert "entry 500 is corrupt" in message
-    assert "is not finished" in message
+    assert "is incomplete" in message
     assert is_quarantined(target, capsys)
 
 
 def test_a_full_disk_leaves_a_copy_that_takes_no_part(tmp_path: Path, capsys: Capsys) -> None:
     source, target = made("sqlite", tmp_path, 6000), url_of("lmdb", tmp_path)
-    assert "is not finished" in refused(capsys, source, f"full+{target}after=1200KiB")
+    assert "is incomplete" in refused(capsys, source, f"full+{target}after=1200KiB")
     assert is_quarantined(target, capsys)
 
 
@@ -198,7 +198,7 @@ def test_ctrl_c_leaves_a_copy_that_can_be_removed(
     with monkeypatch.context() as patch:
         patch.setattr("mosaik.cli.log.copy.progress_bar", interrupting)
         assert main(["log", "copy", source, target]) == 130
-    assert "Remove it before the next attempt" in capsys.readouterr().err
+    assert "Remove it before you retry" in capsys.readouterr().err
     (log,) = said(capsys, "log", "inspect", target, status=1)["logs"]
     assert log["quarantined"]
     assert 0 < log["entries"] < 6000
@@ -223,7 +223,7 @@ def test_ctrl_c_at_any_moment_leaves_every_log_quarantined(
 
     monkeypatch.setattr("mosaik.cli.log.copy.progress_bar", interrupting)
     assert main(["log", "copy", source, target]) == 130
-    assert "is not finished: start no node on it" in capsys.readouterr().err
+    assert "is incomplete: do not start a node on it" in capsys.readouterr().err
     logs = said(capsys, "log", "inspect", target, status=1)["logs"]
     assert [log["quarantined"] for log in logs] == [True, True]
 
@@ -238,7 +238,7 @@ def test_a_copy_that_differs_is_found(
         new.log(IDENTITY).truncate(1000)
         return head
 
-    monkeypatch.setattr("mosaik.cli.log.copy.copy_log", shortened)
+    monkeypatch.setattr("mosaik.admin.copy.copy_log", shortened)
     message = refused(capsys, source, target)
     assert "differs from its source" in message
-    assert "is not finished" in message
+    assert "is incomplete" in message

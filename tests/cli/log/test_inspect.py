@@ -97,7 +97,7 @@ def test_an_end_that_is_gone_is_damage(tmp_path: Path, capsys: Capsys) -> None:
     last = lose_last_row(tmp_path) - 1
     (log,) = said(capsys, "log", "inspect", url, status=1)["logs"]
     assert log["last"]["index"] == last
-    assert log["corruption"] == f"it ends at {last}, and 1000 entries were acknowledged"
+    assert log["corruption"] == f"the log ends at {last}, but 1000 entries were acknowledged"
     assert main(["log", "inspect", url]) == 1
     assert "1000 entries were acknowledged" in capsys.readouterr().out
 

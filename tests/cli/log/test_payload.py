@@ -7,8 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik.cli.log.dump import _fields
-from mosaik.cli.log.payload import shown
+from mosaik.cli.log.payload import entry_fields, format_payload
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 
@@ -31,13 +30,13 @@ def entry(payload: bytes) -> Entry[Any]:
     ],
 )
 def test_a_payload_is_one_line(payload: bytes, text: str) -> None:
-    assert shown(entry(payload), 200) == text
+    assert format_payload(entry(payload), 200) == text
 
 
 def test_json_names_the_session_beside_the_command() -> None:
-    fields = _fields(entry(wrap(SessionHeader(SessionOp.COMMAND, 7, 3, 2), COMMAND)))
+    fields = entry_fields(entry(wrap(SessionHeader(SessionOp.COMMAND, 7, 3, 2), COMMAND)))
     assert fields["session"] == {"op": "command", "session": 7, "number": 3, "floor": 2}
     assert fields["payload"] == ["Insert", "colour", "red"]
-    assert "session" not in _fields(entry(COMMAND))
-    newer = _fields(entry(b"\xc1\x02"))
+    assert "session" not in entry_fields(entry(COMMAND))
+    newer = entry_fields(entry(b"\xc1\x02"))
     assert newer["hex"] == "c102"

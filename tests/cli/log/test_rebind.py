@@ -149,7 +149,7 @@ def test_a_log_is_not_given_to_a_machine_that_does_not_know_its_commands(
     text = SETTINGS.format(storage=usable[0], key=key_file, heartbeat=0.5)
     settings.write_text(text.replace("mosaik.machines:Counter", "mosaik.machines:NoOp"))
     assert main(["log", "rebind", "--config", str(settings)]) == 1
-    assert "entry 1 is not a command that NoOp knows" in capsys.readouterr().err
+    assert "NoOp cannot decode the command in entry 1" in capsys.readouterr().err
     settings.write_text(text)
     assert main(["log", "rebind", "--config", str(settings)]) == 0
     assert "already" in capsys.readouterr().out
@@ -218,5 +218,5 @@ def test_no_key_is_made_for_a_node_that_never_ran(
     (tmp_path / "other").mkdir()
     node.settings.write_text(node.settings.read_text().replace('"node"', '"other"'))
     assert node.rebinds() == 1
-    assert "there is no node's key in" in capsys.readouterr().err
+    assert "there is no node key in" in capsys.readouterr().err
     assert not list((tmp_path / "other").iterdir())

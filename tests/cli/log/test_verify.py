@@ -16,7 +16,7 @@ import pytest
 
 from mosaik.admin.copy import begin_log, read_header
 from mosaik.cli import main
-from mosaik.cli.log.payload import decoded, shown
+from mosaik.cli.log.payload import decode_payload, format_payload
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.storage import open_storage
 from tests.admin.test_copy_and_backup import IDENTITY
@@ -36,7 +36,7 @@ def test_a_good_store_is_said_to_be_good(backend: str, tmp_path: Path, capsys: C
     assert found["ok"] is True
     assert found["logs"] == [{"group": IDENTITY.group.hex(), "entries": 1000, "findings": []}]
     assert main(["log", "verify", url]) == 0
-    assert "1,000 entries, all of them good" in capsys.readouterr().out
+    assert "1,000 entries, all intact" in capsys.readouterr().out
 
 
 def test_every_bad_entry_is_named(tmp_path: Path, capsys: Capsys) -> None:
@@ -154,7 +154,7 @@ def test_a_part_of_one_group_is_dumped(tmp_path: Path, capsys: Capsys) -> None:
         [[group[:10], "4"], [group[:10], "5"], [group[:10], "6"], [other, "4"], [other, "5"]]
     )
     assert main(["log", "dump", url, "--group", "ffff"]) == 1
-    assert "no group of the store begins with 'ffff'" in capsys.readouterr().err
+    assert "no group id starts with 'ffff'" in capsys.readouterr().err
 
 
 def test_members_are_named(tmp_path: Path, capsys: Capsys) -> None:
@@ -170,7 +170,7 @@ def test_what_cannot_be_read_says_so_in_its_place(tmp_path: Path, capsys: Capsys
     assert main(["log", "dump", url, "--from", "499"]) == 1
     lines = capsys.readouterr().out.splitlines()
     assert lines[1] == "entry 500: its checksum does not match its content"
-    assert lines[-1] == "entry 1000: acknowledged, and missing or damaged"
+    assert lines[-1] == "entry 1000: acknowledged, but missing or corrupt"
     assert len(lines) == 1000 - 498
     assert main(["log", "dump", url, "--from", "499", "--to", "501", "--json"]) == 1
     found = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
@@ -189,16 +189,16 @@ def test_what_cannot_be_read_says_so_in_its_place(tmp_path: Path, capsys: Capsys
     ],
 )
 def test_what_has_no_meaning_here_is_shown_in_hex(payload: bytes) -> None:
-    with pytest.raises(ValueError, match="cannot be shown"):
-        decoded(payload)
-    text = shown(commands(payload)[0], 40)
+    with pytest.raises(ValueError, match="cannot convert the payload"):
+        decode_payload(payload)
+    text = format_payload(commands(payload)[0], 40)
     assert text.startswith(payload.hex()[:40])
     assert len(text) <= 40 + len("... (100,000 bytes)")
 
 
 def test_a_long_payload_is_cut() -> None:
     (entry,) = commands(msgspec.msgpack.encode("x" * 1000))
-    assert shown(entry, 10) == '"xxxxxxxxx... (1,003 bytes)'
+    assert format_payload(entry, 10) == '"xxxxxxxxx... (1,003 bytes)'
 
 
 # -- what was never finished ------------------------------------------------------------------------

@@ -49,7 +49,7 @@ def test_a_damaged_end_is_cut_where_nobody_can_supply_it(
     file = str(tmp_path / "plan.json")
     assert main(["recover", "plan", url, "-o", file]) == 0
     out = capsys.readouterr().out
-    assert f"{url} is damaged behind entry 102, where it is cut" in out
+    assert f"{url} is corrupt after entry 102 and will be truncated there" in out
     assert "COMMANDS MAY BE LOST" in out
     assert "lost voters" not in out
     assert main(["recover", "apply", file, url, "--yes"]) == 0
@@ -163,7 +163,7 @@ def test_of_the_only_log_that_is_left_all_before_the_damage_goes_on(
     file, target = str(tmp_path / "kept.backup"), f"sqlite://{tmp_path}/new.db"
     assert main(["log", "backup", only, file]) == 1
     assert main(["log", "backup", "--salvage", only, file]) == 0
-    assert "is cut behind entry 479" in capsys.readouterr().err
+    assert "the backup ends at entry 479" in capsys.readouterr().err
     assert main(["log", "restore", "--new-cluster", "--yes", file, target]) == 0
     assert "480 entries" in capsys.readouterr().out, "the last one begins the new history"
 
@@ -208,7 +208,7 @@ def test_nothing_is_no_backup(tmp_path: Path, capsys: pytest.CaptureFixture[str]
     url = survivor(tmp_path, 1, count=12)
     damage(tmp_path / "1.db", 1)
     assert main(["log", "backup", "--salvage", url, str(tmp_path / "kept.backup")]) == 1
-    assert "no entry stands before the damage" in capsys.readouterr().err
+    assert "no intact entry precedes the corruption" in capsys.readouterr().err
 
 
 def test_a_log_that_waits_for_a_leader_is_cut_where_it_waits(
@@ -223,4 +223,4 @@ def test_a_log_that_waits_for_a_leader_is_cut_where_it_waits(
     assert main(["log", "backup", "--salvage", url, str(tmp_path / "kept.backup")]) == 0
     said = capsys.readouterr().err
     assert "waits for a leader to supply it" in said
-    assert "is cut behind entry 479" in said
+    assert "the backup ends at entry 479" in said

@@ -67,7 +67,7 @@ def test_the_newest_end_goes_on_and_what_may_be_lost_is_said(
     assert not plan.complete
     status = main(["recover", "plan", *urls, "-o", str(output)])
     assert status == 1, "nothing is written over"
-    assert "is there already" in capsys.readouterr().err
+    assert "already exists" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("voters", [(1, 2), (1, 2, 3, 4)])
@@ -119,7 +119,7 @@ def test_half_of_the_voters_may_have_gone_on_with_a_learner(
     out = capsys.readouterr().out
     assert "COMMANDS MAY BE LOST" in out
     assert (
-        f"lost or damaged learners, which these may have made voters: {plan.possibly_promoted_learners[0]}"
+        f"lost or corrupt learners that may have been promoted: {plan.possibly_promoted_learners[0]}"
         in out
     )
     with pytest.raises(ConfigError, match="2 of 3 voters are left"):
@@ -197,7 +197,7 @@ def test_a_store_that_another_one_saw_further_proves_nothing(
     ]
     assert main(["recover", "plan", *urls, "-o", str(tmp_path / "plan.json")]) == 0
     said = capsys.readouterr().out
-    assert f"{urls[0]} is older than what its node wrote last: {urls[1]} saw it at" in said
+    assert f"{urls[0]} was rolled back: {urls[1]} saw it at" in said
     assert "COMMANDS MAY BE LOST" in said
 
 
@@ -210,8 +210,8 @@ def test_one_that_cannot_be_read_is_listed_with_its_trouble(tmp_path: Path, caps
     file = tmp_path / "plan.json"
     assert main(["recover", "plan", *urls, "-o", str(file)]) == 0
     out = capsys.readouterr().out
-    assert f"{urls[0]} does not count: it cannot be opened: " in out
-    assert f"{urls[1]} does not count: damaged: the record of the log" in out
+    assert f"{urls[0]} is unusable: it cannot be opened: " in out
+    assert f"{urls[1]} is unusable: damaged: the record of the log" in out
     plan = plan_from_bytes(file.read_bytes())
     assert plan.chosen == urls[2]
     assert apply_plan(plan, urls[2])
@@ -231,7 +231,7 @@ def test_a_plan_that_cannot_be_written_leaves_no_file(
 ) -> None:
     url, file = survivor(tmp_path, 1), tmp_path / "plan.json"
     assert main(["recover", "plan", url, "-o", str(tmp_path / "no" / "plan.json")]) == 1
-    assert "plan.json cannot be made: No such file" in capsys.readouterr().err
+    assert f"cannot create {tmp_path}/no/plan.json: No such file" in capsys.readouterr().err
 
     def halfway(path: Path, content: bytes) -> int:
         with path.open("wb") as half:
@@ -241,7 +241,7 @@ def test_a_plan_that_cannot_be_written_leaves_no_file(
     with monkeypatch.context() as patch:
         patch.setattr(Path, "write_bytes", halfway)
         assert main(["recover", "plan", url, "-o", str(file)]) == 1
-    assert "plan.json cannot be written: No space left" in capsys.readouterr().err
+    assert f"cannot write {file}: No space left" in capsys.readouterr().err
     assert not file.exists()
     assert main(["recover", "plan", url, "-o", str(file)]) == 0
 
@@ -306,8 +306,8 @@ def test_nothing_is_done_without_the_word(
     monkeypatch.setattr("sys.stdin", io.StringIO("yes\n"))
     assert main(["recover", "apply", str(file), url]) == 1
     said_to_people = capsys.readouterr().err
-    assert "is lost for good" in said_to_people
-    assert "nothing was done" in said_to_people
+    assert "will be lost permanently" in said_to_people
+    assert "nothing was changed" in said_to_people
     assert contents(url, 1) == before
 
 
@@ -427,8 +427,8 @@ def test_a_plan_holds_no_password_and_is_its_owner_s(
     for url in urls:
         assert main(["recover", "apply", str(file), url, "--yes"]) == 0
     out, err = capsys.readouterr()
-    assert "host/3: begins a new history" in out
-    assert "host/2: emptied" in out
+    assert "host/3: forced a new cluster" in out
+    assert "host/2: reset" in out
     assert "s3cret" not in out + err + file.read_text()
 
 
@@ -442,7 +442,7 @@ def test_of_two_stores_that_are_shown_alike_one_goes_on(
     file = tmp_path / "plan.json"
     assert main(["recover", "plan", *held, "-o", str(file)]) == 0
     told = capsys.readouterr().out
-    assert (told.count("goes on  "), told.count("emptied  ")) == (1, 1)
+    assert (told.count("chosen  "), told.count("reset  ")) == (1, 1)
     done = [said(capsys, "recover", "apply", str(file), url, "--yes")["chosen"] for url in held]
     assert done == [False, True]
     assert [len(contents(url, n)[1]) for n, url in enumerate(both, 2)] == [0, 94]
@@ -500,5 +500,5 @@ def test_a_store_that_may_be_an_old_one_does_not_make_a_plan_complete(
     assert not make_plan([url]).complete
     assert main(["recover", "plan", url, "-o", str(tmp_path / "plan.json")]) == 0
     told = capsys.readouterr().out
-    assert "may be of an earlier time" in told
+    assert "may have been rolled back" in told
     assert "COMMANDS MAY BE LOST" in told

@@ -31,13 +31,13 @@ def test_two_that_are_left_give_each_other_back_what_each_has_lost(
     damage(tmp_path / "2.db", 8, 9, 90)
     assert main(["recover", "repair", short, long]) == 0
     assert capsys.readouterr().out.splitlines() == [
-        f"{short}: group 67726f7570: damaged entries that were put back: 1",
-        f"{long}: group 67726f7570: damaged entries that were put back: 3",
+        f"{short}: group 67726f7570: entries repaired: 1",
+        f"{long}: group 67726f7570: entries repaired: 3",
     ]
     assert [contents(url, number) for number, url in enumerate([short, long], 1)] == before
     assert make_plan([short, long]).chosen == long
     assert main(["recover", "repair", short, long]) == 0
-    assert capsys.readouterr().out.count("nothing was damaged") == 2
+    assert capsys.readouterr().out.count("no corruption") == 2
 
 
 def test_what_none_of_them_has_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -77,7 +77,7 @@ def test_an_entry_that_another_leader_put_there_is_not_taken(tmp_path: Path) -> 
 
 def test_a_path_names_no_store_of_several(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["recover", "repair", "one.db", "two.db"]) != 0
-    assert "named by their URLS" in capsys.readouterr().err
+    assert "pass each store as a full URL" in capsys.readouterr().err
 
 
 def test_neighbours_that_are_larger_than_a_row_are_put_back(tmp_path: Path) -> None:
@@ -121,4 +121,4 @@ def test_a_store_named_twice_is_a_mistake(
 ) -> None:
     one = survivor(tmp_path, 1)
     assert main(["recover", "repair", one, one]) != 0
-    assert "named twice" in capsys.readouterr().err
+    assert "listed twice" in capsys.readouterr().err

@@ -12,9 +12,8 @@ from typing import Any
 import pytest
 
 from mosaik.cli import main
-from mosaik.cli.storage.bench import Measured, _quantile, recommend
 from mosaik.storage.store import pool
-from mosaik.testing.storage.bench import BareFile
+from mosaik.testing.storage.bench import AppendLatency, BareFile, _quantile, recommend
 from tests.cli.stores import made, said
 from tests.storage.stores import require
 
@@ -95,9 +94,9 @@ def test_what_cannot_be_measured_says_why(tmp_path: Path, capsys: Capsys) -> Non
     assert main(["storage", "bench", "slqite"]) == 1
     assert "did you mean sqlite" in capsys.readouterr().err
     assert main(["storage", "bench", "lmdb://host/x"]) == 1
-    assert "is a server's" in capsys.readouterr().err
+    assert "refers to a server" in capsys.readouterr().err
     assert main(["storage", "bench", "lmdb:///proc/self/x"]) == 1
-    assert "nothing can be written in /proc/self" in capsys.readouterr().err
+    assert "cannot write to /proc/self" in capsys.readouterr().err
 
 
 def test_the_bare_file_syncs_each_batch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -133,7 +132,7 @@ def test_a_quantile_is_one_of_the_values() -> None:
 
 def measured(store: str, times: Sequence[float], *, safe: bool = True, at: str = "/d") -> Any:
     return [
-        Measured(
+        AppendLatency(
             store=store,
             directory=at,
             entries=size,
@@ -153,23 +152,23 @@ FILE = measured("bare file", (1, 1, 1))
 def test_the_least_cost_fits_best() -> None:
     found = [*FILE, *measured("a", (4, 1, 2)), *measured("b", (3, 3, 3))]
     assert recommend(found) == (
-        "a fits this disk best: an append takes 2.0 times as long as one to a bare file (b 3.0)."
+        "a is fastest on this disk: 2.0x the latency of a bare file (b 3.0x)."
     )
 
 
 def test_equals_are_named_together() -> None:
     found = [*FILE, *measured("a", (2, 2, 2)), *measured("b", (2.1, 2.1, 2.1))]
-    assert recommend(found).startswith("a and b fit this disk best: an append takes 2.0 times")
+    assert recommend(found).startswith("a and b are fastest on this disk: 2.0x")
 
 
 def test_what_forgets_is_not_advised() -> None:
     found = [*FILE, *measured("a", (1, 1, 1), safe=False), *measured("b", (3, 3, 3))]
-    assert recommend(found).startswith("b fits")
+    assert recommend(found).startswith("b is fastest")
     assert recommend([*FILE, *measured("a", (1, 1, 1), safe=False)]).startswith("None of these")
 
 
 def test_a_disk_that_is_none_is_named() -> None:
     quick = measured("bare file", (0.01, 0.01, 0.01), at="/shm")
-    assert "which no disk does" in recommend([*quick, *measured("a", (1, 1, 1), at="/shm")])
+    assert "too fast for a disk" in recommend([*quick, *measured("a", (1, 1, 1), at="/shm")])
     found = [*quick, *FILE, *measured("a", (1, 1, 1), at="/shm"), *measured("b", (3, 3, 3))]
-    assert recommend(found).startswith("b fits")
+    assert recommend(found).startswith("b is fastest")

@@ -60,7 +60,7 @@ def test_a_template_names_stores_that_nobody_has(url: str, template: str) -> Non
 
 @pytest.mark.parametrize("url", ["sqlite:///var/lib/raft.db", "postgresql://host/db"])
 def test_the_url_of_a_store_is_refused(url: str) -> None:
-    with pytest.raises(ConfigError, match=r"must not name one: write \{dir\}"):
+    with pytest.raises(ConfigError, match=r"names a specific store.*write \{dir\}"):
         url_template(url)
 
 
@@ -76,4 +76,4 @@ def test_a_password_is_not_printed(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_a_misspelt_rule_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", "check", "memory", "--only", "LOX"]) == 1
-    assert "there is no rule LOX; " in capsys.readouterr().err
+    assert "unknown rule LOX; " in capsys.readouterr().err

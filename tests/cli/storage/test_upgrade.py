@@ -53,9 +53,9 @@ def test_people_are_told_what_was_done(tmp_path: Path, capsys: Capsys, tomorrow:
     settings.write_text('[network]\ndata_dir = "."\n[storage]\nurl = "sqlite"\n')
     arguments = ["storage", "upgrade", "--config", str(settings)]
     assert main(arguments) == 0
-    assert f"format {FIRST} is now {NEW}" in capsys.readouterr().out
+    assert f"upgraded from format {FIRST} to {NEW}" in capsys.readouterr().out
     assert main(arguments) == 0
-    assert f"format {NEW} is the newest" in capsys.readouterr().out
+    assert f"format {NEW} is up to date" in capsys.readouterr().out
 
 
 def test_a_migration_that_fails_leaves_the_store_as_it_was(
