@@ -64,7 +64,7 @@ def test_a_generated_key_is_ours_alone_and_never_overwritten(
     before = path.read_bytes()
     assert main(["key", "generate", str(path)]) == 1
     assert path.read_bytes() == before
-    assert "cannot be made" in capsys.readouterr().err
+    assert "cannot be created" in capsys.readouterr().err
 
 
 def test_the_backends_are_listed() -> None:

@@ -330,7 +330,7 @@ def test_what_was_given_up_is_told_when_another_fails(
             raise StorageFull("no room")
         return reset_log(store, group)
 
-    monkeypatch.setattr("mosaik.cli.log.reset.reset_log", fails)
+    monkeypatch.setattr("mosaik.admin.reset.reset_log", fails)
     assert main(["log", "reset", url, "--yes", *["--json"] * as_json]) == 1
     out = capsys.readouterr().out
     if as_json:

@@ -35,7 +35,12 @@ def test_a_payload_is_one_line(payload: bytes, text: str) -> None:
 
 def test_json_names_the_session_beside_the_command() -> None:
     fields = entry_fields(entry(wrap(SessionHeader(SessionOp.COMMAND, 7, 3, 2), COMMAND)))
-    assert fields["session"] == {"op": "command", "session": 7, "number": 3, "floor": 2}
+    assert fields["session"] == {
+        "op": "command",
+        "session": 7,
+        "sequence": 3,
+        "first_unanswered": 2,
+    }
     assert fields["payload"] == ["Insert", "colour", "red"]
     assert "session" not in entry_fields(entry(COMMAND))
     newer = entry_fields(entry(b"\xc1\x02"))
