@@ -18,6 +18,7 @@ HEAVY = (
     "sqlalchemy",
     "lmdb",
     "rocksdict",
+    "google_crc32c",
     "uvloop",
     "pytest",
     "hypothesis",

@@ -25,7 +25,7 @@ from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind, join_sealed, 
 from mosaik.primitives.hard_state import HardState, LogId, hard_state_codec
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap, wrap
-from mosaik.storage.backends.rocksdb import wal as rocksdb_records
+from mosaik.storage.backends.rocksdb import wal as rocksdb_wal
 from mosaik.storage.backends.sql import sqlite_wal
 from mosaik.storage.contract import LogIdentity, SyncMode
 from mosaik.storage.store.format import metadata, segments, watermark
@@ -177,7 +177,7 @@ def slots() -> Iterator[bytes]:
 
 def wal(data: bytes) -> None:
     for found in (0, 1):
-        sqlite_wal._holds_more(FILE.holding(data), found)
+        sqlite_wal._has_dropped_frames(FILE.holding(data), found)
 
 
 def wal_mended(data: bytes) -> None:
@@ -333,7 +333,7 @@ TARGETS: Final = {
     "watermark": Target(slots, (marks, marks_mended), ("mosaik.storage.store.format.watermark",)),
     "engines": Target(
         wals,
-        (wal, wal_mended, rocksdb_records._stop),
+        (wal, wal_mended, rocksdb_wal.find_break),
         ("mosaik.storage.backends.sql.sqlite_wal", "mosaik.storage.backends.rocksdb.wal"),
     ),
     "backup": Target(

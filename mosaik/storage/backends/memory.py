@@ -1,7 +1,7 @@
-"""Logs in memory: for tests, caches, and groups whose replicas are enough durability.
+"""The in-memory backend, for tests, caches, and groups that rely on replication alone.
 
-Nothing outlives the process, so nothing about surviving is claimed. Each opening is a new store with a
-new store id, and to the group its node is a new replica.
+Nothing survives the process. Every open creates a store with a new store id, so the node joins its
+group as a new, volatile replica.
 """
 
 from __future__ import annotations
@@ -20,39 +20,39 @@ __all__ = ["MemoryEngine", "MemoryOptions", "plugin"]
 
 
 class MemoryOptions(msgspec.Struct, frozen=True):
-    """Memory has no options."""
+    """Options of the ``memory`` backend, which has none."""
 
 
-class _Log:
-    """Rows of one log; ``firsts`` is kept sorted, ``blobs`` holds what lies at each."""
+class _Segments:
+    """The segments of one log: their first indexes in ascending order, and their data by first index."""
 
-    __slots__ = ("blobs", "firsts")
+    __slots__ = ("blobs", "first_indexes")
 
     def __init__(self) -> None:
-        self.firsts: list[int] = []
+        self.first_indexes: list[int] = []
         self.blobs: dict[int, bytes] = {}
 
     def remove(self, start: int, stop: int) -> None:
-        for first in self.firsts[start:stop]:
+        for first in self.first_indexes[start:stop]:
             del self.blobs[first]
-        del self.firsts[start:stop]
+        del self.first_indexes[start:stop]
 
     def put(self, first: int, blob: bytes) -> None:
         if first not in self.blobs:
-            insort(self.firsts, first)
+            insort(self.first_indexes, first)
         self.blobs[first] = blob
 
 
 class MemoryEngine:
-    """Implements `Engine`."""
+    """An `Engine` that keeps its segments in dictionaries."""
 
     def __init__(self, url: str = "memory") -> None:
         self._url = url
         self._metas: dict[bytes, bytes] = {}
-        self._logs: dict[bytes, _Log] = {}
+        self._logs: dict[bytes, _Segments] = {}
 
     def sync(self) -> None:
-        """What is read is all there is."""
+        """Do nothing, because there is no disk."""
 
     def logs(self) -> list[bytes]:
         return list(self._metas)
@@ -61,37 +61,40 @@ class MemoryEngine:
         return self._metas.get(log)
 
     def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
-        held = self._logs.get(log)
-        if held is None:
+        segments = self._logs.get(log)
+        if segments is None:
             return []
         found: list[tuple[int, bytes]] = []
         size = 0
-        for at in held.firsts[max(0, bisect_right(held.firsts, first) - 1) :]:
+        for at in segments.first_indexes[max(0, bisect_right(segments.first_indexes, first) - 1) :]:
             if found and (at > last or size >= limit):
                 break
-            blob = held.blobs[at]
+            blob = segments.blobs[at]
             found.append((at, blob))
             size += len(blob)
         return found
 
     def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
-        held = self._logs.get(log)
-        if held is None or not held.firsts:
+        segments = self._logs.get(log)
+        if segments is None or not segments.first_indexes:
             return None
-        first = held.firsts[-1]
-        return first, held.blobs[first]
+        first = segments.first_indexes[-1]
+        return first, segments.blobs[first]
 
     def commit(self, changes: Sequence[Change]) -> None:
         for change in changes:
-            held = self._logs.setdefault(change.log, _Log())
+            segments = self._logs.setdefault(change.log, _Segments())
             if change.drop:
-                held.remove(0, len(held.firsts))
+                segments.remove(0, len(segments.first_indexes))
             if change.delete_from is not None:
-                held.remove(bisect_left(held.firsts, change.delete_from), len(held.firsts))
+                segments.remove(
+                    bisect_left(segments.first_indexes, change.delete_from),
+                    len(segments.first_indexes),
+                )
             if change.delete_below is not None:
-                held.remove(0, bisect_left(held.firsts, change.delete_below))
+                segments.remove(0, bisect_left(segments.first_indexes, change.delete_below))
             for first, blob in change.segments:
-                held.put(first, blob)
+                segments.put(first, blob)
             if change.meta:
                 self._metas[change.log] = change.meta
             elif change.meta is not None:
@@ -99,7 +102,7 @@ class MemoryEngine:
                 self._logs.pop(change.log, None)
 
     def describe(self) -> Description:
-        # An acknowledged batch survives the machine's death no less than the process's: not at all.
+        # No sync mode would make a difference. The empty capabilities say that nothing is durable.
         return Description(
             url=self._url, engine="memory", sync=SyncMode.FULL, capabilities=frozenset()
         )
@@ -109,8 +112,8 @@ class MemoryEngine:
         self._logs.clear()
 
 
-def _connect(place: Location, _options: MemoryOptions) -> MemoryEngine:
-    return MemoryEngine(place.url.text())
+def _connect(location: Location, _options: MemoryOptions) -> MemoryEngine:
+    return MemoryEngine(location.url.text())
 
 
 plugin: Final = EnginePlugin("memory", MemoryOptions, _connect, layout=Layout.NO_FILES)

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from mosaik.errors import CorruptEntry, StorageFull
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import open_storage
-from mosaik.storage.backends.sql.sqlite_wal import Aside
+from mosaik.storage.backends.sql.sqlite_wal import SavedWal
 from mosaik.storage.registry import storage_format
 from mosaik.storage.store import crash_recovery
 from tests.storage.stores import ROOT, child, place_of, require, url_of
@@ -318,6 +318,6 @@ def test_by_the_watermark_alone_it_would_not_be(
         """Planted bug: what lies behind the damage is not looked at."""
         return False
 
-    monkeypatch.setattr(Aside, "proves_loss", believes)
+    monkeypatch.setattr(SavedWal, "proves_loss", believes)
     with pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
         a_vote_that_the_watermark_does_not_know_is_missed(tmp_path)

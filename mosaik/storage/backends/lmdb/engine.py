@@ -1,27 +1,27 @@
-"""Logs in LMDB: a memory-mapped B-tree with one writer and no log of its own.
+"""The LMDB backend: a memory-mapped B-tree with a single writer and no write-ahead log.
 
 Theory of operation
 -------------------
-Two named databases share one environment: ``rows`` under ``log ‖ big-endian first index``, and ``meta``
-under the log's key. A commit is one LMDB transaction: LMDB writes the new pages, syncs them, and then
-writes its meta page synchronously; until that page is there the old state is. A transaction begins,
-writes and commits within one call, because LMDB binds it to its thread.
+One LMDB environment holds two named databases. ``rows`` has the segments, keyed by ``log ‖
+big-endian first index``, and ``meta`` has each log's metadata. A commit is one LMDB transaction.
+LMDB writes and syncs the new pages and then writes a meta page, which switches to the new state
+atomically. A transaction begins and ends within one call, because LMDB binds it to its thread.
 
-An opening changes nothing that is there, since the framework has yet to compare what LMDB shows with what
-was acknowledged. LMDB has no checksums: what it cannot find for a flipped bit it would make anew, in pages
-that it takes for free.
+Opening never modifies existing data, because the framework has not yet compared it with the
+watermark. LMDB has no checksums. If a flipped bit hides a named database, creating it again would
+overwrite pages that only appear to be free.
 
-The file is mapped, and its map has a size. When it is full the transaction is aborted, nothing of it was
-written, the map is doubled while no transaction is open, and the batch is tried again, up to
-``max_map_size``. The file itself only grows as far as pages were used; it never shrinks.
+The memory map has a fixed size. When it is full, LMDB aborts the transaction without writing
+anything. The engine then doubles the map, up to ``max_map_size``, and retries. The file grows only
+as pages are used, and never shrinks.
 
-A file that was cut short would kill the process: the kernel answers a read of mapped pages that the file
-does not have with a signal. An opening lengthens it first, with zeros, which are then found to be damage.
-Other damage, to the pages that the tree is made of, can still end the process, since LMDB trusts them;
-`examine_storage` walks them in Python, without LMDB, and names what it finds.
+Reading a mapped page beyond the end of a truncated file would kill the process with SIGBUS. So the
+engine first extends the file with zeros, which are later reported as corruption. Corrupt tree pages
+can still crash the process, because LMDB trusts them. `examine_storage` checks them in Python,
+without LMDB.
 
-The bundled engine is pinned to 0.9: later file formats are not compatible with it, and silently
-choosing another one would make a store unreadable to the version that wrote it.
+The LMDB library version is pinned to 0.9. Later versions have an incompatible file format, and
+picking one implicitly would make the store unreadable for the version that created it.
 """
 
 from __future__ import annotations
@@ -52,13 +52,13 @@ if TYPE_CHECKING:
 __all__ = ["LmdbEngine", "LmdbOptions", "plugin"]
 
 _CAPABILITIES: Final = frozenset(Capability)
-#: Under this key older versions of mosaik counted their openings, among the logs' records.
-_OPENED: Final = b"mosaik-opened"
-#: The engine that writes the 0.9 file format, in the numbering of ``lmdb.open(lib_version=...)``.
+#: A key in ``meta`` that is not a log: older versions of mosaik counted opens under it.
+_LEGACY_OPEN_COUNTER: Final = b"mosaik-opened"
+#: The value of ``lmdb.open(lib_version=...)`` that selects the 0.9 file format.
 _ENGINE_0_9: Final = 0
-#: Bytes that a transaction writes beside its rows, at most, by a rough guess.
-_TREE_PAGES: Final = 1 << 18
-#: LMDB takes the system's pages for its own, up to this size.
+#: A rough upper bound, in bytes, on the tree pages that a transaction writes besides its segments.
+_TREE_OVERHEAD: Final = 1 << 18
+#: LMDB uses the system's page size, up to this many bytes.
 _LARGEST_PAGE: Final = 1 << 15
 
 
@@ -66,9 +66,10 @@ class LmdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Options of an ``lmdb://`` URL.
 
     Attributes:
-        sync: what an acknowledgement survives: ``full`` or ``os``.
-        map_size: the map's size at first; it grows by itself.
-        max_map_size: beyond this the store is full.
+        sync: ``full`` syncs every commit. ``os`` leaves that to the operating system, so a power
+            failure can lose acknowledged writes.
+        map_size: The initial size of the memory map, in bytes. It grows automatically.
+        max_map_size: The size in bytes beyond which writes fail with `StorageFull`.
     """
 
     sync: SyncMode = SyncMode.FULL
@@ -77,15 +78,15 @@ class LmdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LmdbEngine:
-    """Implements `Engine`."""
+    """An `Engine` on an LMDB environment in the directory ``path``."""
 
     def __init__(self, path: Path, options: LmdbOptions, url: str) -> None:
         import lmdb
 
         if not 1 << 16 <= options.map_size <= options.max_map_size:
             raise ConfigError(
-                f"map_size={options.map_size} must lie between 64KiB and max_map_size="
-                f"{options.max_map_size}"
+                f"map_size={options.map_size} must be between 64KiB and "
+                f"max_map_size={options.max_map_size}"
             )
         self._lmdb = lmdb
         self._url = url
@@ -94,17 +95,18 @@ class LmdbEngine:
         self._max_map_size = options.max_map_size
         self._data = path / "data.mdb"
         check_meta_pages(self._data, url)
-        with self._mapped():
+        with self._translate_errors():
             self._environment = self._open(options)
             try:
-                self._lengthen()
-                # Only a file without them is new. In any other they cannot be found for damage.
-                new = self._environment.stat()["entries"] < 2
-                self._rows = self._environment.open_db(b"rows", create=new)
-                self._meta = self._environment.open_db(b"meta", create=new)
-                # LMDB never syncs the directory in which it made its files.
+                self._extend_file()
+                # Create the databases only in a new file. In a used one, a missing database is
+                # corruption.
+                is_new = self._environment.stat()["entries"] < 2
+                self._segments_db = self._environment.open_db(b"rows", create=is_new)
+                self._meta_db = self._environment.open_db(b"meta", create=is_new)
+                # LMDB does not sync the directory after creating its files.
                 sync_directory(path)
-            except BaseException:  # whatever it was, the files are closed
+            except BaseException:  # close the files on any failure
                 self._environment.close()
                 raise
 
@@ -112,8 +114,8 @@ class LmdbEngine:
         try:
             return self._connect(options)
         except self._lmdb.InvalidError:
-            # The power failed while the file was made: there is nothing behind its first two pages, and
-            # they are not whole. Had there ever been more, there would be a watermark.
+            # A power failure during creation leaves at most two incomplete pages. Such a file can
+            # be replaced, unless a watermark shows that the store was used.
             used = (self._path / "mosaik.watermark").exists()
             if used or self._data.stat().st_size > 2 * min(PAGESIZE, _LARGEST_PAGE):
                 raise
@@ -127,18 +129,19 @@ class LmdbEngine:
             max_dbs=2,
             sync=options.sync is SyncMode.FULL,
             metasync=True,
-            readahead=False,  # a log is read in order, and the map is shared with the page cache
+            readahead=False,  # the log is read in order, and the map shares the page cache
             meminit=False,
             lib_version=_ENGINE_0_9,
             mode=0o600,
         )
-        close_on_exec(self._data)  # LMDB does that for all its descriptors but one
+        close_on_exec(self._data)  # LMDB sets the flag on all its descriptors except this one
         return store
 
-    def _lengthen(self) -> None:
-        """Gives the file all pages that it says are in use.
+    def _extend_file(self) -> None:
+        """Extend the file to cover every page that the meta page says is in use.
 
-        A shorter one need not be damaged: LMDB leaves out pages at the end that it took and gave back.
+        A shorter file is not necessarily corrupt: LMDB does not write trailing pages that a
+        transaction allocated and freed again.
         """
         size = (self._environment.info()["last_pgno"] + 1) * self._environment.stat()["psize"]
         with self._data.open("r+b") as file:
@@ -146,8 +149,8 @@ class LmdbEngine:
                 file.truncate(size)
 
     @contextmanager
-    def _mapped(self, *, opening: bool = True) -> Generator[None]:
-        """The one seam at which LMDB's errors become ours."""
+    def _translate_errors(self, *, opening: bool = True) -> Generator[None]:
+        """Translate LMDB's errors. With ``opening=False``, only corruption is translated."""
         try:
             yield
         except (
@@ -157,7 +160,7 @@ class LmdbEngine:
             self._lmdb.NotFoundError,
             self._lmdb.IncompatibleError,
         ) as error:
-            reason = f"LMDB reports damage: {error}; {LMDB_REMEDY}"
+            reason = f"LMDB reports corruption: {error}; {LMDB_REMEDY}"
             raise CorruptEntry(0, reason, url=self._url) from error
         except self._lmdb.Error as error:
             if not opening:
@@ -167,83 +170,85 @@ class LmdbEngine:
             ) from error
 
     def sync(self) -> None:
-        """Syncs all pages. Which meta page counts is known to be durable only if both are written anew."""
-        with self._mapped():
+        """Sync all pages, and rewrite both meta pages in case an earlier sync of them failed."""
+        with self._translate_errors():
             self._environment.sync(True)
             rewrite_and_sync(self._data, 2 * self._environment.stat()["psize"])
 
     def logs(self) -> list[bytes]:
-        with self._mapped(), self._environment.begin(db=self._meta) as transaction:
+        with self._translate_errors(), self._environment.begin(db=self._meta_db) as transaction:
             keys = list(transaction.cursor().iternext(keys=True, values=False))
-        return [key for key in keys if key != _OPENED]
+        return [key for key in keys if key != _LEGACY_OPEN_COUNTER]
 
     def meta(self, log: bytes) -> bytes | None:
-        with self._mapped(), self._environment.begin(db=self._meta) as transaction:
+        with self._translate_errors(), self._environment.begin(db=self._meta_db) as transaction:
             return transaction.get(log)
 
     def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         found: list[tuple[int, bytes]] = []
         size = 0
-        with self._mapped(), self._environment.begin(db=self._rows) as transaction:
+        with self._translate_errors(), self._environment.begin(db=self._segments_db) as transaction:
             cursor = transaction.cursor()
-            at = _key(log, first)
-            here = cursor.set_range(at)
-            if not here or cursor.key() != at:
-                # The row that holds `first` starts before it, unless there is none such.
-                before = cursor.prev() if here else cursor.last()
-                here = (before and cursor.key().startswith(log)) or cursor.set_range(at)
-            while here and cursor.key().startswith(log):
+            key = _key(log, first)
+            positioned = cursor.set_range(key)
+            if not positioned or cursor.key() != key:
+                # `first` may be inside the previous segment, if this log has one.
+                has_previous = cursor.prev() if positioned else cursor.last()
+                positioned = (has_previous and cursor.key().startswith(log)) or cursor.set_range(
+                    key
+                )
+            while positioned and cursor.key().startswith(log):
                 start = _index(cursor.key())
                 if found and (start > last or size >= limit):
                     break
                 blob = cursor.value()
                 found.append((start, blob))
                 size += len(blob)
-                here = cursor.next()
+                positioned = cursor.next()
         return found
 
     def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
-        with self._mapped(), self._environment.begin(db=self._rows) as transaction:
+        with self._translate_errors(), self._environment.begin(db=self._segments_db) as transaction:
             cursor = transaction.cursor()
-            here = cursor.set_range(_key(log, (1 << 64) - 1))
-            if here and cursor.key().startswith(log):
+            positioned = cursor.set_range(_key(log, (1 << 64) - 1))
+            if positioned and cursor.key().startswith(log):
                 return _index(cursor.key()), cursor.value()
-            here = cursor.prev() if here else cursor.last()
-            if here and cursor.key().startswith(log):
+            positioned = cursor.prev() if positioned else cursor.last()
+            if positioned and cursor.key().startswith(log):
                 return _index(cursor.key()), cursor.value()
         return None
 
     def commit(self, changes: Sequence[Change]) -> None:
         while True:
             try:
-                with self._mapped(opening=False):
+                with self._translate_errors(opening=False):
                     self._commit(changes)
                 return
             except self._lmdb.MapFullError:
                 self._grow()
             except self._lmdb.Error as error:
-                if self._found_no_room(error, changes) and self._is_sound():
+                if self._is_disk_full(error, changes) and self._is_usable():
                     raise StorageFull("the disk is full", url=self._url) from error
                 raise
 
-    def _found_no_room(self, error: lmdb.Error, changes: Sequence[Change]) -> bool:
-        """Whether the pages of a transaction did not fit on the disk.
+    def _is_disk_full(self, error: lmdb.Error, changes: Sequence[Change]) -> bool:
+        """Return whether a transaction failed because the disk is full.
 
-        LMDB reports a write of which only the beginning did as an input/output error. Should it have
-        been a sync after all, nothing is lost either: none of these pages counts yet, and who tries
-        again writes them anew.
+        LMDB reports a short write as EIO, so the free space is checked in that case. Mistaking a
+        failed sync for a full disk is harmless: the pages are not referenced yet, and a retry
+        writes them again.
         """
         if error.code != errno.EIO:
             return error.code in {errno.ENOSPC, errno.EDQUOT}
         space = os.statvfs(self._path)
         size = sum([len(blob) for change in changes for _, blob in change.segments])
-        return space.f_bavail * space.f_frsize < size + _TREE_PAGES
+        return space.f_bavail * space.f_frsize < size + _TREE_OVERHEAD
 
-    def _is_sound(self) -> bool:
-        """Whether a failed commit came to nothing.
+    def _is_usable(self) -> bool:
+        """Return whether the store is still usable after a failed commit, which then had no effect.
 
-        New pages are written before the meta page that makes them count, and none of them replaces one
-        in use. After a failure at the meta page itself LMDB refuses every transaction.
+        New pages never overwrite pages in use, and are written before the meta page. If writing the
+        meta page itself failed, LMDB refuses all further transactions.
         """
         try:
             self._environment.begin(write=True).abort()
@@ -265,28 +270,29 @@ class LmdbEngine:
         if change.delete_below is not None:
             self._delete(transaction, log, 0, change.delete_below)
         for first, blob in change.segments:
-            transaction.put(_key(log, first), blob, db=self._rows)
+            transaction.put(_key(log, first), blob, db=self._segments_db)
         if change.meta:
-            transaction.put(log, change.meta, db=self._meta)
+            transaction.put(log, change.meta, db=self._meta_db)
         elif change.meta is not None:
-            transaction.delete(log, db=self._meta)
+            transaction.delete(log, db=self._meta_db)
 
     def _delete(
         self, transaction: lmdb.Transaction[bytes], log: bytes, start: int, stop: int
     ) -> None:
-        cursor = transaction.cursor(db=self._rows)
-        here = cursor.set_range(_key(log, start))
-        while here:
+        cursor = transaction.cursor(db=self._segments_db)
+        positioned = cursor.set_range(_key(log, start))
+        while positioned:
             key = cursor.key()
             if not key.startswith(log) or _index(key) >= stop:
                 return
-            here = cursor.delete()  # moves on to the next key
+            positioned = cursor.delete()  # also advances the cursor
 
     def _grow(self) -> None:
         size = int(self._environment.info()["map_size"])
         if size >= self._max_map_size:
             raise StorageFull(
-                f"the map has its largest size, {size} bytes; raise max_map_size", url=self._url
+                f"the LMDB map has reached its limit of {size} bytes; raise max_map_size",
+                url=self._url,
             )
         self._environment.set_mapsize(min(2 * size, self._max_map_size))
 
@@ -310,8 +316,8 @@ class LmdbEngine:
     def close(self) -> None:
         try:
             if self._sync is SyncMode.OS:
-                # What the process leaves behind is then as durable as a clean close says.
-                with self._mapped(opening=False):
+                # A clean close promises that everything is on disk.
+                with self._translate_errors(opening=False):
                     self._environment.sync(True)
         finally:
             self._environment.close()
@@ -325,24 +331,24 @@ def _index(key: bytes) -> int:
     return int.from_bytes(key[-8:], "big")
 
 
-def _connect(place: Location, options: LmdbOptions) -> LmdbEngine:
-    if place.path is None:
+def _connect(location: Location, options: LmdbOptions) -> LmdbEngine:
+    if location.path is None:
         raise ConfigError("an LMDB store needs a directory")
-    return LmdbEngine(place.path, options, place.url.text())
+    return LmdbEngine(location.path, options, location.url.text())
 
 
-def _inspect(place: Location) -> None:
+def _inspect(location: Location) -> None:
     walker = import_module("lmdb.verify")
     try:
-        found: list[str] = walker.verify(str(place.path))
+        found: list[str] = walker.verify(str(location.path))
     except walker.VerifyError as error:
         found = [str(error)]
     if found:
         more = f", and {len(found) - 3} more" if len(found) > 3 else ""
         raise CorruptEntry(
             0,
-            f"LMDB's pages are damaged: {'; '.join(found[:3])}{more}; {LMDB_REMEDY}",
-            url=place.url.text(),
+            f"LMDB's pages are corrupt: {'; '.join(found[:3])}{more}; {LMDB_REMEDY}",
+            url=location.url.text(),
         )
 
 

@@ -1,11 +1,11 @@
-"""LMDB's two meta pages, looked at before LMDB believes them.
+"""Validate LMDB's two meta pages before LMDB opens the file.
 
-They lie at the file's beginning. Transaction N writes page N mod 2, and the greater number counts. LMDB
-compares nothing else. So a flipped bit in a number makes it take an earlier state for the newest one, and its
-next transaction writes over pages that the real one uses. A flipped bit in a size makes it map more than any
-disk has.
+The meta pages are the first two pages. Transaction N writes page N mod 2, and LMDB uses the page
+with the higher transaction id without checking anything else. A flipped bit in that id makes LMDB
+use an older state, and its next transaction overwrites pages of the real one. A flipped bit in a
+size makes it map more than any disk holds.
 
-The format is that of ``MDB_meta`` in LMDB's mdb.c.
+The layout is that of ``MDB_meta`` in LMDB's mdb.c.
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ from mosaik.errors import CorruptEntry
 
 __all__ = ["LMDB_REMEDY", "check_meta_pages"]
 
-#: What to do about damage.
+#: The remedy in errors that report corruption.
 LMDB_REMEDY: Final = (
     "restore the store from a backup, or remove it and run `mosaik log reset --data-dir DIR`"
 )
 
 _MAGIC: Final = 0xBEEFC0DE
-#: A page's header; magic; after some of no interest here the size of pages, the last page that is in use, and
-#: the transaction. In the machine's own order of bytes.
+#: The fields of a meta page that are checked, in native byte order; see `_Meta`.
 _META: Final = struct.Struct("=16xI20xI92xQQ")
 _PAGE_SIZES: Final = tuple(256 << power for power in range(8))
-#: LMDB may take pages beyond the file's end and give them back without writing them: about as many as the
-#: transaction changes, which is no more than there are, or than its entries need. In bytes.
-_BEYOND: Final = 1 << 30
+#: Slack, in bytes, for pages that LMDB allocated beyond the end of the file and freed without
+#: writing them. There are about as many as one transaction changes, which is bounded by the file's
+#: size plus the size of its entries.
+_UNWRITTEN_SLACK: Final = 1 << 30
 
 
 class _Meta(NamedTuple):
@@ -41,49 +41,50 @@ class _Meta(NamedTuple):
 
 
 def check_meta_pages(data: Path, url: str) -> None:
-    """Refuses a file whose meta pages cannot be what LMDB wrote.
+    """Refuse a data file whose meta pages LMDB cannot have written.
 
-    Says nothing of a file that is not there, or not LMDB's: LMDB tells of that.
+    A file that is missing, or is not an LMDB file, is ignored, because LMDB handles those cases
+    itself.
 
     Raises:
-        CorruptEntry: they contradict each other, or the file's size.
+        CorruptEntry: The meta pages contradict each other or the file's size.
     """
     try:
         with data.open("rb") as file:
             content = file.read(2 * _PAGE_SIZES[-1])
     except FileNotFoundError:
         return
-    wrong = _contradiction(content, data.stat().st_size)
-    if wrong:
+    problem = _find_inconsistency(content, data.stat().st_size)
+    if problem:
         raise CorruptEntry(
             0,
-            f"LMDB's meta pages are damaged: {wrong}; {LMDB_REMEDY}",
+            f"LMDB's meta pages are corrupt: {problem}; {LMDB_REMEDY}",
             url=url,
         )
 
 
-def _contradiction(content: bytes, size: int) -> str:
-    """What is wrong with the meta pages at a file's beginning; empty if nothing is."""
+def _find_inconsistency(content: bytes, size: int) -> str:
+    """Describe the inconsistency in the meta pages, or return an empty string if there is none."""
     if len(content) < _META.size:
         return ""
     even = _Meta(*_META.unpack_from(content))
     if even.magic != _MAGIC:
         return ""
     if even.page_size not in _PAGE_SIZES:
-        return f"pages of {even.page_size} bytes"
+        return f"invalid page size {even.page_size}"
     if len(content) < even.page_size + _META.size:
         return ""
     odd = _Meta(*_META.unpack_from(content, even.page_size))
     if odd.magic != _MAGIC:
         return ""
     if odd.page_size != even.page_size:
-        return f"pages of {even.page_size} and of {odd.page_size} bytes"
+        return f"page sizes {even.page_size} and {odd.page_size} differ"
     older, newest = (odd, even) if even.transaction > odd.transaction else (even, odd)
-    follows = newest.transaction == older.transaction + 1 and even.transaction % 2 == 0
-    if newest.transaction and not follows:
-        return f"transactions {even.transaction} and {odd.transaction} do not follow each other"
-    if newest.last_page < older.last_page:  # a file never shrinks
-        return f"{older.last_page} pages in use, and {newest.last_page} afterwards"
-    if newest.last_page * newest.page_size > 2 * size + _BEYOND:
-        return f"{newest.last_page} pages in use, in a file of {size} bytes"
+    consecutive = newest.transaction == older.transaction + 1 and even.transaction % 2 == 0
+    if newest.transaction and not consecutive:
+        return f"transaction ids {even.transaction} and {odd.transaction} are not consecutive"
+    if newest.last_page < older.last_page:  # the file never shrinks
+        return f"the last page in use went back from {older.last_page} to {newest.last_page}"
+    if newest.last_page * newest.page_size > 2 * size + _UNWRITTEN_SLACK:
+        return f"{newest.last_page} pages in use, but the file has only {size} bytes"
     return ""

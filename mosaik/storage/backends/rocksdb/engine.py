@@ -1,21 +1,22 @@
-"""Logs in RocksDB: a write-ahead log first, sorted files later.
+"""The RocksDB backend: a write-ahead log in front of a log-structured merge tree.
 
 Theory of operation
 -------------------
-One column family, with rows under ``r ‖ log ‖ big-endian first index`` and metas under ``m ‖ log``. A commit
-is one write batch, written without a sync and followed by ``flush_wal(sync=True)``: as durable as a
-synced write, but the sync happens with the interpreter unlocked.
+One column family holds the segments under ``r ‖ log ‖ big-endian first index`` and each log's
+metadata under ``m ‖ log``. A commit is one unsynced write batch followed by
+``flush_wal(sync=True)``. That is as durable as a synced write, but it releases the GIL during the
+sync.
 
-RocksDB's default recovery mode opens with whatever precedes the first damage and says nothing. Only a
-torn tail is tolerated here (`mosaik.storage.backends.rocksdb.wal`); damage before it refuses to open, and a log that
-nevertheless comes back shorter than it was acknowledged is refused by the framework's watermark. What an
-opening would drop is set aside until then: `mosaik.storage.backends.rocksdb.saved_copy`.
+By default RocksDB silently drops everything after the first corrupt record. This engine tolerates
+only a torn last write; see `mosaik.storage.backends.rocksdb.preflight`. If a log still comes back
+shorter than was acknowledged, the watermark detects it. Until that check has passed, files that
+RocksDB may have dropped are kept as a saved copy; see `mosaik.storage.backends.saved_copy`.
 
-The write buffer is small. It bounds the write-ahead log, which an opening replays after a kill, writes
-into a file of its own and syncs before it hands anything out.
+The write buffer is small, because it bounds the write-ahead log. After a kill, RocksDB replays that
+log, flushes it to a table file and syncs it before the store can be used.
 
-A disk that fills up stops RocksDB for good, in a write or in a flush behind our back, with part of a batch
-in the log. So a commit is refused before it begins when little room is left.
+If the disk fills up during a write or a background flush, RocksDB stops permanently and may leave
+part of a batch in its log. So the engine refuses a commit in advance when little space is left.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ import re
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
+from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -38,12 +40,15 @@ from mosaik.errors import (
     StorageLocked,
     StorageUnavailable,
 )
-from mosaik.storage.backends.rocksdb.saved_copy import ASIDE, Aside
-from mosaik.storage.backends.rocksdb.wal import (
+from mosaik.storage.backends.rocksdb.preflight import (
+    ROCKSDB_REMEDY,
+    SAVED_COPY_NAME,
     check_records,
-    cut_torn_batch,
-    forget_settings,
-    require_whole,
+    remove_options_files,
+    require_current_file,
+    save_files,
+    saved_files,
+    truncate_torn_batch,
 )
 from mosaik.storage.contract import Capability, Description, SyncMode
 from mosaik.storage.engine import Change, Location
@@ -56,19 +61,19 @@ T = TypeVar("T")
 _CAPABILITIES: Final = frozenset(Capability)
 _CORRUPTION: Final = "Corruption: "
 _STALLED: Final = "Result incomplete: Write stall"
-#: A write that RocksDB refuses while it compacts is tried again after this long, in seconds …
+#: Seconds between retries of a write that RocksDB refused because of a write stall.
 _STALL_PAUSE: Final = 0.005
-#: … and given up after this long.
-_LONGEST_STALL: Final = 60.0
-#: Write buffers in memory: one is filled while the others wait for their flush.
+#: Seconds after which a stalled write fails.
+_STALL_TIMEOUT: Final = 60.0
+#: Write buffers in memory. One is being filled while the others wait to be flushed.
 _BUFFERS: Final = 4
-#: Room that a commit leaves for flushes and compactions, in write buffers.
+#: Disk space kept free for flushes and compactions, in write buffers.
 _RESERVE: Final = 2 * _BUFFERS
-#: The free room is asked for once in so many bytes written.
-_ASK_EVERY: Final = 1 << 20
+#: Bytes written between two checks of the free disk space.
+_SPACE_CHECK_INTERVAL: Final = 1 << 20
 _FORMAT: Final = b"f"
 _FORMAT_1: Final = b"mosaik 1"
-#: RocksDB's own account of its settings, of which `describe` shows these.
+#: The entries of RocksDB's OPTIONS file that `describe` reports.
 _SETTINGS: Final = (
     "rocksdb_version",
     "wal_recovery_mode",
@@ -78,27 +83,28 @@ _SETTINGS: Final = (
 )
 _SETTINGS_FILE: Final = re.compile(r"OPTIONS-\d+")
 _RECOVERY_MODE: Final = "kTolerateCorruptedTailRecords"
-#: The process that has opened a database; a forked child sees its parent's.
-_users: Final[set[int]] = set()
+#: The id of the process that has opened a database. A forked child inherits its parent's.
+_opener_pids: Final[set[int]] = set()
 
 
 class RocksdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Options of a ``rocksdb://`` URL.
 
     Attributes:
-        sync: what an acknowledgement survives: ``full`` or ``os``.
-        write_buffer: bytes gathered in memory and in the write-ahead log before a file is written.
+        sync: ``full`` syncs every commit. ``os`` leaves that to the operating system, so a power
+            failure can lose acknowledged writes.
+        write_buffer: Bytes that collect in memory and in the write-ahead log before a flush to a
+            table file.
     """
 
     sync: SyncMode = SyncMode.FULL
     write_buffer: Size = Size(4 << 20)
 
 
-def _damaged(message: str, url: str) -> StorageError:
+def _corrupt(message: str, url: str) -> StorageError:
     return CorruptEntry(
         0,
-        f"RocksDB reports damage: {message}; restore the store from a backup, or remove it and run "
-        "`mosaik log reset --data-dir DIR`",
+        f"RocksDB reports corruption: {message}; {ROCKSDB_REMEDY}",
         url=url,
     )
 
@@ -115,10 +121,9 @@ def _unavailable(message: str, url: str) -> StorageError:
     return StorageUnavailable(f"RocksDB: {message}", url=url)
 
 
-#: rocksdict raises plain ``Exception``; what happened stands at the beginning of the message. The first
-#: that fits counts.
+#: rocksdict raises plain ``Exception``, so errors are classified by message. The first match wins.
 _PREFIXES: Final[Sequence[tuple[str, Callable[[str, str], StorageError]]]] = (
-    (_CORRUPTION, _damaged),
+    (_CORRUPTION, _corrupt),
     ("IO error: No space left on device", _full),
     ("IO error: lock ", _locked),
     ("IO error: While lock file", _locked),
@@ -129,7 +134,7 @@ _PREFIXES: Final[Sequence[tuple[str, Callable[[str, str], StorageError]]]] = (
 
 
 def classify(error: Exception, url: str) -> StorageError | None:
-    """Which of our errors one of RocksDB's means; None for one that is not known."""
+    """Return the `StorageError` for an error of RocksDB, or None if it is not recognized."""
     message = str(error)
     for prefix, make in _PREFIXES:
         if message.startswith(prefix):
@@ -138,160 +143,172 @@ def classify(error: Exception, url: str) -> StorageError | None:
 
 
 class RocksdbEngine:
-    """Implements `Engine`."""
+    """An `Engine` on a RocksDB database in the directory ``path``."""
 
     def __init__(self, path: Path, options: RocksdbOptions, url: str) -> None:
         import rocksdict
 
+        import_module(
+            "google_crc32c"
+        )  # fail now if it is missing, not during a later crash recovery
         if not 1 << 16 <= options.write_buffer <= 1 << 30:
-            raise ConfigError(
-                f"write_buffer={options.write_buffer} must lie between 64KiB and 1GiB"
-            )
+            raise ConfigError(f"write_buffer={options.write_buffer} must be between 64KiB and 1GiB")
         self._rocksdict = rocksdict
         self._url = url
         self._path = path
         self._sync = options.sync
         self._reserve = _RESERVE * options.write_buffer
-        self._room = 0
+        self._space_budget = 0
         self._write_options = rocksdict.WriteOptions()
-        # A stall inside a write would stop the whole interpreter; a refusal can be waited out.
+        # A stalled write would block while holding the GIL. Have it fail instead, and retry it.
         self._write_options.no_slowdown = True
-        self._aside = Aside(path)
+        self._saved_copy = saved_files(path)
         try:
-            with self._mapped():
+            with self._translate_errors():
                 self._db = self._open(options)
                 try:
-                    self._stamp()
+                    self._check_format()
                     self._settings = self._read_settings()
-                except BaseException:  # whatever it was, RocksDB lets go of its lock
+                except BaseException:  # release RocksDB's lock on any failure
                     self._db.close()
                     raise
-        except BaseException:  # the store is what it was
-            self._aside.put_back()
+        except BaseException:  # a failed open leaves the files as they were
+            self._saved_copy.restore()
             raise
 
     def _open(self, options: RocksdbOptions) -> Any:
-        # Options are always given: opened without, it would rewrite the mode it keeps in a file.
+        # Always pass options: without them, rocksdict would rewrite the mode in its own config
+        # file.
         try:
             return self._rocksdict.Rdict(str(self._path), _options(options))
-        except Exception as error:  # as in `_mapped`
-            if not (str(error).startswith(_CORRUPTION) and cut_torn_batch(self._path, self._aside)):
+        except Exception as error:  # rocksdict has no exception types
+            if not (str(error).startswith(_CORRUPTION) and truncate_torn_batch(self._path)):
                 raise
         return self._rocksdict.Rdict(str(self._path), _options(options))
 
     @contextmanager
-    def _mapped(self) -> Generator[None]:
-        """The one seam at which RocksDB's errors become ours."""
+    def _translate_errors(self) -> Generator[None]:
+        """Translate RocksDB's errors into `StorageError`."""
         try:
             yield
         except StorageError:
             raise
-        except Exception as error:  # rocksdict raises nothing more precise
-            known = classify(error, self._url)
-            if known is None:
+        except Exception as error:  # rocksdict has no exception types
+            translated = classify(error, self._url)
+            if translated is None:
                 raise
-            raise known from error
+            raise translated from error
 
-    def _stamp(self) -> None:
+    def _check_format(self) -> None:
         stamp = self._db.get(_FORMAT)
         if stamp is None:
             if any(True for _ in self._db.keys()):  # noqa: SIM118  # it is no dictionary
                 raise StorageUnavailable(
-                    "this RocksDB directory is not a store of mosaik", url=self._url
+                    "this RocksDB directory is not a mosaik store", url=self._url
                 )
             self._db.put(_FORMAT, _FORMAT_1, self._write_options)
             self._db.flush_wal(True)
         elif stamp != _FORMAT_1:
             raise StorageUnavailable(
-                "this RocksDB directory is of another format of mosaik", url=self._url
+                "this RocksDB directory has a mosaik format that this version does not support",
+                url=self._url,
             )
 
     def _read_settings(self) -> Mapping[str, str]:
-        """What RocksDB wrote down about itself when it opened, not what was asked of it."""
-        # A crash leaves unfinished ones behind, under other names.
+        """Return the effective settings from the OPTIONS file, and verify the recovery mode."""
+        # A crash can leave temporary OPTIONS files, which have other names.
         found = [path for path in self._path.iterdir() if _SETTINGS_FILE.fullmatch(path.name)]
         newest = max(found, key=lambda path: int(path.name.split("-")[1]))
         lines = newest.read_text(encoding="utf-8").splitlines()
         pairs = [line.strip().split("=", 1) for line in lines if "=" in line]
-        said = {pair[0]: pair[1] for pair in pairs if pair[0] in _SETTINGS}
-        if said.get("wal_recovery_mode") != _RECOVERY_MODE:
+        settings = {pair[0]: pair[1] for pair in pairs if pair[0] in _SETTINGS}
+        if settings.get("wal_recovery_mode") != _RECOVERY_MODE:
             raise StorageUnavailable(
-                f"RocksDB recovers by {said.get('wal_recovery_mode')} where {_RECOVERY_MODE} was asked "
-                "for; another version of rocksdict may understand it",
+                f"RocksDB uses the recovery mode {settings.get('wal_recovery_mode')} instead "
+                f"of {_RECOVERY_MODE}; try another version of rocksdict",
                 url=self._url,
             )
-        return said
+        return settings
 
     def sync(self) -> None:
-        """Writes what was replayed into a file of its own: its pages in the old log may exist only in
-        the kernel's cache. Opening has done so already, unless that was switched off."""
-        with self._mapped():
+        """Flush the replayed writes to a table file.
+
+        Their pages in the old write-ahead log may exist only in the page cache. RocksDB has
+        normally flushed them while opening.
+        """
+        with self._translate_errors():
             self._db.flush(True)
 
     def logs(self) -> list[bytes]:
-        return self._reading(_logs)
+        return self._with_iterator(_logs)
 
     def meta(self, log: bytes) -> bytes | None:
-        with self._mapped():
+        with self._translate_errors():
             found: bytes | None = self._db.get(b"m" + log)
             return found
 
     def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
-        return self._reading(lambda at: _rows(at, log, first, last, limit))
+        return self._with_iterator(lambda iterator: _segments(iterator, log, first, last, limit))
 
     def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
-        return self._reading(lambda at: _last_row(at, log))
+        return self._with_iterator(lambda iterator: _last_segment(iterator, log))
 
-    def _reading(self, read: Callable[[Any], T]) -> T:
-        """Reads with an iterator, which must not outlive this call, not even in a traceback: while it
-        lives, closing leaves the database open and locked."""
-        with self._mapped():
-            at = self._db.iter()
+    def _with_iterator(self, read: Callable[[Any], T]) -> T:
+        """Call ``read`` with an iterator, and release the iterator before returning.
+
+        It must not stay alive even in a traceback: while it exists, closing leaves the database
+        open and locked.
+        """
+        with self._translate_errors():
+            iterator = self._db.iter()
             try:
-                found = read(at)
-                # One that met damage just ends, so its status is asked before anyone believes it.
-                at.status()
+                found = read(iterator)
+                # An iterator that hits corruption just ends. Only its status reports the error.
+                iterator.status()
             finally:
-                del at
+                del iterator
             return found
 
     def commit(self, changes: Sequence[Change]) -> None:
-        self._require_room(sum([len(blob) for change in changes for _, blob in change.segments]))
-        self._aside.keep()
+        self._require_free_space(
+            sum([len(blob) for change in changes for _, blob in change.segments])
+        )
+        self._saved_copy.archive()
         refused_since: float | None = None
         while True:
             try:
                 self._db.write(self._batch(changes), self._write_options)
                 break
-            except Exception as error:  # the driver has no type of its own for any error
+            except Exception as error:  # rocksdict has no exception types
                 if not str(error).startswith(_STALLED):
                     raise
-                # Refused, not failed: RocksDB would have had to wait for a flush or a compaction.
+                # Nothing was written: RocksDB would have had to wait for a flush or a compaction.
                 now = time.monotonic()
                 refused_since = refused_since or now
-                if now - refused_since > _LONGEST_STALL:
+                if now - refused_since > _STALL_TIMEOUT:
                     raise StorageFull(
-                        f"RocksDB has refused writes for {_LONGEST_STALL:.0f} s because its files lag "
-                        "behind; a faster disk, or less work on this one, would help",
+                        f"RocksDB has refused writes for {_STALL_TIMEOUT:.0f} s because "
+                        "flushes and compactions cannot keep up; use a faster disk or "
+                        "reduce the load on this one",
                         url=self._url,
                     ) from error
-            # On the store's own thread, and nothing else to wait on is offered.
+            # RocksDB offers no event to wait on. This blocks only the store's own thread.
             time.sleep(_STALL_PAUSE)
         if self._sync is SyncMode.FULL:
             self._db.flush_wal(True)
 
-    def _require_room(self, size: int) -> None:
-        if size > self._room:
+    def _require_free_space(self, size: int) -> None:
+        if size > self._space_budget:
             space = os.statvfs(self._path)
             free = space.f_bavail * space.f_frsize
             if free < self._reserve + size:
-                self._room = 0
+                self._space_budget = 0
                 raise StorageFull(
-                    f"{free} bytes are free on the disk, and RocksDB needs {self._reserve + size}",
+                    f"the disk has {free} bytes free, but RocksDB needs {self._reserve + size}",
                     url=self._url,
                 )
-            self._room = min(free - self._reserve, max(size, _ASK_EVERY))
-        self._room -= size
+            self._space_budget = min(free - self._reserve, max(size, _SPACE_CHECK_INTERVAL))
+        self._space_budget -= size
 
     def _batch(self, changes: Sequence[Change]) -> Any:
         batch = self._rocksdict.WriteBatch(raw_mode=True)
@@ -313,10 +330,10 @@ class RocksdbEngine:
 
     @property
     def has_saved_copy(self) -> bool:
-        return self._aside.there
+        return self._saved_copy.exists
 
     def discard_saved_copy(self) -> None:
-        self._aside.discard()
+        self._saved_copy.discard()
 
     def describe(self) -> Description:
         full = self._sync is SyncMode.FULL
@@ -331,13 +348,13 @@ class RocksdbEngine:
         )
 
     def close(self) -> None:
-        with self._mapped():
+        with self._translate_errors():
             try:
-                # Files instead of a log to replay: the next opening is fast, and reads nothing twice.
+                # Leave no write-ahead log to replay, so that the next open is fast.
                 self._db.flush(True)
             finally:
                 self._db.close()
-                self._aside.put_back()
+                self._saved_copy.restore()
 
 
 def _options(options: RocksdbOptions) -> Any:
@@ -356,38 +373,40 @@ def _options(options: RocksdbOptions) -> Any:
     return opts
 
 
-def _logs(at: Any) -> list[bytes]:
+def _logs(iterator: Any) -> list[bytes]:
     found: list[bytes] = []
-    at.seek(b"m")
-    while at.valid() and (key := at.key()) < b"n":
+    iterator.seek(b"m")
+    while iterator.valid() and (key := iterator.key()) < b"n":
         found.append(key[1:])
-        at.next()
+        iterator.next()
     return found
 
 
-def _rows(at: Any, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
+def _segments(
+    iterator: Any, log: bytes, first: int, last: int, limit: int
+) -> list[tuple[int, bytes]]:
     prefix = b"r" + log
     found: list[tuple[int, bytes]] = []
     size = 0
-    at.seek_for_prev(_key(log, first))
-    if not (at.valid() and at.key().startswith(prefix)):
-        at.seek(_key(log, first))
-    while at.valid():
-        key: bytes = at.key()
+    iterator.seek_for_prev(_key(log, first))
+    if not (iterator.valid() and iterator.key().startswith(prefix)):
+        iterator.seek(_key(log, first))
+    while iterator.valid():
+        key: bytes = iterator.key()
         start = _index(key)
         if not key.startswith(prefix) or (found and (start > last or size >= limit)):
             break
-        blob: bytes = at.value()
+        blob: bytes = iterator.value()
         found.append((start, blob))
         size += len(blob)
-        at.next()
+        iterator.next()
     return found
 
 
-def _last_row(at: Any, log: bytes) -> tuple[int, bytes] | None:
-    at.seek_for_prev(_key(log, (1 << 64) - 1))
-    if at.valid() and at.key().startswith(b"r" + log):
-        return _index(at.key()), at.value()
+def _last_segment(iterator: Any, log: bytes) -> tuple[int, bytes] | None:
+    iterator.seek_for_prev(_key(log, (1 << 64) - 1))
+    if iterator.valid() and iterator.key().startswith(b"r" + log):
+        return _index(iterator.key()), iterator.value()
     return None
 
 
@@ -396,7 +415,7 @@ def _key(log: bytes, index: int) -> bytes:
 
 
 def _end(log: bytes) -> bytes:
-    """Sorts after every row of the log and before anything else."""
+    """Return a key that sorts directly after all segments of the log."""
     return b"r" + log + b"\xff" * 9
 
 
@@ -404,52 +423,56 @@ def _index(key: bytes) -> int:
     return int.from_bytes(key[-8:], "big")
 
 
-def _connect(place: Location, options: RocksdbOptions) -> RocksdbEngine:
-    if place.path is None:
+def _connect(location: Location, options: RocksdbOptions) -> RocksdbEngine:
+    if location.path is None:
         raise ConfigError("a RocksDB store needs a directory")
-    if _users and os.getpid() not in _users:
-        # It has threads for all databases of a process, which no fork copies. An opening waits for them.
+    if _opener_pids and os.getpid() not in _opener_pids:
+        # RocksDB's process-wide background threads do not survive a fork, and an open would wait
+        # for them.
         raise StorageUnavailable(
-            "this process was forked from one that used RocksDB, which cannot go on here; start it anew, as "
-            "multiprocessing does with the method 'spawn'",
-            url=place.url.text(),
+            "RocksDB cannot be used in a process that was forked from one that used it; "
+            "start the process with exec, for example with multiprocessing's 'spawn' "
+            "method",
+            url=location.url.text(),
         )
-    _users.add(os.getpid())
-    aside = Aside(place.path)
-    aside.put_back()
-    require_whole(place.path, place.url.text())
-    if check_records(place.path, place.url.text()):
-        aside.hold()
-    forget_settings(place.path)
-    return RocksdbEngine(place.path, options, place.url.text())
+    _opener_pids.add(os.getpid())
+    saved_files(location.path).restore()
+    require_current_file(location.path, location.url.text())
+    if check_records(location.path, location.url.text()):
+        save_files(location.path)
+    remove_options_files(location.path)
+    return RocksdbEngine(location.path, options, location.url.text())
 
 
-def _inspect(place: Location) -> None:
-    if place.path is not None:
-        Aside(place.path).put_back()
-        check_records(place.path, place.url.text())
+def _inspect(location: Location) -> None:
+    if location.path is not None:
+        saved_files(location.path).restore()
+        check_records(location.path, location.url.text())
 
 
 plugin: Final = EnginePlugin(
     "rocksdb",
     RocksdbOptions,
     _connect,
-    # https://github.com/facebook/rocksdb/wiki/RocksDB-Overview, and what rocksdict adds.
+    # The files of RocksDB (https://github.com/facebook/rocksdb/wiki/RocksDB-Overview) and
+    # rocksdict.
     files=(
-        *(
-            "[0-9]*.sst",
-            "[0-9]*.log",
-            "[0-9]*.blob",
-            "[0-9]*.dbtmp",
-            "CURRENT",
-            "IDENTITY",
-            "LOCK",
-            "LOG",
-        ),
-        *("LOG.old.*", "MANIFEST-*", "OPTIONS-*", "rocksdict-config.json", f"{ASIDE}*"),
+        "[0-9]*.sst",
+        "[0-9]*.log",
+        "[0-9]*.blob",
+        "[0-9]*.dbtmp",
+        "CURRENT",
+        "IDENTITY",
+        "LOCK",
+        "LOG",
+        "LOG.old.*",
+        "MANIFEST-*",
+        "OPTIONS-*",
+        "rocksdict-config.json",
+        f"{SAVED_COPY_NAME}*",
     ),
     capabilities=_CAPABILITIES,
-    drivers=("rocksdict",),
+    drivers=("rocksdict", "google_crc32c"),
     install="pip install 'mosaik-raft[rocksdb]'",
     inspect=_inspect,
 )

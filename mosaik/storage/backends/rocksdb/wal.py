@@ -1,380 +1,254 @@
-"""What has to be looked at in RocksDB's files before RocksDB may see them.
+"""Parser for the format of RocksDB's write-ahead logs and its MANIFEST.
 
-Its MANIFEST and its write-ahead logs are sequences of records in blocks of 32 KiB, each record with a
-checksum, a length and a type. These files are never reused here, yet RocksDB's reader takes a record whose
-type says "of a recycled file" for a relic of an earlier one before it looks at the checksum, and waits for
-more, for ever: a single flipped bit makes the opening hang, with the interpreter locked.
+Theory of operation
+-------------------
+A file is a sequence of 32 KiB *blocks*. A block holds *records*, each with a 7-byte header: CRC-32C, length
+and type. A record never crosses a block boundary, and fewer than 7 bytes at the end of a block are padding. A
+*batch* is stored as one FULL record, or as FIRST, any number of MIDDLE, and LAST. In a write-ahead log a
+batch starts with its sequence number and the count of its updates; the next batch has their sum as its
+sequence number.
 
-A record that is longer than what is left of the file it takes for an interrupted write, and opens without it
-and all that lies behind it. The length may just be damaged. A batch is written only after the one before it
-was synced, so another one behind it proves that, if it has the number that is due: a command may hold what
-looks like a batch, such as a chunk of a log like this. So does a later number in the next log, for who opens
-after an interrupted write uses its number again. If there is neither, the watermark has to tell.
+RocksDB cannot tell a write that was interrupted from a corrupt record, and the functions here can. They rely
+on one fact: mosaik writes a batch only after the previous batch was synced. So an intact batch after a bad
+record proves that the bad record had been durable.
 
-The settings of the last opening lie in an OPTIONS file without a checksum. Its driver reads them although
-it is given others, and a single flipped bit there ends the whole process (SIGSEGV). Nothing of ours depends
-on that file and RocksDB writes a new one, so it is removed first.
-
-Without the file CURRENT, RocksDB sees no database at all: it makes a new one in the same place, and removes
-what belongs to the old one at the opening after that. So a store that was ever used is not shown to it then.
-
-A last write of which the disk got only some pages: RocksDB refuses the store, although nothing is missing.
-
-It takes a write-ahead log that ends too early for what it is, the end of an interrupted write. But the pages
-of a file reach the disk in any order. After a loss of power the file may have its full length, and zeros
-where pages are missing; then the log fails its checksum, and the store would never open again.
-
-A batch is written only after the one before it was synced. So what is damaged was never synced, and never
-acknowledged, if it is the last batch of the newest log and a sector of it is all zeros. Then it is cut off,
-and the store is set aside as it was until all that was acknowledged is known to be there. Everything else is
-rot, and RocksDB's refusal stands.
-
-The format: https://github.com/facebook/rocksdb/wiki/Write-Ahead-Log-File-Format
+Format: https://github.com/facebook/rocksdb/wiki/Write-Ahead-Log-File-Format
 """
 
 from __future__ import annotations
 
-import logging
-import os
 import struct
-from collections.abc import Iterator
-from contextlib import suppress
-from pathlib import Path
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from mosaik._util.fs import sync_directory
-from mosaik.errors import CorruptEntry
-from mosaik.storage.backends.rocksdb.saved_copy import Aside
-
 __all__ = [
-    "batches_behind",
-    "begins_batch",
-    "check_records",
-    "cut_torn_batch",
-    "forget_settings",
-    "require_whole",
-    "torn_at",
+    "Break",
+    "find_break",
+    "find_torn_batch",
+    "has_batch_after",
+    "has_next_batch",
+    "masked_crc32c",
+    "oldest_live_log",
+    "sequence_number",
 ]
-
 
 _BLOCK: Final = 32 * 1024
 #: Checksum, length, type.
-_HEAD: Final = struct.Struct("<IHB")
-#: Whole, first, middle and last part; 0 is room that was set aside and not written.
-_KNOWN: Final = range(1, 5)
-_BEGINS: Final = (1, 2)
+_HEADER: Final = struct.Struct("<IHB")
+
+#: Record types. RocksDB has more, which it never writes with mosaik's options.
+_UNWRITTEN, _FULL, _FIRST, _MIDDLE, _LAST = range(5)
+_BATCH_STARTS: Final = (_FULL, _FIRST)
+
+_SECTOR: Final = 512
+_PAGE: Final = 4096
+#: A shorter run of zeros may be data, so it is not taken for an unwritten part of a sector.
+_MIN_ZEROS: Final = 16
+#: The tag of the log number in a MANIFEST record (``kLogNumber`` in RocksDB's version_edit.h).
+_LOG_NUMBER_TAG: Final = b"\2"
+_MAX_VARINT: Final = 10
+
+# -- records ----------------------------------------------------------------------------------------
 
 
-def require_whole(directory: Path, url: str) -> None:
-    """Refuses a directory that RocksDB would take for empty.
-
-    Raises:
-        CorruptEntry: it is not.
-    """
-    if (directory / "mosaik.watermark").exists() and not (directory / "CURRENT").exists():
-        raise CorruptEntry(
-            0,
-            "RocksDB's file CURRENT is gone, which names the newest MANIFEST; put it back, or restore the "
-            "store from a backup, or remove the directory and run `mosaik log reset --data-dir DIR`",
-            url=url,
-        )
-
-
-def check_records(directory: Path, url: str) -> bool:
-    """Refuses a database that holds a record of a type that RocksDB does not write with our settings, or one
-    that RocksDB would take for the end although more was written behind it.
-
-    Says nothing of files that are not there, or fail their checksums: RocksDB tells of those.
-
-    Returns:
-        whether a file seems to end in the middle of a write, so that RocksDB may drop its end.
-
-    Raises:
-        CorruptEntry: it does.
-    """
-    short = False
-    needed, before, interrupted = 0, "", 0
-    for path in _files(directory):
-        try:
-            content = path.read_bytes()
-        except OSError:
-            continue
-        if interrupted and _number(content, 0) > interrupted:
-            raise _damaged(before, "does not end where it seems to", url)
-        stop = _stop(content)
-        if path.suffix != ".log":
-            needed = _oldest_log(content)
-        if stop.at == len(content):
-            continue
-        if stop.kind and stop.kind not in _KNOWN:
-            what = f"holds a record of an unknown type at byte {stop.at}"
-            raise _damaged(path.name, what, url)
-        of_log = path.suffix == ".log"
-        if _is_followed(content, stop) if of_log else any(batches_behind(content, stop.at)):
-            what = f"is damaged at byte {stop.at}, and what lies behind that had been acknowledged"
-            raise _damaged(path.name, what, url)
-        short = True
-        # One that is not replayed any more may have come back: its removal need not have lasted.
-        if stop.kind and path.stem.isdecimal() and int(path.stem) >= needed:
-            before, interrupted = path.name, _number(content, stop.batch or 0)
-    return short
-
-
-def _damaged(name: str, what: str, url: str) -> CorruptEntry:
-    return CorruptEntry(
-        0,
-        f"RocksDB's {name} {what}; restore the store from a backup, or remove it and run "
-        "`mosaik log reset --data-dir DIR`",
-        url=url,
-    )
-
-
-def forget_settings(directory: Path) -> None:
-    """Removes what the last opening wrote of its settings."""
-    for path in directory.glob("OPTIONS-*"):
-        # Where nothing can be removed nothing can be written either, and the opening says so.
-        with suppress(OSError):
-            path.unlink()
-
-
-def _files(directory: Path) -> Iterator[Path]:
-    try:
-        name = (directory / "CURRENT").read_text(encoding="ascii").strip()
-    except (OSError, ValueError):
-        return
-    yield directory / Path(name).name
-    yield from sorted(directory.glob("*.log"), key=lambda path: (len(path.name), path.name))
-
-
-class _Stop(NamedTuple):
-    """A record that does not lead to another one.
+class _Record(NamedTuple):
+    """A record, or a span of bytes that is not a valid one.
 
     Attributes:
-        at: where it begins; the file's end, if all do.
-        kind: its type; 0 for one that was not written.
-        batch: where the batch begins that it is part of, or the one before it; None if there is none.
+        offset: The position of the header in the file.
+        end: The position after the last byte.
+        type: The type in the header; `_UNWRITTEN` if the header's checksum was never written.
+        valid: Whether the record passed the parser's checks.
     """
 
-    at: int
-    kind: int
-    batch: int | None
+    offset: int
+    end: int
+    type: int
+    valid: bool
+
+    @property
+    def starts_batch(self) -> bool:
+        return self.valid and self.type in _BATCH_STARTS
 
 
-def _stop(content: bytes) -> _Stop:
-    size, head = len(content), _HEAD.size
-    batch: int | None = None
-    for block in range(0, size, _BLOCK):
-        at, end = block, min(block + _BLOCK, size)
-        while at + head <= end:
-            checksum, length, kind = _HEAD.unpack_from(content, at)
-            if not checksum:
-                return _Stop(at, 0, batch)  # the sector was never written, nor its length
-            batch = at if kind in _BEGINS else batch
-            if kind not in _KNOWN or at + head + length > end:
-                return _Stop(at, kind, batch)
-            at += head + length
-        if at < end < block + _BLOCK:
-            return _Stop(at, 0, batch)  # a part of a header
-    return _Stop(size, 0, batch)
+def masked_crc32c(data: bytes) -> int:
+    """Return the CRC-32C of ``data``, masked as RocksDB stores it (util/crc32c.h)."""
+    import google_crc32c
+
+    crc32c: Callable[[bytes], int] = google_crc32c.value  # the library has no annotations
+    crc = crc32c(data)
+    return (crc >> 15 | crc << 17) + 0xA282EAD8 & 0xFFFFFFFF
 
 
-def _is_followed(content: bytes, stop: _Stop) -> bool:
-    """Whether another batch begins behind the one that is damaged here, which had been synced then."""
-    if stop.batch is None:
-        return any(True for _ in batches_behind(content, stop.at))
-    due = _number(content, stop.batch) + _count(content, stop.batch)
-    if not stop.kind:
-        # It may be a batch of its own that was not written, of which a change takes a byte at least.
-        most = due + len(content) - stop.at
-        return any(due <= _number(content, at) <= most for at in batches_behind(content, stop.at))
-    at, wanted = stop.at, due.to_bytes(8, "little")
-    while (at := content.find(wanted, at + 1)) >= 0:
-        if begins_batch(content, at - _HEAD.size):
-            return True
-    return False
+def _parse(content: bytes, offset: int, limit: int, *, verify: bool) -> _Record:
+    """Parse the record at ``offset`` in a block that ends at ``limit``. Its header must fit."""
+    checksum, length, type_ = _HEADER.unpack_from(content, offset)
+    end = offset + _HEADER.size + length
+    valid = _FULL <= type_ <= _LAST and end <= limit
+    if not verify:
+        valid = valid and checksum != 0
+    elif valid:
+        # Looking at the next header's type rules out most false starts without computing a checksum.
+        plausible = end + _HEADER.size > limit or content[end + _HEADER.size - 1] <= _LAST
+        valid = plausible and masked_crc32c(content[end - length - 1 : end]) == checksum
+    return _Record(offset, end, type_ if checksum or valid else _UNWRITTEN, valid)
 
 
-def _oldest_log(manifest: bytes) -> int:
-    """The number of the oldest log whose batches are in no other file yet, by a MANIFEST; 0 if it says none.
+def _records(content: bytes, start: int = 0, *, verify: bool) -> Iterator[_Record]:
+    """Yield the records from ``start`` on, and the invalid spans between them.
 
-    A record that changes it begins with that: with a 2, and the number, of which each byte holds seven bits.
+    An invalid span ends at the next valid record or at the end of its block. Without ``verify``, a record
+    needs only a well-formed header to be valid.
     """
-    found = at = 0
-    while at + _HEAD.size < len(manifest):
-        _, length, kind = _HEAD.unpack_from(manifest, at)
-        start = at + _HEAD.size
-        body = manifest[start : start + min(length, 11)]
-        if kind in _BEGINS and body[:1] == b"\2":
-            number = 0
-            for place, byte in enumerate(body[1:]):
-                number |= (byte & 0x7F) << 7 * place
-                if byte < 0x80:
-                    break
-            found = max(found, number)
-        at += _HEAD.size + length
-        if -at % _BLOCK < _HEAD.size:
-            at += -at % _BLOCK
-    return found
+    for block in range(start - start % _BLOCK, len(content), _BLOCK):
+        offset, limit = max(block, start), min(block + _BLOCK, len(content))
+        while offset + _HEADER.size <= limit:
+            record = _parse(content, offset, limit, verify=verify)
+            if not record.valid:
+                starts = range(offset + 1, limit - _HEADER.size + 1)
+                valid = (at for at in starts if _parse(content, at, limit, verify=verify).valid)
+                record = record._replace(end=next(valid, limit))
+            yield record
+            offset = record.end
 
 
-def _number(content: bytes, batch: int) -> int:
-    """The number of a log's batch that begins here; 0 if there is none."""
-    start = batch + _HEAD.size
+def sequence_number(content: bytes, batch: int) -> int:
+    """Return the sequence number of the batch at offset ``batch``, or 0 if the file ends before it."""
+    start = batch + _HEADER.size
     return int.from_bytes(content[start : start + 8], "little")
 
 
-def _count(content: bytes, batch: int) -> int:
-    """How many numbers it takes: one for each of its changes."""
-    start = batch + _HEAD.size + 8
+def _update_count(content: bytes, batch: int) -> int:
+    start = batch + _HEADER.size + 8
     return int.from_bytes(content[start : start + 4], "little")
 
 
-log = logging.getLogger(__name__)
+def oldest_live_log(manifest: bytes) -> int:
+    """Return the number of the oldest write-ahead log that RocksDB replays, or 0 if none is named.
 
-_SECTOR: Final = 512
-#: A batch may begin or end within a sector. Of that part so many zeros count; fewer may be there by chance,
-#: unless they are all that the last page has of the file.
-_LEAST: Final = 16
-_PAGE: Final = 4096
-#: Checksum, length, type.
-_FULL, _FIRST, _MIDDLE, _LAST = range(1, 5)
-_KINDS: Final = range(_FULL, _LAST + 1)
-_RECORD_STARTS: Final = (_FULL, _FIRST)
+    A MANIFEST record that changes this number starts with `_LOG_NUMBER_TAG` and the number as a varint.
+    """
+    oldest = 0
+    for record in _records(manifest, verify=False):
+        body = manifest[record.offset + _HEADER.size : record.end if record.valid else None]
+        if record.type in _BATCH_STARTS and body.startswith(_LOG_NUMBER_TAG):
+            oldest = max(oldest, _varint(body[1 : 1 + _MAX_VARINT]))
+        if not record.valid:
+            break
+    return oldest
 
 
-class _Part(NamedTuple):
-    """A part of a batch.
+def _varint(data: bytes) -> int:
+    number = 0
+    for position, byte in enumerate(data):
+        number |= (byte & 0x7F) << 7 * position
+        if byte < 0x80:
+            break
+    return number
+
+
+# -- malformed headers ------------------------------------------------------------------------------
+
+
+class Break(NamedTuple):
+    """The first malformed header in a file, where RocksDB stops reading without an error.
 
     Attributes:
-        at: where it begins.
-        end: where it ends; what is damaged ends where another part begins, or its block ends.
-        kind: which part it is; 0 for what is damaged.
+        offset: The position of the header.
+        type: The record type in the header; 0 if the header was not written completely.
+        batch: The offset of the last batch that starts at or before the header, if there is one.
     """
 
-    at: int
-    end: int
-    kind: int
+    offset: int
+    type: int
+    batch: int | None
+
+    @property
+    def has_unknown_type(self) -> bool:
+        """Whether the header has a type that RocksDB never writes with mosaik's options."""
+        return self.type > _LAST
 
 
-def cut_torn_batch(directory: Path, aside: Aside) -> bool:
-    """Cuts the newest log before a last batch that never reached the disk whole; tells whether there is one.
+def find_break(content: bytes) -> Break | None:
+    """Return the first malformed header, or None. Checksums are left to RocksDB, which reports them."""
+    batch: int | None = None
+    end = 0
+    for record in _records(content, verify=False):
+        if record.type in _BATCH_STARTS:
+            batch = record.offset
+        if not record.valid:
+            return Break(record.offset, record.type, batch)
+        end = record.end
+    # Bytes left over in the last, incomplete block are the beginning of a header.
+    end = max(end, len(content) - len(content) % _BLOCK)
+    return Break(end, _UNWRITTEN, batch) if end < len(content) else None
 
-    Args:
-        aside: takes the store as it was.
+
+def has_batch_after(content: bytes, offset: int) -> bool:
+    """Return whether any intact record that starts a batch is at or after ``offset``."""
+    return any(record.starts_batch for record in _records(content, offset, verify=True))
+
+
+def has_next_batch(content: bytes, break_: Break) -> bool:
+    """Return whether a write-ahead log continues after a break, which proves that it is corrupt.
+
+    A batch counts only if it has the expected sequence number. A command may contain bytes that look like a
+    batch, such as a piece of another RocksDB log.
     """
-    # The last opening may have begun the next log, and died before it synced this one.
-    logs = [
-        path for path in directory.glob("*.log") if path.stem.isdecimal() and path.stat().st_size
-    ]
-    if not logs:
-        return False
-    newest = max(logs, key=lambda path: int(path.stem))
-    content = newest.read_bytes()
-    end = torn_at(content)
-    if end is None:
-        return False
-    aside.hold()
-    # What was set aside is the same file: another one has to take its place.
-    shorter = newest.with_suffix(".dbtmp")
-    with shorter.open("wb") as file:
-        file.write(content[:end])
-        file.flush()
-        os.fsync(file.fileno())
-    shorter.rename(newest)
-    sync_directory(directory)
-    log.warning(
-        "%s: the last write did not reach the disk whole, and was never acknowledged; it was cut off",
-        newest,
-    )
-    return True
-
-
-def batches_behind(content: bytes, at: int) -> Iterator[int]:
-    """Where whole batches, or what looks like them, begin behind the damage that is here."""
-    return (part.at for part in _parts(content, at) if part.kind in _RECORD_STARTS)
-
-
-def begins_batch(content: bytes, at: int) -> bool:
-    """Whether the first part of a batch lies here, and is whole."""
-    end = min(at - at % _BLOCK + _BLOCK, len(content))
-    part = _part(content, at, end) if at >= 0 else None
-    return part is not None and part.kind in _RECORD_STARTS
-
-
-def torn_at(content: bytes) -> int | None:
-    """Where the last batch of a log begins, if it never reached the disk whole; else None."""
-    begins = 0
-    inside = torn = missing = False
-    for part in _parts(content):
-        if torn and part.kind in _RECORD_STARTS:
-            return None  # another batch follows, so this one had been synced
-        if not (torn or inside):
-            begins = part.at
-        inside = part.kind in (_FIRST, _MIDDLE)
-        if not part.kind:
-            torn = True
-            missing = missing or _has_gap(content, part)
-    return begins if missing else None
-
-
-def _has_gap(content: bytes, part: _Part) -> bool:
-    """Whether some sector of it was never written."""
-    at = part.at
-    while at < part.end:
-        end = min(at - at % _SECTOR + _SECTOR, part.end)
-        enough = end - at >= _LEAST or (end == len(content) and at % _PAGE == 0)
-        if enough and not any(content[at:end]):
+    if break_.batch is None:
+        return has_batch_after(content, break_.offset)
+    expected = sequence_number(content, break_.batch) + _update_count(content, break_.batch)
+    if break_.type == _UNWRITTEN:
+        # A whole batch may be missing here. Each of its updates would take at least one byte.
+        highest = expected + len(content) - break_.offset
+        return any(
+            record.starts_batch and expected <= sequence_number(content, record.offset) <= highest
+            for record in _records(content, break_.offset, verify=True)
+        )
+    position, needle = break_.offset, expected.to_bytes(8, "little")
+    while (position := content.find(needle, position + 1)) >= 0:
+        if _starts_batch(content, position - _HEADER.size):
             return True
-        at = end
     return False
 
 
-def _parts(content: bytes, start: int = 0) -> Iterator[_Part]:
-    """The parts of all batches from here on, and what is damaged between them."""
-    for block in range(start - start % _BLOCK, len(content), _BLOCK):
-        at, end = max(block, start), min(block + _BLOCK, len(content))
-        while at + _HEAD.size <= end:
-            part = _part(content, at, end)
-            if part is None:
-                found = (_part(content, behind, end) for behind in range(at + 1, end))
-                behind = next((each.at for each in found if each is not None), end)
-                part = _Part(at, behind, 0)
-            yield part
-            at = part.end
+def _starts_batch(content: bytes, offset: int) -> bool:
+    limit = min(offset - offset % _BLOCK + _BLOCK, len(content))
+    if not 0 <= offset <= limit - _HEADER.size:
+        return False
+    return _parse(content, offset, limit, verify=True).starts_batch
 
 
-def _part(content: bytes, at: int, end: int) -> _Part | None:
-    """The part of a batch that begins there, if one does and is whole."""
-    body = at + _HEAD.size
-    if body > end:
-        return None
-    checksum, length, kind = _HEAD.unpack_from(content, at)
-    behind = body + length
-    if kind not in _KINDS or behind > end:
-        return None
-    if behind + _HEAD.size <= end and content[behind + _HEAD.size - 1] > _LAST:
-        return None  # no part follows: most places where none begins are sorted out by that
-    whole = _checksum(content[body - 1 : behind]) == checksum
-    return _Part(at, behind, kind) if whole else None
+# -- torn writes ------------------------------------------------------------------------------------
 
 
-def _table() -> list[int]:
-    found: list[int] = []
-    for byte in range(256):
-        value = byte
-        for _ in range(8):
-            value = value >> 1 ^ (0x82F63B78 if value & 1 else 0)
-        found.append(value)
-    return found
+def find_torn_batch(content: bytes) -> int | None:
+    """Return the offset of the last batch if a power failure tore it, and None otherwise.
+
+    Pages reach the disk in any order, so a torn batch may have its full length, with zeros in place of the
+    missing pages. A bad batch is torn if no batch follows it and one of its sectors is all zeros.
+    """
+    batch = 0
+    in_batch = invalid = torn = False
+    for record in _records(content, verify=True):
+        if invalid and record.starts_batch:
+            return None  # a later batch proves that the bad one had been synced
+        if not (invalid or in_batch):
+            batch = record.offset
+        in_batch = record.valid and record.type in (_FIRST, _MIDDLE)
+        if not record.valid:
+            invalid = True
+            torn = torn or _has_unwritten_sector(content, record)
+    return batch if torn else None
 
 
-_CRC32C: Final = _table()
-
-
-def _checksum(data: bytes) -> int:
-    """CRC-32C, changed as RocksDB does before it stores one."""
-    table, value = _CRC32C, 0xFFFFFFFF
-    for byte in data:
-        value = table[(value ^ byte) & 0xFF] ^ value >> 8
-    value ^= 0xFFFFFFFF
-    return (value >> 15 | value << 17) + 0xA282EAD8 & 0xFFFFFFFF
+def _has_unwritten_sector(content: bytes, span: _Record) -> bool:
+    start = span.offset
+    while start < span.end:
+        end = min(start - start % _SECTOR + _SECTOR, span.end)
+        # A few zeros are enough if they are all that the file has in its last page.
+        long_enough = end - start >= _MIN_ZEROS or (end == len(content) and start % _PAGE == 0)
+        if long_enough and not any(content[start:end]):
+            return True
+        start = end
+    return False

@@ -1,4 +1,4 @@
-"""What a kind of database server has to say for the engine of `mosaik.storage.backends.sql.server`."""
+"""The interface between `ServerEngine` and one kind of database server."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ __all__ = ["Dialect", "ServerOptions", "ServerSettings"]
 
 
 class ServerOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Options of every server's URL.
+    """URL options that all database server backends have.
 
     Attributes:
-        store: the name of the store within the database; the node's id when it is not given.
-        lock_timeout: how long to wait for the lock of a session that may be dead.
-        timeout: how long to wait for the server's answer before it is taken for lost.
+        store: The name of the store within the database. Defaults to the node's short peer id.
+        lock_timeout: Seconds to wait for the store's lock, which a dead session may still hold.
+        timeout: Seconds to wait for a response before the connection is considered lost.
     """
 
     store: str = ""
@@ -30,13 +30,13 @@ class ServerOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
 
 class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """What a server says of itself.
+    """The durability settings that a server reports.
 
     Attributes:
-        engine: its name and version.
-        values: the settings that durability rests on.
-        kill_safe: a commit survives the death of the server's processes.
-        power_safe: and that of its machine.
+        engine: The server's name and version.
+        values: The settings that durability depends on, by name.
+        kill_safe: Whether a commit survives a kill of the server's processes.
+        power_safe: Whether a commit survives a power failure of the server's machine.
     """
 
     engine: str
@@ -46,24 +46,25 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Dialect(Protocol):
-    """What differs between one kind of server and the next."""
+    """The operations that differ between database servers."""
 
     def connect(self, url: StorageURL, options: Any, store: str) -> Engine:
-        """An SQLAlchemy engine that has not connected yet."""
+        """Return an SQLAlchemy engine that has not connected yet."""
         ...
 
-    def descriptor(self, driver: Any) -> int:
-        """The socket of a driver's own connection; raises anything when that is closed."""
+    def socket_descriptor(self, driver: Any) -> int:
+        """Return the socket descriptor of a driver connection. May raise anything if it is closed."""
         ...
 
-    def enter(self, connection: Connection, url: str) -> str:
-        """Makes a new session fit for a store.
+    def prepare_session(self, connection: Connection, url: str) -> str:
+        """Configure a new session for use by a store.
 
         Returns:
-            Where its tables are, as the server calls it: the same however the URL is spelt.
+            The server's own name for the namespace of the tables, which does not depend on how the
+            URL is spelled.
 
         Raises:
-            StorageUnavailable: there is no such place.
+            StorageUnavailable: The namespace does not exist.
         """
         ...
 
@@ -71,34 +72,34 @@ class Dialect(Protocol):
         """Verify that the connection still runs in the session that it began with.
 
         Raises:
-            StorageUnavailable: a pooler has given it another one.
+            StorageUnavailable: A connection pooler has moved it to another session.
         """
         ...
 
-    def lock(self, connection: Connection, name: str) -> bool:
-        """Tries to get the lock of this name for the session."""
+    def try_lock(self, connection: Connection, name: str) -> bool:
+        """Try to take the named session-level lock without waiting, and return whether that succeeded."""
         ...
 
     def unlock(self, connection: Connection, name: str) -> None:
-        """Gives it back."""
+        """Release the named lock."""
         ...
 
-    def holder(self, connection: Connection, name: str) -> str:
-        """Who has the lock, for people; empty when that cannot be told."""
+    def describe_lock_holder(self, connection: Connection, name: str) -> str:
+        """Describe the session that holds the named lock, or return an empty string if it is unknown."""
         ...
 
     def upsert(self, table: Table) -> Executable:
-        """An insertion that replaces the row of the same key."""
+        """Return an INSERT statement that replaces a row with the same primary key."""
         ...
 
     def settings(self, connection: Connection, url: str) -> ServerSettings:
-        """Reads the settings back, once the tables are there.
+        """Read the server's durability settings. The tables exist when this is called.
 
         Raises:
-            StorageUnavailable: no store can be kept under them.
+            StorageUnavailable: A store cannot work with these settings.
         """
         ...
 
     def is_full(self, error: BaseException) -> bool:
-        """Whether the driver's error says that there is no room."""
+        """Return whether a driver error means that the server's disk is full."""
         ...

@@ -1,4 +1,4 @@
-"""MariaDBDialect, through PyMySQL."""
+"""The MariaDB backend, through PyMySQL."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 
 __all__ = ["MariaDBDialect", "MariaDBOptions", "mariadb"]
 
-#: What durability rests on; https://mariadb.com/kb/en/innodb-system-variables/
-_SHOWN: Final = (
+#: The settings that durability depends on; https://mariadb.com/kb/en/innodb-system-variables/
+_REPORTED: Final = (
     "innodb_flush_log_at_trx_commit",
     "innodb_doublewrite",
     "innodb_flush_method",
@@ -29,29 +29,30 @@ _SHOWN: Final = (
     "log_bin",
     "max_allowed_packet",
 )
-#: Bytes of the longest statement: the largest row, which the driver may have to escape byte for byte.
-_PACKET: Final = 2 * MAX_ENTRY_SIZE + 16 * SEGMENT_SIZE
-#: The disk is full, the table is full.
-_FULL: Final = {1021, 1114}
-#: What an engine says; then the kernel's number stands in the text.
-_ENGINE_SAYS: Final = 1030
+#: The longest statement, in bytes. The driver may have to escape every byte of the largest segment.
+_MIN_PACKET: Final = 2 * MAX_ENTRY_SIZE + 16 * SEGMENT_SIZE
+#: ER_DISK_FULL and ER_RECORD_FILE_FULL.
+_DISK_FULL: Final = {1021, 1114}
+#: ER_GET_ERRNO: an error of the storage engine, whose errno is in the message.
+_ENGINE_ERROR: Final = 1030
 _NO_SPACE: Final = re.compile(r"\berror 28\b")
-#: Values of innodb_flush_method with which not all is synced. The last one leaves the data files to the file
-#: system, which may lose what the log does not hold any more; the others are for tests.
+#: Values of innodb_flush_method that skip syncs. The first two are for tests. The last one does not
+#: sync the data files, so the file system may lose data that is no longer in the redo log.
 _UNSYNCED: Final = {"nosync", "littlesync", "o_direct_no_fsync"}
-#: The longest that the server knows: a year. It ends sessions that said nothing for so long, by default
-#: after eight hours, and with them their locks.
-_IDLE: Final = 31_536_000
+#: The largest wait_timeout, one year in seconds. By default the server ends a session that was idle
+#: for eight hours, which would release the store's lock.
+_MAX_WAIT_TIMEOUT: Final = 31_536_000
 
 
 class MariaDBOptions(ServerOptions, frozen=True, kw_only=True):
-    """Options of a ``mariadb://`` URL.
+    """Options of a ``mariadb://`` URL, in addition to `ServerOptions`.
 
     Attributes:
-        socket: the path of the server's local socket, in place of a host.
-        defaults_file: an option file such as ``~/.my.cnf`` whose ``[client]`` part names user and password.
-        ssl_ca: a file of certificates; the connection is encrypted, and the server has to show one of
-            theirs.
+        socket: The path of the server's Unix socket, used instead of a host.
+        defaults_file: An option file, such as ``~/.my.cnf``, with user and password in its
+            ``[client]`` section.
+        ssl_ca: A file of CA certificates. If set, the connection is encrypted and the server's
+            certificate is verified against them.
     """
 
     socket: str = ""
@@ -60,7 +61,7 @@ class MariaDBOptions(ServerOptions, frozen=True, kw_only=True):
 
 
 class MariaDBDialect:
-    """Implements `Dialect`."""
+    """The `Dialect` of MariaDB."""
 
     def connect(self, url: StorageURL, options: MariaDBOptions, store: str) -> Engine:
         from sqlalchemy import create_engine
@@ -80,10 +81,10 @@ class MariaDBDialect:
             "connect_timeout": max(2, round(options.timeout)),
             "read_timeout": options.timeout,
             "write_timeout": options.timeout,
-            "max_allowed_packet": _PACKET,
+            "max_allowed_packet": _MIN_PACKET,
             "charset": "utf8mb4",
             "init_command": "SET SESSION sql_mode = 'STRICT_ALL_TABLES', "
-            f"default_storage_engine = InnoDB, wait_timeout = {_IDLE}, "
+            f"default_storage_engine = InnoDB, wait_timeout = {_MAX_WAIT_TIMEOUT}, "
             f"innodb_lock_wait_timeout = {max(1, round(options.timeout))}",
         }
         if options.socket:
@@ -97,32 +98,32 @@ class MariaDBDialect:
             connect_args=arguments,
             poolclass=StaticPool,
             isolation_level="AUTOCOMMIT",
-            hide_parameters=True,  # errors are logged, and what an application says is not for the log
+            hide_parameters=True,  # errors are logged, and must not include application data
         )
 
-    def descriptor(self, driver: Any) -> int:
+    def socket_descriptor(self, driver: Any) -> int:
         return int(driver._sock.fileno())
 
-    def enter(self, connection: Connection, url: str) -> str:
+    def prepare_session(self, connection: Connection, url: str) -> str:
         from sqlalchemy import func, select
 
         del url
-        # Otherwise a deletion locks the gap behind its rows, where another store's may have to go.
+        # At higher levels a DELETE takes gap locks, which can block another store's INSERT.
         connection.exec_driver_sql("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
         return str(connection.execute(select(func.database())).scalar())
 
     def check_session(self, connection: Connection, url: str) -> None:
-        """Not checked: behind a proxy, the store's epoch alone keeps a second writer out."""
+        """Do nothing. Behind a proxy, only the store's epoch keeps a second writer out."""
 
-    def lock(self, connection: Connection, name: str) -> bool:
+    def try_lock(self, connection: Connection, name: str) -> bool:
         from sqlalchemy import func, select
 
-        return connection.execute(select(func.get_lock(_short(name), 0))).scalar() == 1
+        return connection.execute(select(func.get_lock(_lock_name(name), 0))).scalar() == 1
 
-    def holder(self, connection: Connection, name: str) -> str:
+    def describe_lock_holder(self, connection: Connection, name: str) -> str:
         from sqlalchemy import func, select, text
 
-        session = connection.execute(select(func.is_used_lock(_short(name)))).scalar()
+        session = connection.execute(select(func.is_used_lock(_lock_name(name)))).scalar()
         if session is None:
             return ""
         host = connection.execute(
@@ -133,7 +134,7 @@ class MariaDBDialect:
     def unlock(self, connection: Connection, name: str) -> None:
         from sqlalchemy import func, select
 
-        connection.execute(select(func.release_lock(_short(name))))
+        connection.execute(select(func.release_lock(_lock_name(name))))
 
     def upsert(self, table: Table) -> Executable:
         from sqlalchemy.dialects.mysql import insert
@@ -146,16 +147,16 @@ class MariaDBDialect:
     def settings(self, connection: Connection, url: str) -> ServerSettings:
         from sqlalchemy import bindparam, text
 
-        shown = text("SHOW VARIABLES WHERE variable_name IN :names").bindparams(
+        query = text("SHOW VARIABLES WHERE variable_name IN :names").bindparams(
             bindparam("names", expanding=True)
         )
-        found = connection.execute(shown, {"names": _SHOWN}).all()
+        found = connection.execute(query, {"names": _REPORTED}).all()
         values = {name: str(value) for name, value in found}
-        if int(values["max_allowed_packet"]) < _PACKET:
+        if int(values["max_allowed_packet"]) < _MIN_PACKET:
             raise StorageUnavailable(
-                f"the server takes statements of {values['max_allowed_packet']} bytes, and the largest "
-                f"entry needs one of {_PACKET}: SET GLOBAL max_allowed_packet = 67108864, and write it "
-                f"into the server's configuration",
+                f"the server accepts statements of up to {values['max_allowed_packet']} "
+                f"bytes, but the largest entry needs {_MIN_PACKET}; run SET GLOBAL "
+                "max_allowed_packet = 67108864 and add that to the server's configuration",
                 url=url,
             )
         _require_innodb(connection, url)
@@ -168,13 +169,19 @@ class MariaDBDialect:
         )
 
     def is_full(self, error: BaseException) -> bool:
-        code, said, *_ = (*error.args, 0, "")
-        return code in _FULL or (code == _ENGINE_SAYS and _NO_SPACE.search(str(said)) is not None)
+        code, message, *_ = (*error.args, 0, "")
+        return code in _DISK_FULL or (
+            code == _ENGINE_ERROR and _NO_SPACE.search(str(message)) is not None
+        )
 
 
 def _is_power_safe(values: Mapping[str, str]) -> bool:
-    """With a binary log, recovery takes back what that log has lost, however well InnoDB kept it:
-    https://mariadb.com/kb/en/binary-log-group-commit-and-innodb-flushing-performance/"""
+    """Return whether commits survive a power failure with these settings.
+
+    The binary log, if enabled, must be synced too: crash recovery rolls back transactions that are
+    missing from it, even if InnoDB has them. See
+    https://mariadb.com/kb/en/binary-log-group-commit-and-innodb-flushing-performance/
+    """
     binlog_synced = values["log_bin"] == "OFF" or values["sync_binlog"] == "1"
     return (
         values["innodb_flush_log_at_trx_commit"] in {"1", "3"}
@@ -185,10 +192,11 @@ def _is_power_safe(values: Mapping[str, str]) -> bool:
 
 
 def _require_innodb(connection: Connection, url: str) -> None:
-    """Other engines take half a transaction.
+    """Require InnoDB for mosaik's tables, because other storage engines can apply part of a
+    transaction.
 
     Raises:
-        StorageUnavailable: a table of ours is one's.
+        StorageUnavailable: A table uses another storage engine.
     """
     from sqlalchemy import text
 
@@ -200,14 +208,14 @@ def _require_innodb(connection: Connection, url: str) -> None:
     ).first()
     if found is not None:
         raise StorageUnavailable(
-            f"the table {found[0]} is kept by {found[1]}, which has no transactions: "
-            f"ALTER TABLE {found[0]} ENGINE=InnoDB",
+            f"the table {found[0]} uses the {found[1]} engine, which has no transactions; "
+            f"run ALTER TABLE {found[0]} ENGINE=InnoDB",
             url=url,
         )
 
 
-def _short(name: str) -> str:
-    """Names of locks have at most 64 characters, and are the whole server's."""
+def _lock_name(name: str) -> str:
+    """Hash a lock name. MariaDB's lock names are server-wide and have at most 64 characters."""
     return "mosaik." + blake2s(name.encode(), digest_size=16).hexdigest()
 
 

@@ -1,8 +1,8 @@
-"""PostgreSQL, through psycopg 3.
+"""The PostgreSQL backend, through psycopg 3.
 
-A store needs a server session of its own: its settings and its advisory lock belong to the session. Poolers
-refuse or silently drop settings that are sent as startup options, so they are set after connecting and then
-read back. A pooler that shares sessions among clients is refused.
+A store needs a server session of its own, because its settings and its advisory lock belong to the
+session. Poolers refuse or silently drop settings that are sent as startup options, so they are set
+after connecting and then read back. A pooler that shares sessions among clients is refused.
 """
 
 from __future__ import annotations
@@ -24,12 +24,15 @@ if TYPE_CHECKING:
 
 __all__ = ["PostgresDialect", "PostgresOptions", "postgresql"]
 
-#: What durability rests on; https://www.postgresql.org/docs/current/runtime-config-wal.html
-_SHOWN: Final = ("fsync", "synchronous_commit", "full_page_writes", "data_checksums")
+#: The settings that durability depends on;
+#: https://www.postgresql.org/docs/current/runtime-config-wal.html
+_REPORTED: Final = ("fsync", "synchronous_commit", "full_page_writes", "data_checksums")
 _VERIFIED: Final = ("search_path", "synchronous_commit", "default_transaction_isolation")
-#: With these a commit has been written and flushed here when it returns; the rest is about standbys.
+#: Values of synchronous_commit that flush a commit locally. They differ only in how they wait for
+#: standbys.
 _FLUSHED: Final = {"on", "local", "remote_write", "remote_apply"}
-#: disk_full and out_of_memory are refusals; only the first is about room for the batch.
+#: The SQLSTATE disk_full. Other errors of its class, such as out_of_memory, do not mean a full
+#: disk.
 _DISK_FULL: Final = "53100"
 #: Seconds that a second connection waits for a free session of the pool.
 _PROBE_TIMEOUT: Final = 1.0
@@ -42,12 +45,14 @@ _SHARED_SESSIONS: Final = (
 
 
 class PostgresOptions(ServerOptions, frozen=True, kw_only=True):
-    """Options of a ``postgresql://`` URL. Without user, password or host libpq looks where it always does:
-    its environment variables, ``.pgpass``, the local socket.
+    """Options of a ``postgresql://`` URL, in addition to `ServerOptions`.
+
+    If the URL has no user, password or host, libpq uses its defaults: environment variables,
+    ``.pgpass``, and the Unix socket.
 
     Attributes:
-        schema: where the tables are; it must exist.
-        sslmode: as libpq has it.
+        schema: The schema of the tables. It must exist.
+        sslmode: The libpq parameter of the same name.
     """
 
     schema: str = ""
@@ -55,7 +60,7 @@ class PostgresOptions(ServerOptions, frozen=True, kw_only=True):
 
 
 class PostgresDialect:
-    """Implements `Dialect`."""
+    """The `Dialect` of PostgreSQL."""
 
     def __init__(self) -> None:
         #: The server process of the session, if it is reached through a pooler.
@@ -80,11 +85,11 @@ class PostgresDialect:
             "default_transaction_isolation": "read committed",
             "statement_timeout": milliseconds,
             "idle_in_transaction_session_timeout": milliseconds,
-            # How soon the server finds out that this machine is gone, and lets go of the lock.
+            # These bound how long the server keeps the lock after this machine has disappeared.
             "tcp_keepalives_idle": 10,
             "tcp_keepalives_interval": 5,
             "tcp_keepalives_count": 3,
-            "tcp_user_timeout": milliseconds,  # while an answer of its own is under way
+            "tcp_user_timeout": milliseconds,  # applies while a response is in flight
             "client_min_messages": "error",
         }
         if options.schema:
@@ -104,20 +109,22 @@ class PostgresDialect:
             connect_args=arguments,
             poolclass=StaticPool,
             isolation_level="AUTOCOMMIT",
-            hide_parameters=True,  # errors are logged, and what an application says is not for the log
+            hide_parameters=True,  # errors are logged, and must not include application data
         )
-        impatient = _impatient(options.timeout)
+        connection_class = _connection_class(options.timeout)
 
         def connect(
-            _: object, record: object, args: Sequence[Any], known: dict[str, Any]
+            _: object, record: object, args: Sequence[Any], kwargs: dict[str, Any]
         ) -> object:
-            driver = impatient.connect(*args, **known)
+            driver = connection_class.connect(*args, **kwargs)
             try:
                 self._pooled_backend = _pooled_backend(
-                    driver, lambda: _impatient(_PROBE_TIMEOUT).connect(*args, **known), url.text()
+                    driver,
+                    lambda: _connection_class(_PROBE_TIMEOUT).connect(*args, **kwargs),
+                    url.text(),
                 )
                 _configure(driver, settings, url.text())
-            except BaseException:  # whatever it was, the connection is closed
+            except BaseException:  # close the connection on any failure
                 driver.close()
                 raise
             return driver
@@ -125,13 +132,13 @@ class PostgresDialect:
         event.listen(engine, "do_connect", connect)
         return engine
 
-    def descriptor(self, driver: psycopg.Connection[Any]) -> int:
+    def socket_descriptor(self, driver: psycopg.Connection[Any]) -> int:
         return driver.fileno()
 
-    def enter(self, connection: Connection, url: str) -> str:
+    def prepare_session(self, connection: Connection, url: str) -> str:
         from sqlalchemy import func, select, text
 
-        # Whoever is idle keeps its lock. The setting is there since PostgreSQL 14.
+        # An idle session must keep its lock. The setting exists only since PostgreSQL 14.
         connection.execute(
             text(
                 "SELECT set_config(name, '0', false) FROM pg_settings "
@@ -142,8 +149,8 @@ class PostgresDialect:
         database, schema = connection.execute(where).one()
         if schema is None:
             raise StorageUnavailable(
-                "the database has no such schema; make it with CREATE SCHEMA, or name another in "
-                "?schema=…",
+                "the database has no such schema; create it with CREATE SCHEMA, or name "
+                "another with ?schema=NAME",
                 url=url,
             )
         return f"{database}\0{schema}"
@@ -155,15 +162,15 @@ class PostgresDialect:
         if backend != self._pooled_backend:
             raise StorageUnavailable(_SHARED_SESSIONS, url=url)
 
-    def lock(self, connection: Connection, name: str) -> bool:
+    def try_lock(self, connection: Connection, name: str) -> bool:
         from sqlalchemy import func, select
 
-        return bool(connection.execute(select(func.pg_try_advisory_lock(_number(name)))).scalar())
+        return bool(connection.execute(select(func.pg_try_advisory_lock(_lock_id(name)))).scalar())
 
-    def holder(self, connection: Connection, name: str) -> str:
+    def describe_lock_holder(self, connection: Connection, name: str) -> str:
         from sqlalchemy import text
 
-        number = _number(name) & (1 << 64) - 1
+        number = _lock_id(name) & (1 << 64) - 1
         row = connection.execute(
             text(
                 "SELECT a.pid, a.application_name, a.client_addr FROM pg_locks l "
@@ -180,7 +187,7 @@ class PostgresDialect:
     def unlock(self, connection: Connection, name: str) -> None:
         from sqlalchemy import func, select
 
-        connection.execute(select(func.pg_advisory_unlock(_number(name))))
+        connection.execute(select(func.pg_advisory_unlock(_lock_id(name))))
 
     def upsert(self, table: Table) -> Executable:
         from sqlalchemy.dialects.postgresql import insert
@@ -194,7 +201,9 @@ class PostgresDialect:
         from sqlalchemy import text
 
         del url
-        values = {name: str(connection.execute(text(f"SHOW {name}")).scalar()) for name in _SHOWN}
+        values = {
+            name: str(connection.execute(text(f"SHOW {name}")).scalar()) for name in _REPORTED
+        }
         version = connection.execute(text("SHOW server_version")).scalar()
         flushed = values["synchronous_commit"] in _FLUSHED
         return ServerSettings(
@@ -209,7 +218,7 @@ class PostgresDialect:
 
 
 def _backend(driver: psycopg.Connection[Any]) -> int:
-    """The id of the server process that runs this connection's next statement."""
+    """Return the id of the server process that runs this connection's next statement."""
     [(pid,)] = driver.execute("SELECT pg_backend_pid()", prepare=False).fetchall()
     return int(pid)
 
@@ -219,34 +228,38 @@ def _pooled_backend(
 ) -> int | None:
     """Return the session's server process if a pooler is in between, and None for a direct connection.
 
-    No query tells a client the pool mode, and a lone client gets the same session every time. So a second
-    client takes turns with the first: a pooler that shares sessions gives it the first one's, or moves one of
-    them. This changes nothing in sessions that other applications may use next.
+    No query reveals the pool mode, and a lone client always gets the same session. So a second
+    client takes turns with the first. A pooler that shares sessions gives the second client the
+    first one's session, or moves one of them. The probe changes nothing in sessions that other
+    applications may use next.
 
     Raises:
-        StorageUnavailable: the pooler shares sessions.
+        StorageUnavailable: The pooler shares sessions.
     """
     import psycopg
 
     own = _backend(driver)
     if own == driver.info.backend_pid:  # a pooler invents the process id of the startup message
         return None
-    mine, theirs = {own}, set[int]()
+    first_backends, second_backends = {own}, set[int]()
     # A pool without a free session does not answer; `PostgresDialect.check_session` covers that case.
     with suppress(psycopg.OperationalError), closing(connect()) as second:
         for _ in range(_PROBE_ROUNDS):
-            theirs |= {_backend(second), _backend(second)}  # twice, in case sessions rotate
-            mine.add(_backend(driver))
-    if len(mine) > 1 or len(theirs) > 1 or own in theirs:
+            second_backends |= {
+                _backend(second),
+                _backend(second),
+            }  # twice, in case sessions rotate
+            first_backends.add(_backend(driver))
+    if len(first_backends) > 1 or len(second_backends) > 1 or own in second_backends:
         raise StorageUnavailable(_SHARED_SESSIONS, url=url)
     return own
 
 
 def _configure(driver: psycopg.Connection[Any], settings: Mapping[str, object], url: str) -> None:
-    """Set the session's settings, and verify those that the schema and durability depend on.
+    """Apply the session's settings, and verify those that the schema and durability depend on.
 
     Raises:
-        StorageUnavailable: one of them did not take effect.
+        StorageUnavailable: A setting did not take effect.
     """
     driver.execute(
         "SELECT set_config(name, value, false) FROM unnest(%s::text[], %s::text[]) AS s(name, value)",
@@ -262,41 +275,43 @@ def _configure(driver: psycopg.Connection[Any], settings: Mapping[str, object], 
             )
 
 
-def _impatient(seconds: float) -> type[psycopg.Connection[Any]]:
-    """Connections that give up when the server does not answer.
+def _connection_class(seconds: float) -> type[psycopg.Connection[Any]]:
+    """Return a connection class whose operations fail after ``seconds`` without a response.
 
-    The server's own timeouts need a server that still runs, and a COMMIT has none. libpq waits for ever.
+    libpq waits forever. Server-side timeouts need a server that is still running, and do not cover
+    COMMIT.
     """
     import psycopg
 
     def bounded(steps: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
-        # Beyond the protocol: each step says what it waits for, and is told what is ready; nothing, now
-        # and then, so that it may look around.
+        # This relies on psycopg internals. The generator yields the I/O event that it waits for and
+        # is sent the events that are ready. It is periodically sent none, which is when the
+        # deadline is checked.
         deadline = time.monotonic() + seconds
         try:
-            wanted = next(steps)
+            event_mask = next(steps)
             while True:
-                ready = yield wanted
+                ready = yield event_mask
                 if not ready and time.monotonic() >= deadline:
                     raise TimeoutError
-                wanted = steps.send(ready)
+                event_mask = steps.send(ready)
         except StopIteration as end:
             return end.value
 
-    class Impatient(psycopg.Connection[Any]):
-        def wait(self, gen: Generator[Any, Any, Any], *args: Any, **known: Any) -> Any:
+    class DeadlineConnection(psycopg.Connection[Any]):
+        def wait(self, gen: Generator[Any, Any, Any], *args: Any, **kwargs: Any) -> Any:
             try:
-                return super().wait(bounded(gen), *args, **known)
+                return super().wait(bounded(gen), *args, **kwargs)
             except TimeoutError as error:
                 self.close()
                 raise psycopg.OperationalError(
-                    f"no answer within {seconds:g} s; the connection was closed"
+                    f"no response within {seconds:g} s; the connection was closed"
                 ) from error
 
-    return Impatient
+    return DeadlineConnection
 
 
-def _number(name: str) -> int:
+def _lock_id(name: str) -> int:
     return int.from_bytes(blake2s(name.encode(), digest_size=8).digest(), "big", signed=True)
 
 

@@ -1,8 +1,9 @@
-"""The tables of the SQL store, and how an older database becomes this one.
+"""The tables of the SQL backends, and their creation and migration.
 
-A new database gets the tables at once and is stamped; Alembic, which takes longer to import than a node
-to start, is loaded only when an older one has to be migrated. A test holds the two ways to the same
-result. Scripts live in ``migrations/`` of the source tree and in ``mosaik/migrations`` of the wheel.
+A new database gets the current tables directly and is stamped with the current revision. Alembic
+takes longer to import than a node takes to start, so it is loaded only to migrate an older
+database. A test checks that both paths give the same schema. The scripts are in ``migrations/`` in
+the source tree and in ``mosaik/migrations`` in the wheel.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from mosaik.errors import StorageFormatTooNew, StorageUnavailable
 
 __all__ = [
     "REVISIONS",
-    "STORE_NAME",
+    "MAX_STORE_NAME",
     "ensure",
     "is_current",
     "meta",
@@ -40,25 +41,25 @@ __all__ = [
     "version_table",
 ]
 
-#: Characters of the longest name of a store on a server.
-STORE_NAME: Final = 128
-#: Every revision there ever was, oldest first.
+#: The maximum length of a store's name on a server, in characters.
+MAX_STORE_NAME: Final = 128
+#: All schema revisions, oldest first.
 REVISIONS: Final = ("0001", "0002", "0003")
 
 metadata: Final = MetaData()
 
-# MariaDBDialect's plain BLOB ends at 64 KiB and cannot be a key. On a server a log's key begins with the four
-# bytes of its store's number.
+# MariaDB's plain BLOB is limited to 64 KiB and cannot be a key. On a server, a log's key is
+# prefixed with its store's 4-byte number.
 _KEY: Final = LargeBinary(32).with_variant(VARBINARY(36), "mysql", "mariadb")
-# A server's default collation takes "Node" and "node " for the same name.
-_NAME: Final = String(STORE_NAME).with_variant(
-    VARCHAR(STORE_NAME, charset="utf8mb4", collation="utf8mb4_nopad_bin"), "mysql", "mariadb"
+# MariaDB's default collation would treat "Node" and "node " as the same name.
+_NAME: Final = String(MAX_STORE_NAME).with_variant(
+    VARCHAR(MAX_STORE_NAME, charset="utf8mb4", collation="utf8mb4_nopad_bin"), "mysql", "mariadb"
 )
 _BYTES: Final = LargeBinary().with_variant(LONGBLOB(), "mysql", "mariadb")
 
-# SQLite's integers end at 2^63-1, which the contract's limit on indices respects. In SQLite the rows are
-# an ordinary table with an index beside it: a tree keyed by (log, first) would hold whole rows in its inner
-# nodes, which costs more for large ones than the index does.
+# The segments. SQLite's integers end at 2^63-1, which the contract's limit on indexes respects. In
+# SQLite this is a rowid table with a separate index: WITHOUT ROWID would put whole rows into the
+# inner nodes of the tree, which costs more than the index when rows are large.
 rows: Final = Table(
     "mosaik_rows",
     metadata,
@@ -78,8 +79,9 @@ meta: Final = Table(
     Column("record", _BYTES, nullable=False),
     sqlite_with_rowid=False,
 )
-#: The stores of a server's database, by name. An opening raises the epoch and writes only while it is its
-#: own; whoever writes leaves it in ``written``. A file is one store, and has none of these.
+#: The stores in a server's database. Every open increments ``epoch`` and may write only while the
+#: epoch is unchanged. ``written`` is the epoch of the last write. An SQLite file is one store and
+#: leaves this table empty.
 stores: Final = Table(
     "mosaik_stores",
     metadata,
@@ -91,9 +93,10 @@ stores: Final = Table(
 
 
 def version_table(connection: Connection) -> Table:
-    """Alembic's own table: the one row that opening compares.
+    """Return Alembic's version table, whose one row holds the schema revision.
 
-    On a server it has a name of ours, since an application that lives there may use Alembic, too.
+    On a server it has a mosaik-specific name, because an application in the same database may use
+    Alembic too.
     """
     name = "alembic_version" if connection.dialect.name == "sqlite" else "mosaik_version"
     column = Column("version_num", String(32), nullable=False, primary_key=True)
@@ -101,19 +104,19 @@ def version_table(connection: Connection) -> Table:
 
 
 def ensure(connection: Connection, url: str) -> None:
-    """Brings the database to the newest revision.
+    """Create the tables or migrate them to the newest revision.
 
-    The caller has a transaction open where the database needs one, and commits.
+    The caller begins a transaction, if the database needs one, and commits it.
 
     Raises:
-        StorageFormatTooNew: it is of a revision that this mosaik does not know.
-        StorageUnavailable: it holds tables of ours without a revision.
+        StorageFormatTooNew: The database has a revision that this version of mosaik does not know.
+        StorageUnavailable: The database has non-empty mosaik tables but no revision.
     """
     found = revision(connection)
     if found == REVISIONS[-1]:
         return
     if found is None:
-        _make(connection, url)
+        _create_tables(connection, url)
     elif found in REVISIONS:
         _migrate(connection)
     else:
@@ -123,16 +126,17 @@ def ensure(connection: Connection, url: str) -> None:
         )
 
 
-def _make(connection: Connection, url: str) -> None:
-    """Makes the tables, and last of all says which revision they are of.
+def _create_tables(connection: Connection, url: str) -> None:
+    """Create the tables, and record their revision last.
 
-    Not every server takes making a table back. So empty ones without a revision are what a process left
-    that was killed here.
+    Not every server can roll back CREATE TABLE. Empty tables without a revision were left by a
+    process that was killed in this function, and are created again.
     """
-    left = set(inspect(connection).get_table_names()) & set(metadata.tables)
-    if any(connection.execute(select(metadata.tables[name]).limit(1)).first() for name in left):
+    existing = set(inspect(connection).get_table_names()) & set(metadata.tables)
+    if any(connection.execute(select(metadata.tables[name]).limit(1)).first() for name in existing):
         raise StorageUnavailable(
-            "the database holds tables of mosaik without a schema version; restore it, or name a new one",
+            "the database has mosaik tables without a schema version; restore it, or use "
+            "a new database",
             url=url,
         )
     version = version_table(connection)
@@ -143,12 +147,12 @@ def _make(connection: Connection, url: str) -> None:
 
 
 def is_current(connection: Connection) -> bool:
-    """Whether there is nothing to do for `ensure`."""
+    """Return whether the database has the newest revision."""
     return revision(connection) == REVISIONS[-1]
 
 
 def revision(connection: Connection) -> str | None:
-    """The database's revision; None where there are no tables yet."""
+    """Return the database's schema revision, or None if it has none yet."""
     version = version_table(connection)
     if not inspect(connection).has_table(version.name):
         return None
@@ -157,16 +161,16 @@ def revision(connection: Connection) -> str | None:
 
 
 def migrations() -> Path:
-    """Where the scripts are.
+    """Return the directory of the migration scripts.
 
     Raises:
-        StorageUnavailable: they were not installed.
+        StorageUnavailable: The scripts are not installed.
     """
     package = Path(__file__).resolve().parents[3]
     for candidate in (package / "migrations", package.parent / "migrations"):
         if (candidate / "env.py").exists():
             return candidate
-    raise StorageUnavailable("the migration scripts are missing; install mosaik-raft again")
+    raise StorageUnavailable("the migration scripts are missing; reinstall mosaik-raft")
 
 
 def _migrate(connection: Connection) -> None:

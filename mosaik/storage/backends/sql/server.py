@@ -1,24 +1,23 @@
-"""Logs in a database server, through SQLAlchemy: PostgreSQL and MariaDBDialect.
+"""The engine and plugin for stores on a database server, shared by PostgreSQL and MariaDB.
 
 Theory of operation
 -------------------
-One kept connection does everything: reads stand alone, and a commit is one transaction that is begun by
-hand, so that nothing but it costs more than one trip to the server. A *store* is a name within a database
-(and schema); a row of ``mosaik_stores`` gives it a number, with which the keys of its logs begin. So the
-nodes of a group can share one database and one URL.
+The engine uses one persistent connection in autocommit mode. A read needs no transaction. A commit
+is one explicit transaction. A *store* is a name within a database (and schema). Its row in
+``mosaik_stores`` gives it a number that prefixes the keys of its logs, so the nodes of a group can
+share one database and one URL.
 
-Two things see to it that a store has one writer. A lock of the server's own belongs to the session and dies
-with it, though not at once: the server may notice late that a client is gone, and a lost connection does
-not tell whether its last COMMIT is still under way. So every opening also raises the store's *epoch*, which
-waits for that transaction to end, and every transaction begins by updating the row of its own epoch. Whoever
-finds that row changed has been superseded, and writes nothing. What that update leaves in the row is which
-opening wrote last: those that only looked raise the epoch and nothing else.
+Two mechanisms ensure a single writer. The first is a session-level lock on the server. It is not
+sufficient alone: the server may notice late that a client is gone, and a client that lost its
+connection cannot tell whether its last COMMIT is still in progress. The second is the store's
+*epoch*, a fencing token. Every open increments it, which waits for any such transaction to end.
+Every transaction starts by updating the store's row on condition that the epoch is still its own.
+If it is not, another process has opened the store, and nothing is written. The same update records
+the epoch of the last write, which a read-only open leaves unchanged.
 
-What survives is the server's affair: its settings are read back and described. Nothing is said of standbys.
-A connection lost during COMMIT leaves the outcome unknown; the store is poisoned, and what a later opening
-reads is the outcome.
-
-The plugin of a kind of database server.
+Durability depends on the server's settings, which the engine reads back and reports. Standbys are
+not considered. If the connection is lost during COMMIT, the outcome is unknown. The store is then
+poisoned, and the next open finds out whether the commit happened.
 """
 
 from __future__ import annotations
@@ -51,29 +50,36 @@ from mosaik.storage.engine import SEGMENT_SIZE, Change, Layout, Location, Probe,
 from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.url import StorageURL
 
-__all__ = ["ServerEngine", "ServerPlugin", "refusal"]
-
-
 if TYPE_CHECKING:
     from sqlalchemy import BindParameter, Connection
     from sqlalchemy.exc import SQLAlchemyError
 
 
+__all__ = ["ServerEngine", "ServerPlugin"]
+
 _logger = logging.getLogger(__name__)
-#: Indices beyond this cannot be asked for.
-_LAST: Final = (1 << 63) - 1
-#: Rows whose lengths are looked up at a time before their content is asked for.
-_PAGE: Final = 256
-#: Seconds between two attempts to get a lock that a dead session may still hold.
-_AGAIN: Final = 0.05
-#: A process that forks all the time must still be able to open its store.
+#: The largest index that fits into a BIGINT column.
+_MAX_INDEX: Final = (1 << 63) - 1
+#: The maximum number of segments in one read. Their lengths are fetched first, to respect the byte
+#: limit.
+_MAX_SEGMENTS_PER_READ: Final = 256
+#: Seconds between attempts to take a lock that a dead session may still hold.
+_LOCK_POLL_INTERVAL: Final = 0.05
+#: Bounds the reconnects after a fork, so that a process that forks constantly can still open its
+#: store.
 _CONNECT_ATTEMPTS: Final = 8
+#: The largest timeout, in seconds. Drivers and servers have limits of their own.
+_MAX_TIMEOUT: Final = 3600
+#: The URL options that identify a store. The others only affect the connection.
+_ADDRESS_OPTIONS: Final = ("schema", "store", "socket", "defaults_file")
+#: How PostgreSQL, PgBouncer and MariaDBDialect refuse a connection to a dropped database. libpq gives no error code.
+_NO_DATABASE: Final = re.compile(r'database ".*" does not exist|no such database|Unknown database')
 
 
 class _Statements:
-    """All that the engine says to the tables of its store."""
+    """The statements that the engine runs on the store with the given number."""
 
-    def __init__(self, server: Dialect, number: int) -> None:
+    def __init__(self, dialect: Dialect, number: int) -> None:
         from sqlalchemy import bindparam, delete, func, select, update
 
         from mosaik.storage.backends.sql.schema import meta, rows, stores
@@ -82,28 +88,28 @@ class _Statements:
         first: BindParameter[int] = bindparam("first_")
         last: BindParameter[int] = bindparam("last_")
         of_log = rows.c.log == log
-        floor = (
+        start_of_segment = (
             select(func.coalesce(func.max(rows.c.first), first))
             .where(of_log, rows.c.first <= first)
             .scalar_subquery()
         )
-        self.own = (
+        self.fence = (
             update(stores)
             .where(stores.c.number == number, stores.c.epoch == bindparam("epoch_"))
             .values(written=stores.c.epoch)
         )
         self.epoch = select(stores.c.epoch).where(stores.c.number == number)
-        self.put_rows = server.upsert(rows)
-        self.put_meta = server.upsert(meta)
+        self.put_segments = dialect.upsert(rows)
+        self.put_meta = dialect.upsert(meta)
         self.delete_meta = delete(meta).where(meta.c.log == log)
-        self.delete_rows = delete(rows).where(of_log, rows.c.first.between(first, last))
+        self.delete_segments = delete(rows).where(of_log, rows.c.first.between(first, last))
         self.logs = select(meta.c.log).where(meta.c.log.between(first, last))
         self.meta = select(meta.c.record).where(meta.c.log == log)
         self.lengths = (
             select(rows.c.first, func.octet_length(rows.c.entries))
-            .where(of_log, rows.c.first >= floor)
+            .where(of_log, rows.c.first >= start_of_segment)
             .order_by(rows.c.first)
-            .limit(_PAGE)
+            .limit(_MAX_SEGMENTS_PER_READ)
         )
         self.rows = (
             select(rows.c.first, rows.c.entries)
@@ -119,152 +125,162 @@ class _Statements:
 
 
 class ServerEngine:
-    """Implements `Engine`.
+    """An `Engine` for one store on a database server. Also implements `Fenced`.
 
     Args:
-        server: the kind of server.
-        url: where it is.
-        options: the URL's.
-        make: makes the store when it is not there.
+        dialect: The kind of server.
+        url: The URL of the database.
+        options: The URL's options.
+        create: Whether to create the store if it does not exist.
 
     Raises:
-        StorageUnavailable: it cannot be reached, or there is no such store.
-        StorageLocked: another session has the store open.
-        StorageFormatTooNew: the tables are a newer mosaik's.
+        StorageUnavailable: The server cannot be reached, or the store does not exist.
+        StorageLocked: Another session has the store open.
+        StorageFormatTooNew: The tables were created by a newer version of mosaik.
     """
 
     def __init__(
-        self, server: Dialect, url: StorageURL, options: ServerOptions, *, make: bool = True
+        self, dialect: Dialect, url: StorageURL, options: ServerOptions, *, create: bool = True
     ) -> None:
-        self._server = server
+        self._dialect = dialect
         self._url = url.text()
         self._store = options.store
         self._pid = os.getpid()
-        self._engine = server.connect(url, options, options.store)
+        self._engine = dialect.connect(url, options, options.store)
         try:
-            with self._mapped():
+            with self._translate_errors():
                 self._connect()
-                self._place = server.enter(self._connection, self._url)
-                self._prepare(make, options.timeout)
-                self._settings = server.settings(self._connection, self._url)
+                self._namespace = dialect.prepare_session(self._connection, self._url)
+                self._prepare_tables(create, options.timeout)
+                self._settings = dialect.settings(self._connection, self._url)
                 self._lock(options.lock_timeout)
-                number, self.epoch, self.last_write_epoch = self._begin_epoch(make)
-        except BaseException:  # whatever it was, the session ends, and with it the store's lock
+                number, self.epoch, self.last_write_epoch = self._begin_epoch(create)
+        except BaseException:  # end the session, which releases the lock, on any failure
             self.close()
             raise
         if not self._settings.power_safe:
-            shown = ", ".join(f"{name}={value}" for name, value in self._settings.values.items())
+            settings = ", ".join(f"{name}={value}" for name, value in self._settings.values.items())
             _logger.warning(
-                "%s: what is acknowledged there does not survive a power failure: %s",
+                "%s: with the server's settings, an acknowledged write does not survive "
+                "a power failure: %s",
                 self._url,
-                shown,
+                settings,
             )
         self._prefix = number.to_bytes(4, "big")
-        self._say = _Statements(server, number)
+        self._statements = _Statements(dialect, number)
 
     # -- opening ------------------------------------------------------------------------------------
 
     def _connect(self) -> None:
-        """Begins a session whose socket no forked child keeps: a copy would keep the store's lock alive.
+        """Open a session whose socket no forked child holds, since that would keep the store's lock
+        alive.
 
-        The socket is known only once the driver has connected. If the process forked meanwhile, the child may
-        have a copy, so that session is ended and another one begun.
+        The socket can be tracked only after the driver has connected. If the process forked in the
+        meantime, the child may have inherited it, so the session is closed and a new one is opened.
         """
         for attempts_left in reversed(range(_CONNECT_ATTEMPTS)):
             forks = fork_count()
             self._connection = self._engine.connect()
             self._driver = self._connection.connection.driver_connection
-            track_socket(self._server.descriptor(self._driver))
+            track_socket(self._dialect.socket_descriptor(self._driver))
             if fork_count() == forks or not attempts_left:
                 return
             self._connection.invalidate()
             self._connection.close()
 
-    def _prepare(self, make: bool, lock_timeout: float) -> None:
-        """Brings the tables to the newest revision, one session at a time."""
+    def _prepare_tables(self, create: bool, timeout: float) -> None:
+        """Create or migrate the tables, under a lock so that only one session does it."""
         from mosaik.storage.backends.sql import schema
 
-        if not make and not self._has_tables():
+        if not create and not self._has_tables():
             raise StorageUnavailable("there is no store", url=self._url)
         if schema.is_current(self._connection):
             return
-        name = f"mosaik\0{self._place}"
-        if not self._wait_for(name, lock_timeout):
+        name = f"mosaik\0{self._namespace}"
+        if not self._wait_for_lock(name, timeout):
             raise StorageLocked(
-                f"{self._holder(name)} is making or migrating the tables; wait for it",
+                f"{self._holder(name)} is creating or migrating the tables; try again "
+                "when it has finished",
                 url=self._url,
             )
         with self._transaction():
             schema.ensure(self._connection, self._url)
-        self._server.unlock(self._connection, name)
+        self._dialect.unlock(self._connection, name)
 
     def _has_tables(self) -> bool:
         from sqlalchemy import inspect
 
         return inspect(self._connection).has_table("mosaik_stores")
 
-    def _lock(self, lock_timeout: float) -> None:
-        """Gets the store's lock, which ends with the session."""
-        name = f"mosaik\0{self._place}\0{self._store}"
-        if not self._wait_for(name, lock_timeout):
+    def _lock(self, timeout: float) -> None:
+        """Take the store's lock, which is released when the session ends."""
+        name = f"mosaik\0{self._namespace}\0{self._store}"
+        if not self._wait_for_lock(name, timeout):
             raise StorageLocked(
-                f"{self._holder(name)} has store {self._store!r} open; a store has one opener at a time. "
-                f"Close the other, or give this node a store of its own; if the other's machine is gone, "
-                f"end its session at the server",
+                f"{self._holder(name)} has store {self._store!r} open, and only one "
+                "process may open a store. Stop that process, or give this node a store "
+                "of its own. If its machine is gone, end its session on the server",
                 url=self._url,
             )
 
-    def _wait_for(self, name: str, lock_timeout: float) -> bool:
-        """Tries to get a lock until the lock_timeout ends: a dead session may have it still."""
-        deadline = time.monotonic() + lock_timeout
-        while not self._server.lock(self._connection, name):
+    def _wait_for_lock(self, name: str, timeout: float) -> bool:
+        """Poll for a lock until the timeout, and return whether it was taken. A dead session may still
+        hold it.
+        """
+        deadline = time.monotonic() + timeout
+        while not self._dialect.try_lock(self._connection, name):
             if time.monotonic() >= deadline:
                 return False
-            time.sleep(_AGAIN)  # the server tells nobody when a session ends
+            time.sleep(_LOCK_POLL_INTERVAL)  # the server sends no notification when a session ends
         return True
 
     def _holder(self, name: str) -> str:
-        return self._server.holder(self._connection, name) or "another session"
+        return self._dialect.describe_lock_holder(self._connection, name) or "another session"
 
-    def _begin_epoch(self, make: bool) -> tuple[int, int, int]:
-        """Raises the store's epoch, which waits for the last transaction of whoever had it open."""
+    def _begin_epoch(self, create: bool) -> tuple[int, int, int]:
+        """Increment the store's epoch. The row lock waits for the previous writer's last transaction.
+
+        Returns:
+            The store's number, the new epoch, and the epoch of the last write.
+        """
         from sqlalchemy import insert, select, update
 
         from mosaik.storage.backends.sql.schema import stores
 
-        named = stores.c.name == self._store
+        by_name = stores.c.name == self._store
         with self._transaction():
-            raised = update(stores).where(named).values(epoch=stores.c.epoch + 1)
-            if not self._connection.execute(raised).rowcount:
-                if not make:
+            increment = update(stores).where(by_name).values(epoch=stores.c.epoch + 1)
+            if not self._connection.execute(increment).rowcount:
+                if not create:
                     raise StorageUnavailable("there is no store", url=self._url)
                 self._connection.execute(insert(stores).values(name=self._store, epoch=1))
-            found = select(stores.c.number, stores.c.epoch, stores.c.written).where(named)
+            found = select(stores.c.number, stores.c.epoch, stores.c.written).where(by_name)
             number, epoch, written = self._connection.execute(found).one()
         return number, epoch, written
 
     # -- reading ------------------------------------------------------------------------------------
 
     def sync(self) -> None:
-        """Nothing: what a session can read, the server has made durable as its settings say, and the
-        epoch waited for whatever was under way."""
+        """Do nothing. What a session reads is already as durable as the server's settings make it."""
 
     def logs(self) -> list[bytes]:
         low, high = self._prefix, self._prefix + b"\xff" * 32
-        with self._mapped():
-            found = self._connection.execute(self._say.logs, {"first_": low, "last_": high})
+        with self._translate_errors():
+            found = self._connection.execute(self._statements.logs, {"first_": low, "last_": high})
             return [bytes(row[0])[len(low) :] for row in found]
 
     def meta(self, log: bytes) -> bytes | None:
-        with self._mapped():
-            record = self._connection.execute(self._say.meta, {"log_": self._prefix + log}).scalar()
+        with self._translate_errors():
+            record = self._connection.execute(
+                self._statements.meta, {"log_": self._prefix + log}
+            ).scalar()
         return None if record is None else bytes(record)
 
     def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
-        key, first = self._prefix + log, min(first, _LAST)
-        with self._mapped():
+        key, first = self._prefix + log, min(first, _MAX_INDEX)
+        with self._translate_errors():
             lengths = self._connection.execute(
-                self._say.lengths, {"log_": key, "first_": first}
+                self._statements.lengths, {"log_": key, "first_": first}
             ).all()
             begin = end = -1
             size = 0
@@ -276,13 +292,13 @@ class ServerEngine:
             if begin < 0:
                 return []
             values = {"log_": key, "first_": begin, "last_": end}
-            found = self._connection.execute(self._say.rows, values)
+            found = self._connection.execute(self._statements.rows, values)
             return [(start, bytes(blob)) for start, blob in found]
 
     def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
-        with self._mapped():
+        with self._translate_errors():
             row = self._connection.execute(
-                self._say.last_segment, {"log_": self._prefix + log}
+                self._statements.last_segment, {"log_": self._prefix + log}
             ).first()
         return None if row is None else (row[0], bytes(row[1]))
 
@@ -292,76 +308,81 @@ class ServerEngine:
     def _is_lost(self) -> bool:
         return hasattr(self, "_connection") and self._connection.invalidated
 
-    def _lost(self, why: str) -> StorageLost:
+    def _lost(self, detail: str) -> StorageLost:
         return StorageLost(
-            f"the connection to the server was lost{why}; open the store again", url=self._url
+            f"the connection to the server was lost{detail}; open the store again", url=self._url
         )
 
     def _superseded(self) -> StorageLocked:
         return StorageLocked(
-            f"somebody else has opened store {self._store!r} since; nothing was written",
+            f"another process has opened store {self._store!r} in the meantime; nothing "
+            "was written",
             url=self._url,
         )
 
     def check(self) -> None:
-        with self._mapped():
-            self._server.check_session(self._connection, self._url)
-            epoch = self._connection.execute(self._say.epoch).scalar()
+        with self._translate_errors():
+            self._dialect.check_session(self._connection, self._url)
+            epoch = self._connection.execute(self._statements.epoch).scalar()
         if epoch != self.epoch:
             raise self._superseded()
 
     def commit(self, changes: Sequence[Change]) -> None:
         from sqlalchemy.exc import DBAPIError
 
-        connection, own = self._connection, {"epoch_": self.epoch}
-        with self._mapped(), self._transaction():
+        connection, epoch = self._connection, {"epoch_": self.epoch}
+        with self._translate_errors(), self._transaction():
             try:
-                if connection.execute(self._say.own, own).rowcount != 1:
+                if connection.execute(self._statements.fence, epoch).rowcount != 1:
                     raise self._superseded()
                 for change in changes:
                     self._apply(connection, change)
             except DBAPIError as error:
-                # COMMIT was not sent, so nothing is done, as long as the server is there to say so.
-                if self._server.is_full(error.orig or error) and not error.connection_invalidated:
+                # COMMIT was not sent. If the session is still alive, the transaction is known to
+                # have failed.
+                if self._dialect.is_full(error.orig or error) and not error.connection_invalidated:
                     raise StorageFull("the server's disk is full", url=self._url) from error
                 raise
         self.last_write_epoch = self.epoch
 
     @contextmanager
     def _transaction(self) -> Generator[None]:
-        """Begins a transaction, and commits it unless an exception comes out of it."""
-        say = self._connection.exec_driver_sql
-        say("BEGIN")
+        """Run the block in a transaction: commit on success, and roll back on an exception."""
+        execute = self._connection.exec_driver_sql
+        execute("BEGIN")
         try:
-            self._server.check_session(self._connection, self._url)
+            self._dialect.check_session(self._connection, self._url)
             yield
-        except BaseException:  # an interrupted transaction, too, is taken back
-            with suppress(Exception):  # where the session is gone, so is what it had begun
-                say("ROLLBACK")
+        except BaseException:  # also roll back on an interrupt
+            with suppress(Exception):  # if the session is gone, the server has rolled back
+                execute("ROLLBACK")
             raise
-        say("COMMIT")
+        execute("COMMIT")
 
     def _apply(self, connection: Connection, change: Change) -> None:
-        say, log = self._say, self._prefix + change.log
+        statements, log = self._statements, self._prefix + change.log
 
-        def delete_rows(first: int, last: int) -> None:
-            connection.execute(say.delete_rows, {"log_": log, "first_": first, "last_": last})
+        def delete_segments(first: int, last: int) -> None:
+            connection.execute(
+                statements.delete_segments, {"log_": log, "first_": first, "last_": last}
+            )
 
         if change.drop:
-            delete_rows(0, _LAST)
-        if change.delete_from is not None and change.delete_from <= _LAST:
-            delete_rows(change.delete_from, _LAST)
+            delete_segments(0, _MAX_INDEX)
+        if change.delete_from is not None and change.delete_from <= _MAX_INDEX:
+            delete_segments(change.delete_from, _MAX_INDEX)
         if change.delete_below:
-            delete_rows(0, min(change.delete_below - 1, _LAST))
+            delete_segments(0, min(change.delete_below - 1, _MAX_INDEX))
         for batch in _batches(change.segments):
             values = [{"log": log, "first": first, "entries": blob} for first, blob in batch]
-            connection.execute(say.put_rows, values)
+            connection.execute(statements.put_segments, values)
         if change.meta:
-            connection.execute(say.put_meta, [{"log": log, "record": change.meta}])
+            connection.execute(statements.put_meta, [{"log": log, "record": change.meta}])
         elif change.meta is not None:
-            connection.execute(say.delete_meta, {"log_": log})
+            connection.execute(statements.delete_meta, {"log_": log})
 
-    # -- the rest -----------------------------------------------------------------------------------
+    # -- description, closing and errors
+    # ------------------------------------------------------------
 
     def describe(self) -> Description:
         settings = self._settings
@@ -380,17 +401,18 @@ class ServerEngine:
 
     def close(self) -> None:
         if self._pid != os.getpid():
-            return  # the connection is the parent's
+            return  # a forked child must not close its parent's connection
         if hasattr(self, "_connection"):
-            self._connection.invalidate()  # ends the session, and with it the lock
+            self._connection.invalidate()  # ends the session, which releases the lock
             self._connection.close()
         self._engine.dispose()
 
     @contextmanager
-    def _mapped(self) -> Generator[None]:
-        """The one seam at which the driver's errors become ours.
+    def _translate_errors(self) -> Generator[None]:
+        """Translate the driver's errors into `StorageError`.
 
-        It also ends the opening with its session: SQLAlchemy would begin another one, which has no lock.
+        This also refuses all work once the session is lost. SQLAlchemy would otherwise open a new
+        session, which does not hold the lock.
         """
         from sqlalchemy.exc import SQLAlchemyError
 
@@ -402,23 +424,23 @@ class ServerEngine:
             raise
         except SQLAlchemyError as error:
             if self._is_lost:
-                raise self._lost(f": {said(error)}") from error
-            raise refusal(error, self._url) from error
+                raise self._lost(f": {_driver_message(error)}") from error
+            raise _unavailable(error, self._url) from error
 
 
-def said(error: SQLAlchemyError) -> str:
-    """What the server or the driver said, without the hints and the statement."""
+def _driver_message(error: SQLAlchemyError) -> str:
+    """Return the first line of the driver's message, without the statement and SQLAlchemy's hints."""
     cause = getattr(error, "orig", None) or error
     return (str(cause).strip().splitlines() or [type(cause).__name__])[0]
 
 
-def refusal(error: SQLAlchemyError, url: str) -> StorageUnavailable:
-    """The driver's error as ours."""
-    return StorageUnavailable(f"the server answered: {said(error)}", url=url)
+def _unavailable(error: SQLAlchemyError, url: str) -> StorageUnavailable:
+    """Wrap a driver error in `StorageUnavailable`."""
+    return StorageUnavailable(f"database error: {_driver_message(error)}", url=url)
 
 
 def _batches(rows: Sequence[tuple[int, bytes]]) -> Generator[Sequence[tuple[int, bytes]]]:
-    """Rows that go into one statement: drivers make one text of it, and servers bound its length."""
+    """Split segments into groups for one statement each, because servers limit a statement's length."""
     batch: list[tuple[int, bytes]] = []
     size = 0
     for row in rows:
@@ -431,65 +453,61 @@ def _batches(rows: Sequence[tuple[int, bytes]]) -> Generator[Sequence[tuple[int,
         yield batch
 
 
-#: Seconds; beyond an hour nobody waits any more, and drivers and servers have bounds of their own.
-_LONGEST: Final = 3600
-#: The options that say which store it is; the others say how to get there.
-_WHICH: Final = ("schema", "store", "socket", "defaults_file")
-#: How PostgreSQL, PgBouncer and MariaDBDialect refuse a connection to a dropped database. libpq gives no error code.
-_NO_DATABASE: Final = re.compile(r'database ".*" does not exist|no such database|Unknown database')
-
-
-def _schema(server: Dialect, url: StorageURL, options: ServerOptions) -> Schema:
-    """The tables' version; an opening would migrate them."""
+def _schema(dialect: Dialect, url: StorageURL, options: ServerOptions) -> Schema:
+    """Read the schema revision without opening the store, which would migrate it."""
     from sqlalchemy.exc import SQLAlchemyError
 
     from mosaik.storage.backends.sql import schema
 
-    engine = server.connect(url, options, options.store)
+    engine = dialect.connect(url, options, options.store)
     try:
         with engine.connect() as connection:
-            server.enter(connection, url.text())
+            dialect.prepare_session(connection, url.text())
             return Schema(schema.revision(connection) or "", schema.REVISIONS[-1])
     except SQLAlchemyError as error:
-        raise refusal(error, url.text()) from error
+        raise _unavailable(error, url.text()) from error
     finally:
         engine.dispose()
 
 
-def _why_missing(server: Dialect, url: StorageURL, options: ServerOptions) -> str:
-    """Why the database holds no such store; empty if it does. Takes no lock and writes nothing."""
+def _explain_missing(dialect: Dialect, url: StorageURL, options: ServerOptions) -> str:
+    """Explain why the store does not exist, or return an empty string. Takes no lock and writes nothing."""
     from sqlalchemy import inspect, select
     from sqlalchemy.exc import SQLAlchemyError
 
     from mosaik.storage.backends.sql.schema import stores
 
-    engine = server.connect(url, options, options.store)
+    engine = dialect.connect(url, options, options.store)
     try:
         with engine.connect() as connection:
             try:
-                server.enter(connection, url.text())
+                dialect.prepare_session(connection, url.text())
             except StorageUnavailable:
                 return "the schema does not exist"
             if not inspect(connection).has_table(stores.name):
                 return f"the table {stores.name} does not exist"
-            named = select(stores.c.name).where(stores.c.name == options.store)
-            return "" if connection.execute(named).first() else f"{stores.name} has no such row"
+            by_name = select(stores.c.name).where(stores.c.name == options.store)
+            return "" if connection.execute(by_name).first() else f"{stores.name} has no such row"
     except SQLAlchemyError as error:
-        if _NO_DATABASE.search(said(error)):
+        if _NO_DATABASE.search(_driver_message(error)):
             return "the database does not exist"
-        raise refusal(error, url.text()) from error
+        raise _unavailable(error, url.text()) from error
     finally:
         engine.dispose()
 
 
 class ServerPlugin(EnginePlugin[Any]):
-    """A plugin for one kind of server. Each node has a store of its own name in the same database.
+    """The plugin for one kind of database server. Each node has its own named store in the database.
 
     Attributes:
-        remote: only a whole URL says where it is.
+        remote: Always true: the store has no default location in the data directory.
 
     Args:
-        server: makes the `Dialect`, importing the driver.
+        scheme: The URL scheme.
+        options: The type of the URL's options.
+        dialect: Creates the `Dialect` for one connection.
+        drivers: The modules that must be importable, besides SQLAlchemy and Alembic.
+        install: The command that installs the drivers.
     """
 
     remote: Final = True
@@ -498,13 +516,13 @@ class ServerPlugin(EnginePlugin[Any]):
         self,
         scheme: str,
         options: type[ServerOptions],
-        server: Callable[[], Dialect],
+        dialect: Callable[[], Dialect],
         *,
         drivers: Sequence[str],
         install: str,
     ) -> None:
-        def connect(place: Location, chosen: ServerOptions) -> ServerEngine:
-            return ServerEngine(server(), place.url, chosen)
+        def connect(location: Location, parsed: ServerOptions) -> ServerEngine:
+            return ServerEngine(dialect(), location.url, parsed)
 
         super().__init__(
             scheme,
@@ -514,13 +532,13 @@ class ServerPlugin(EnginePlugin[Any]):
             capabilities=frozenset(Capability),
             drivers=("sqlalchemy", "alembic", *drivers),
             install=install,
-            schema=lambda place, chosen: _schema(server(), place.url, chosen),
+            schema=lambda location, parsed: _schema(dialect(), location.url, parsed),
         )
-        self._server = server
+        self._dialect = dialect
 
     def open(self, url: StorageURL, options: Any, *, data_dir: Path | None, peer: bytes) -> Store:
-        """See `EnginePlugin.open`; the store is named after the node unless the URL names it."""
-        url, options = self._named(url, options, short(peer))
+        """Open the store that the URL names, or by default the one named after the peer id."""
+        url, options = self._with_store_name(url, options, short(peer))
         return super().open(url, options, data_dir=data_dir, peer=peer)
 
     def probe(self, url: StorageURL, options: Any, *, data_dir: Path | None, peer: bytes) -> Probe:
@@ -529,58 +547,66 @@ class ServerPlugin(EnginePlugin[Any]):
         from mosaik.storage.store.pool import is_open
 
         with require_driver(self, url.text()):
-            url, options = self._named(url, options, short(peer))
-            # Groups that share a store need no connection each; a pooler may have none to spare.
+            url, options = self._with_store_name(url, options, short(peer))
+            # A store that is already open needs no second connection, and a pooler may have none to
+            # spare.
             missing = (
-                "" if is_open(self.address(url)) else _why_missing(self._server(), url, options)
+                ""
+                if is_open(self.address(url))
+                else _explain_missing(self._dialect(), url, options)
             )
         return Probe(url.text(), missing, watermark=self.watermark_path(url, data_dir))
 
     def owner(self, url: StorageURL, options: Any, *, data_dir: Path | None) -> bytes:
-        """See `EnginePlugin.owner`; the URL has to name the store."""
+        """Return the peer id of the store's owner. The URL must name the store."""
         from mosaik.storage.store.open import require_driver
         from mosaik.storage.store.ownership import read_owner
 
         del data_dir
         if not options.store:
             raise ConfigError(
-                f"{url} is a database that may hold the stores of many nodes; say which one: ?store=…"
+                f"{url} is a database that may hold the stores of many nodes; name one "
+                "with ?store=NAME"
             )
-        url, options = self._named(url, options, "")
+        url, options = self._with_store_name(url, options, "")
         with require_driver(self, url.text()):
-            engine = ServerEngine(self._server(), url, options, make=False)
+            engine = ServerEngine(self._dialect(), url, options, create=False)
         try:
             return read_owner(engine, url.text())
         finally:
             engine.close()
 
     def watermark_path(self, url: StorageURL, data_dir: Path | None) -> Path | None:
-        """See `EnginePlugin.watermark_path`: in the node's data directory, named after the store."""
+        """Return the watermark's path: in the node's data directory, named after the store's address."""
         if data_dir is None:
             return None
         name = blake2s(self.address(url).encode(), digest_size=8).hexdigest()
         return data_dir / f"{self.scheme}-{name}.watermark"
 
     def address(self, url: StorageURL) -> str:
-        """See `EnginePlugin.address`."""
-        query = {name: url.query[name] for name in _WHICH if name in url.query}
-        alone = msgspec.structs.replace(url, user="", password="", query=query)
-        # No secret is left. What is shown for two names that might be some would be the same.
-        return alone.text(password=True)
+        """Return the URL without credentials and without the options that do not identify the store."""
+        query = {name: url.query[name] for name in _ADDRESS_OPTIONS if name in url.query}
+        bare = msgspec.structs.replace(url, user="", password="", query=query)
+        # The credentials are gone. Redacting would hide store names that look like secrets, and so
+        # merge them.
+        return bare.text(password=True)
 
-    def _named(self, url: StorageURL, options: Any, store: str) -> tuple[StorageURL, Any]:
-        from mosaik.storage.backends.sql.schema import STORE_NAME
+    def _with_store_name(self, url: StorageURL, options: Any, store: str) -> tuple[StorageURL, Any]:
+        from mosaik.storage.backends.sql.schema import MAX_STORE_NAME
 
         if not url.path.strip("/"):
             raise ConfigError(
                 f"{url.text()!r} names no database; write {self.scheme}://user@host/database"
             )
         name = options.store or store
-        if len(name) > STORE_NAME or not name.isprintable():
-            raise ConfigError(f"a store's name has at most {STORE_NAME} printable characters")
-        if not (1 <= options.timeout <= _LONGEST and options.lock_timeout <= _LONGEST):
+        if len(name) > MAX_STORE_NAME or not name.isprintable():
             raise ConfigError(
-                f"{url}: timeout lies between 1s and {_LONGEST}s, and lock_timeout is at most that long"
+                f"a store's name must have at most {MAX_STORE_NAME} characters, all of them printable"
+            )
+        if not (1 <= options.timeout <= _MAX_TIMEOUT and options.lock_timeout <= _MAX_TIMEOUT):
+            raise ConfigError(
+                f"{url}: timeout must be between 1s and {_MAX_TIMEOUT}s, and lock_timeout at "
+                f"most {_MAX_TIMEOUT}s"
             )
         query = {**url.query, "store": name}
         return (

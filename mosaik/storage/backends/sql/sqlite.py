@@ -1,21 +1,23 @@
-"""Logs in SQLite, through SQLAlchemy.
+"""The SQLite backend.
 
 Theory of operation
 -------------------
-One kept connection does everything. Statements are SQLAlchemy Core expressions, compiled once for the
-dialect and then run on the driver's cursor: compiling, and SQLAlchemy's own bookkeeping a statement,
-would cost more than the write itself. Transactions are begun by hand (``BEGIN IMMEDIATE``), because the
-driver's own idea of when one begins is not ours.
+The engine uses one persistent connection. Statements are SQLAlchemy Core expressions that are
+compiled once and then run directly on the driver's cursor, because SQLAlchemy's overhead per
+statement would exceed the cost of the write. Transactions are explicit (``BEGIN IMMEDIATE``),
+because the driver's implicit ones start at other times.
 
-SQLite acknowledges a commit when its write-ahead log is synced, and only with ``synchronous=FULL``; that
-and ``journal_mode=WAL`` are read back after they were set. After a crash the log's content may be in the
-kernel's cache and not on disk, so an opening checkpoints it into the database file, which writes it
-anew and syncs it, before anything is served. What it would drop is set aside: `mosaik.storage.backends.sql.sqlite_wal`.
-A log that has become long is written back by the next commit. SQLite would do so by itself, and say nothing
-of a write or sync of the database that failed.
+SQLite syncs its write-ahead log (WAL) on every commit only with ``synchronous=FULL``. The engine
+sets that and ``journal_mode=WAL``, and reads both back. After a crash, the WAL's content may be
+only in the page cache. So the engine checkpoints it into the database file, which rewrites and
+syncs it, before anything is served. Frames that the checkpoint would drop are saved first; see
+`mosaik.storage.backends.sql.sqlite_wal`.
 
-The connection holds SQLite's exclusive lock: nobody else may write, and without sharing there is no
-shared-memory file whose state could differ from the disk's.
+When the WAL has grown large, the next commit checkpoints it. SQLite's automatic checkpoints are
+disabled, because they hide write and sync errors.
+
+The connection holds SQLite's exclusive lock. This keeps other writers out, and avoids the
+shared-memory index, whose state could differ from the disk's.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ from mosaik.errors import (
     StorageLocked,
     StorageUnavailable,
 )
-from mosaik.storage.backends.sql.sqlite_wal import Aside, require_database
+from mosaik.storage.backends.sql.sqlite_wal import SavedWal, require_database
 from mosaik.storage.contract import Capability, Description, SyncMode
 from mosaik.storage.engine import Change, Layout, Location, Schema
 from mosaik.storage.plugin import EnginePlugin
@@ -50,33 +52,36 @@ if TYPE_CHECKING:
 __all__ = ["SqliteEngine", "SqliteOptions", "sqlite"]
 
 _CAPABILITIES: Final = frozenset(Capability)
-#: Bytes; rows of many entries cost a tenth less than with SQLite's own choice, 4096.
+#: In bytes. Large segments are about 10% cheaper to write than with SQLite's default of 4096.
 _PAGE_SIZE: Final = 8192
-#: Bytes in the write-ahead log, about, after which it is written back; an opening has to read them.
-_CHECKPOINT: Final = 4 << 20
+#: The approximate WAL size, in bytes, that triggers a checkpoint. It bounds the work of the next
+#: open.
+_CHECKPOINT_BYTES: Final = 4 << 20
 _SYNCHRONOUS: Final = {0: "OFF", 1: "NORMAL", 2: "FULL", 3: "EXTRA"}
-_SHOWN: Final = ("locking_mode", "page_size")
-_LOST: Final = (
-    "SQLite's write-ahead log is damaged before its end, and what it held there had been acknowledged, a "
-    "vote perhaps; restore the store from a backup, or remove it, with the files beside it, and run "
-    "`mosaik log reset --data-dir DIR` to let this node join as a new replica"
+_REPORTED: Final = ("locking_mode", "page_size")
+_WAL_CORRUPT: Final = (
+    "SQLite's write-ahead log is corrupt before its end, and the data there had been "
+    "acknowledged (it may include a vote); restore the store from a backup, or remove it "
+    "and its sidecar files and run `mosaik log reset --data-dir DIR` so that this node "
+    "joins as a new replica"
 )
-#: SQLite integers are signed; indices beyond this cannot be asked for.
-_LAST: Final = (1 << 63) - 1
+#: The largest index that fits into SQLite's signed integers.
+_MAX_INDEX: Final = (1 << 63) - 1
 
 
 class SqliteOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Options of a ``sqlite://`` URL.
 
     Attributes:
-        sync: what an acknowledgement survives: ``full`` or ``os``.
+        sync: ``full`` syncs every commit. ``os`` leaves that to the operating system, so a power
+            failure can lose acknowledged writes.
     """
 
     sync: SyncMode = SyncMode.FULL
 
 
 class _Statement:
-    """A statement compiled for a dialect, run on the driver's cursor."""
+    """A precompiled statement that runs on the driver's cursor."""
 
     __slots__ = ("_names", "_text")
 
@@ -84,18 +89,20 @@ class _Statement:
         from sqlalchemy.sql.compiler import SQLCompiler
 
         compiled = statement.compile(dialect=connection.dialect)
-        assert isinstance(compiled, SQLCompiler)  # what a dialect makes of a query
+        assert isinstance(compiled, SQLCompiler)  # true for everything except DDL
         self._text: str = str(compiled)
-        # A literal in the expression, such as a limit, is a parameter that has its value already.
+        # A literal in the expression, such as a limit, becomes a parameter with a fixed value.
         fixed: Mapping[str, Any] = compiled.params  # pyright: ignore[reportUnknownMemberType]
         self._names = [(name, fixed[name]) for name in compiled.positiontup or ()]
 
     def run(self, cursor: sqlite3.Cursor, values: Mapping[str, Any]) -> sqlite3.Cursor:
-        return cursor.execute(self._text, [values.get(name, own) for name, own in self._names])
+        return cursor.execute(
+            self._text, [values.get(name, default) for name, default in self._names]
+        )
 
 
 class _Statements:
-    """All that the engine ever says."""
+    """All statements that the engine runs."""
 
     def __init__(self, connection: Connection) -> None:
         from sqlalchemy import bindparam, delete, func, insert, select
@@ -109,20 +116,22 @@ class _Statements:
         first: BindParameter[int] = bindparam("first_")
         last: BindParameter[int] = bindparam("last_")
         of_log = rows.c.log == log
-        floor = (
+        start_of_segment = (
             select(func.coalesce(func.max(rows.c.first), first))
             .where(of_log, rows.c.first <= first)
             .scalar_subquery()
         )
-        self.put_row = compiled(insert(rows).prefix_with("OR REPLACE"))
+        self.put_segment = compiled(insert(rows).prefix_with("OR REPLACE"))
         self.put_meta = compiled(insert(meta).prefix_with("OR REPLACE"))
         self.delete_meta = compiled(delete(meta).where(meta.c.log == log))
-        self.delete_rows = compiled(delete(rows).where(of_log, rows.c.first.between(first, last)))
+        self.delete_segments = compiled(
+            delete(rows).where(of_log, rows.c.first.between(first, last))
+        )
         self.logs = compiled(select(meta.c.log))
         self.meta = compiled(select(meta.c.record).where(meta.c.log == log))
         self.rows = compiled(
             select(rows.c.first, rows.c.entries)
-            .where(of_log, rows.c.first >= floor)
+            .where(of_log, rows.c.first >= start_of_segment)
             .order_by(rows.c.first)
         )
         self.last_segment = compiled(
@@ -134,7 +143,7 @@ class _Statements:
 
 
 class SqliteEngine:
-    """Implements `Engine`."""
+    """An `Engine` on the SQLite database file ``path``."""
 
     def __init__(self, path: Path, options: SqliteOptions, url: str) -> None:
         from sqlalchemy import create_engine
@@ -145,65 +154,65 @@ class SqliteEngine:
         self._url = url
         self._path = path
         self._sync = options.sync
-        self._open = True
-        self._logged = 0
-        self._aside = Aside(path)
-        self._aside.put_back()
+        self._is_open = True
+        self._wal_bytes = 0
+        self._saved_copy = SavedWal(path)
+        self._saved_copy.restore()
         require_database(path, url)
-        _create(path, url)
+        _create_file(path, url)
         rewrite_and_sync(path.with_name(path.name + "-wal"))
-        self._aside.hold()
+        self._saved_copy.create()
         self._engine = create_engine(
             "sqlite+pysqlite://", creator=lambda: _connect_driver(path), poolclass=StaticPool
         )
         try:
-            with self._mapped():
+            with self._translate_errors():
                 self._connection = self._engine.connect()
                 driver = self._connection.connection.driver_connection
-                assert isinstance(driver, sqlite3.Connection)  # what pysqlite is
+                assert isinstance(driver, sqlite3.Connection)  # pysqlite is the sqlite3 module
                 self._driver = driver
                 self._cursor = driver.cursor()
                 self._configure()
-                found = _replayed(self._cursor)
-                self._aside.save(found)
-                if self._aside.proves_loss(found):
-                    raise CorruptEntry(0, _LOST, url=url)
+                valid_frames = _count_valid_frames(self._cursor)
+                self._saved_copy.keep_if_needed(valid_frames)
+                if self._saved_copy.proves_loss(valid_frames):
+                    raise CorruptEntry(0, _WAL_CORRUPT, url=url)
                 self._cursor.execute("BEGIN IMMEDIATE")
                 schema.ensure(self._connection, url)
                 self._cursor.execute("COMMIT")
-                self._aside.compare()
+                self._saved_copy.archive_if_stale()
             sync_directory(path.parent)
             self._statements = _Statements(self._connection)
-        except BaseException:  # whatever it was, the connection is closed
+        except BaseException:  # close the connection on any failure
             self.close()
             raise
 
     def _configure(self) -> None:
-        """Sets what durability rests on, and believes only what is read back."""
+        """Apply the settings that durability depends on, and verify them by reading them back."""
         run = self._cursor.execute
         wanted = "FULL" if self._sync is SyncMode.FULL else "NORMAL"
-        run(f"PRAGMA page_size={_PAGE_SIZE}")  # of a new file; an old one keeps its own
+        run(f"PRAGMA page_size={_PAGE_SIZE}")  # affects only a new file
         run("PRAGMA locking_mode=EXCLUSIVE")
         mode = run("PRAGMA journal_mode=WAL").fetchone()[0]
         run(f"PRAGMA synchronous={wanted}")
         run("PRAGMA wal_autocheckpoint=0")
-        run("PRAGMA secure_delete=OFF")  # some distributions overwrite what is deleted with zeros
+        run("PRAGMA secure_delete=OFF")  # some distributions enable it by default
         level = _SYNCHRONOUS[run("PRAGMA synchronous").fetchone()[0]]
         if mode != "wal" or level != wanted:
             raise StorageUnavailable(
-                f"SQLite gives journal_mode={mode}, synchronous={level} where WAL and {wanted} were "
-                "asked for; choose a local file system",
+                f"SQLite uses journal_mode={mode}, synchronous={level} instead of WAL and "
+                f"{wanted}; put the store on a local file system",
                 url=self._url,
             )
 
     @contextmanager
-    def _mapped(self) -> Generator[None]:
-        """The one seam at which SQLite's errors become ours."""
+    def _translate_errors(self) -> Generator[None]:
+        """Translate SQLite's errors into `StorageError`."""
         try:
             yield
         except StorageError:
             raise
-        except Exception as error:  # SQLAlchemy wraps the driver's errors in many of its own
+        except Exception as error:  # SQLAlchemy wraps the driver's errors in its own types
             cause = error.__cause__ if isinstance(error.__cause__, sqlite3.Error) else error
             if not isinstance(cause, sqlite3.Error):
                 raise
@@ -212,7 +221,7 @@ class SqliteEngine:
     def _translate(self, error: sqlite3.Error) -> StorageError:
         code = getattr(error, "sqlite_errorcode", 0) & 0xFF
         if code in {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}:
-            return CorruptEntry(0, f"SQLite reports damage: {error}", url=self._url)
+            return CorruptEntry(0, f"SQLite reports corruption: {error}", url=self._url)
         if code in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}:
             return StorageLocked("another program has the database open", url=self._url)
         if code == sqlite3.SQLITE_FULL:
@@ -221,40 +230,41 @@ class SqliteEngine:
 
     @property
     def has_saved_copy(self) -> bool:
-        return self._aside.there
+        return self._saved_copy.exists
 
     def discard_saved_copy(self) -> None:
-        self._aside.discard()
+        self._saved_copy.discard()
 
     def sync(self) -> None:
-        """Checkpoints the write-ahead log: its content is written into the database file and synced."""
-        with self._mapped():
+        """Checkpoint the WAL, which writes its content into the database file and syncs that."""
+        with self._translate_errors():
             busy, pages, done = self._cursor.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
         if busy:
             raise StorageLocked(
-                "the write-ahead log could not be written back, because somebody is reading it",
+                "the write-ahead log could not be checkpointed, because another "
+                "connection is reading it",
                 url=self._url,
             )
         if pages != done:
             raise StorageUnavailable(
-                f"only {done} of {pages} pages of the write-ahead log could be written back",
+                f"only {done} of {pages} pages of the write-ahead log could be checkpointed",
                 url=self._url,
             )
 
     def logs(self) -> list[bytes]:
-        with self._mapped():
+        with self._translate_errors():
             return [row[0] for row in self._statements.logs.run(self._cursor, {}).fetchall()]
 
     def meta(self, log: bytes) -> bytes | None:
-        with self._mapped():
+        with self._translate_errors():
             row = self._statements.meta.run(self._cursor, {"log_": log}).fetchone()
         return row[0] if row is not None else None
 
     def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         found: list[tuple[int, bytes]] = []
         size = 0
-        values = {"log_": log, "first_": min(first, _LAST)}
-        with self._mapped():
+        values = {"log_": log, "first_": min(first, _MAX_INDEX)}
+        with self._translate_errors():
             cursor = self._statements.rows.run(self._driver.cursor(), values)
             try:
                 for start, blob in cursor:
@@ -267,36 +277,39 @@ class SqliteEngine:
         return found
 
     def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
-        with self._mapped():
+        with self._translate_errors():
             row = self._statements.last_segment.run(self._cursor, {"log_": log}).fetchone()
         return (row[0], row[1]) if row is not None else None
 
     def commit(self, changes: Sequence[Change]) -> None:
         cursor = self._cursor
-        self._aside.keep()
-        if self._logged >= _CHECKPOINT:
-            self._write_back()
-        # Each change writes a page of the table and one of its index; large rows have pages of their own.
-        self._logged += sum([2 * _PAGE_SIZE + _size(change) for change in changes])
+        self._saved_copy.archive()
+        if self._wal_bytes >= _CHECKPOINT_BYTES:
+            self._checkpoint()
+        # An estimate: each change writes a table page, an index page, and overflow pages for its
+        # segments.
+        self._wal_bytes += sum([2 * _PAGE_SIZE + _size(change) for change in changes])
         cursor.execute("BEGIN IMMEDIATE")
         try:
             for change in changes:
                 self._apply(cursor, change)
             cursor.execute("COMMIT")
         except sqlite3.Error as error:
-            # A full disk leaves the frames written so far without the last one, which commits them, and
-            # they are overwritten by whoever comes next. (Frames after it, to fill a sector, would
-            # change that: see `_connect_driver`.) Every other failure, of a sync above all, leaves open
-            # what the disk holds.
+            # On a full disk, the commit frame, which is the last one, was not written. The frames
+            # before it have no effect, and the next transaction overwrites them. (This relies on
+            # psow; see `_connect_driver`.) After any other error, above all a failed sync, the
+            # state on disk is unknown.
             if self._driver.in_transaction:
                 cursor.execute("ROLLBACK")
             if _is_full(error):
                 raise self._translate(error) from error
             raise
 
-    def _write_back(self) -> None:
-        """Writes the log back into the database; without room for that it goes on growing for a while."""
-        self._logged = 0
+    def _checkpoint(self) -> None:
+        """Checkpoint the WAL. If the disk is too full for that, the WAL keeps growing until the next
+        attempt.
+        """
+        self._wal_bytes = 0
         try:
             self._cursor.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
         except sqlite3.Error as error:
@@ -304,27 +317,27 @@ class SqliteEngine:
                 raise
 
     def _apply(self, cursor: sqlite3.Cursor, change: Change) -> None:
-        say = self._statements
+        statements = self._statements
         log = change.log
         if change.drop:
-            say.delete_rows.run(cursor, {"log_": log, "first_": 0, "last_": _LAST})
-        if change.delete_from is not None and change.delete_from <= _LAST:
-            values = {"log_": log, "first_": change.delete_from, "last_": _LAST}
-            say.delete_rows.run(cursor, values)
+            statements.delete_segments.run(cursor, {"log_": log, "first_": 0, "last_": _MAX_INDEX})
+        if change.delete_from is not None and change.delete_from <= _MAX_INDEX:
+            values = {"log_": log, "first_": change.delete_from, "last_": _MAX_INDEX}
+            statements.delete_segments.run(cursor, values)
         if change.delete_below:
-            values = {"log_": log, "first_": 0, "last_": min(change.delete_below - 1, _LAST)}
-            say.delete_rows.run(cursor, values)
+            values = {"log_": log, "first_": 0, "last_": min(change.delete_below - 1, _MAX_INDEX)}
+            statements.delete_segments.run(cursor, values)
         for first, blob in change.segments:
-            say.put_row.run(cursor, {"log": log, "first": first, "entries": blob})
+            statements.put_segment.run(cursor, {"log": log, "first": first, "entries": blob})
         if change.meta:
-            say.put_meta.run(cursor, {"log": log, "record": change.meta})
+            statements.put_meta.run(cursor, {"log": log, "record": change.meta})
         elif change.meta is not None:
-            say.delete_meta.run(cursor, {"log_": log})
+            statements.delete_meta.run(cursor, {"log_": log})
 
     def describe(self) -> Description:
-        with self._mapped():
+        with self._translate_errors():
             mode, level = self._pragma("journal_mode"), _SYNCHRONOUS[self._pragma("synchronous")]
-            shown = {name: str(self._pragma(name)) for name in _SHOWN}
+            reported = {name: str(self._pragma(name)) for name in _REPORTED}
         full = mode == "wal" and level in {"FULL", "EXTRA"}
         return Description(
             url=self._url,
@@ -334,7 +347,7 @@ class SqliteEngine:
             settings={
                 "journal_mode": str(mode),
                 "synchronous": level,
-                **shown,
+                **reported,
             },
         )
 
@@ -342,18 +355,18 @@ class SqliteEngine:
         return self._cursor.execute(f"PRAGMA {name}").fetchone()[0]
 
     def close(self) -> None:
-        if not self._open:
+        if not self._is_open:
             return
-        self._open = False
+        self._is_open = False
         if hasattr(self, "_cursor"):
-            # It may hold on to a statement that failed, and until that is gone SQLite would keep the
-            # database open and locked behind the closed connection.
+            # The cursor may hold a failed statement, which would keep the database open and locked
+            # after the connection is closed.
             self._cursor.close()
-        # Closing the last connection checkpoints the write-ahead log and removes it.
+        # Closing the last connection checkpoints the WAL and deletes it.
         if hasattr(self, "_connection"):
             self._connection.close()
         self._engine.dispose()
-        self._aside.put_back()
+        self._saved_copy.restore()
 
 
 def _size(change: Change) -> int:
@@ -365,62 +378,63 @@ def _is_full(error: sqlite3.Error) -> bool:
 
 
 def _connect_driver(path: Path) -> sqlite3.Connection:
-    # psow: the file system does not damage bytes beside those it writes, so that the frame that commits
-    # is the last one written. Usually built in; a full disk is told from a commit by it.
+    # With psow (powersafe overwrite), SQLite writes no padding frames after the commit frame, so a
+    # "disk full" error always means that nothing was committed. It is the default in most builds.
     return sqlite3.connect(
         f"{path.as_uri()}?psow=1",
         uri=True,
         isolation_level=None,
-        # The writer thread is not the one that opened the store; never two at a time.
+        # One thread opens the store and another writes to it, but never both at once.
         check_same_thread=False,
         timeout=0.0,
     )
 
 
-def _replayed(cursor: sqlite3.Cursor) -> int:
-    """How many frames of the write-ahead log count. They are written back; the log stays as it is."""
-    cursor.execute("PRAGMA schema_version").fetchone()  # reading replays the log
+def _count_valid_frames(cursor: sqlite3.Cursor) -> int:
+    """Return the number of valid frames in the WAL. They are checkpointed, but the WAL is not modified."""
+    cursor.execute("PRAGMA schema_version").fetchone()  # the first read replays the WAL
     frames: int = cursor.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()[1]
     return frames
 
 
-def _create(path: Path, url: str) -> None:
-    """Makes the file, so that it and what SQLite puts beside it are its owner's alone."""
+def _create_file(path: Path, url: str) -> None:
+    """Create the database file with mode 0600, which SQLite also applies to its sidecar files."""
     try:
         os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
     except OSError as error:
         raise StorageUnavailable(
-            f"{path} cannot be written: {error.strerror}; make it writable by this user, or name another",
+            f"{path} cannot be written: {error.strerror}; make it writable by this user, "
+            "or use another path",
             url=url,
         ) from error
 
 
-def _connect(place: Location, options: SqliteOptions) -> SqliteEngine:
-    if place.path is None:
+def _connect(location: Location, options: SqliteOptions) -> SqliteEngine:
+    if location.path is None:
         raise ConfigError("an SQLite store needs a file")
-    return SqliteEngine(place.path, options, place.url.text())
+    return SqliteEngine(location.path, options, location.url.text())
 
 
-def _schema(place: Location, _: SqliteOptions) -> Schema:
-    """Whatever lies there is read without the engine, whose opening would migrate it."""
+def _schema(location: Location, _: SqliteOptions) -> Schema:
+    """Read the schema revision without opening the engine, which would migrate it."""
     from mosaik.storage.backends.sql import schema
 
-    if place.path is None:
+    if location.path is None:
         raise ConfigError("an SQLite store needs a file")
-    aside = Aside(place.path)
-    aside.put_back()
-    require_database(place.path, place.url.text())
-    aside.hold()
+    saved_copy = SavedWal(location.path)
+    saved_copy.restore()
+    require_database(location.path, location.url.text())
+    saved_copy.create()
     try:
-        with closing(_connect_driver(place.path)) as connection:
+        with closing(_connect_driver(location.path)) as connection:
             connection.execute("PRAGMA locking_mode=EXCLUSIVE")
-            aside.save(_replayed(connection.cursor()))
+            saved_copy.keep_if_needed(_count_valid_frames(connection.cursor()))
             try:
                 row = connection.execute("SELECT version_num FROM alembic_version").fetchone()
             except sqlite3.OperationalError:
                 row = None  # no such table
     finally:
-        aside.put_back()
+        saved_copy.restore()
     return Schema(row[0] if row else "", schema.REVISIONS[-1])
 
 

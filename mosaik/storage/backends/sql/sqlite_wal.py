@@ -1,211 +1,162 @@
-"""What SQLite would drop of its write-ahead log is set aside until nobody needs it.
+"""Detect corruption in SQLite's write-ahead log (WAL), and save the WAL before SQLite drops part of it.
 
-SQLite replays a log up to the first frame that fails its checksum, takes that for the log's end, and says
-nothing; writing the log back then removes the rest. So one changed byte in the middle would cost all that
-was acknowledged behind it, and the watermark, which notices, can be asked only once the log was written back.
+Theory of operation
+-------------------
+SQLite replays the WAL up to the first frame that fails its checksum, and silently takes that for the end. A
+checkpoint then deletes the rest. One flipped bit in the middle would thus lose every acknowledged write after
+it. The watermark detects the loss, but it can be compared only after the checkpoint.
 
-Behind the frames that SQLite found, one that carries the salts of the log's header is either such a rest or
-what a transaction left that did not come to its end; frames of earlier rounds have other salts. With any such
-frame, or a damaged header, the whole log is copied before it is written back. The copy goes once all that was
-acknowledged is known to be there. While nothing else was written it is put back when the store is closed, or
-opened after a kill: its frames are whole pages, so replaying them again changes nothing, and with the damage
-undone all of them are. Once something was written it would no longer fit, and is kept under another name.
+*Saving the WAL.* Frames from before the last WAL reset have other salts than the header. A frame after the
+valid ones that has the header's salts is therefore either dropped data or part of an unfinished transaction.
+If there is such a frame, or the header is corrupt, the WAL is copied before the checkpoint; see
+`mosaik.storage.backends.saved_copy`. Restoring the copy is safe while nothing else was written, because
+frames hold whole pages and replaying them is idempotent.
 
-The watermark runs behind, and would not miss the last second. But a transaction is written only after the one
-before it was synced. So a whole one behind the damage proves that what was damaged had been on the disk, and
-most likely acknowledged: a vote, perhaps. Each frame's checksum continues that of the frame before, as it is
-stored there, so whether a transaction is whole can be told without what lies before it.
+The number of valid frames is known only once SQLite has opened the database. But closing the database deletes
+the WAL, even when the open was interrupted or the copy failed on a full disk. So the WAL is hard-linked under
+the copy's name before SQLite sees it, and the link is later replaced by a real copy or discarded.
 
-All this is known only once SQLite has the database open, and closing a database removes its log, also when
-an opening is interrupted, or has no room for the copy. So before SQLite sees the log it gets a second name,
-under which it would come back as the copy does. That needs no room.
+*Proving a loss.* The watermark lags by up to a second, so it can miss the loss of a recent vote. But a
+transaction is written only after the previous one was synced. A complete transaction after the corrupt frame
+therefore proves that the frame had been durable, and most likely acknowledged. Each frame's checksum starts
+from the stored checksum of the previous frame, so a transaction can be verified despite earlier corruption.
 
-The format: https://www.sqlite.org/fileformat2.html#walformat
+Format: https://www.sqlite.org/fileformat2.html#walformat
 """
 
 from __future__ import annotations
 
 import filecmp
 import os
-import shutil
 import struct
-from itertools import count, product
+from itertools import product
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from mosaik._util.fs import sync_directory
 from mosaik.errors import CorruptEntry
+from mosaik.storage.backends.saved_copy import SavedFile, file_size
 
-__all__ = ["Aside", "require_database"]
+__all__ = ["SavedWal", "require_database"]
 
 #: Magic, format, page size, checkpoint, two salts, two checksums.
 _HEADER: Final = struct.Struct(">8I")
-#: Page, size of the database after a commit, two salts, two checksums.
+#: Page number, database size in pages (0 except in a commit frame), two salts, two checksums.
 _FRAME: Final = struct.Struct(">6I")
-#: The magic's last bit tells the order of bytes in which checksums are computed.
+#: The lowest bit of the magic number is set if checksums are computed big-endian.
 _MAGIC: Final = 0x377F0682
-#: The sizes that a page may have.
-_PAGES: Final = tuple(512 << power for power in range(8))
+_PAGE_SIZES: Final = tuple(512 << power for power in range(8))
 
 
-class Aside:
-    """The copy of a database's log, if there is one.
-
-    Args:
-        database: the database's file.
-    """
+class SavedWal(SavedFile):
+    """The saved copy of the WAL of the database file ``database``."""
 
     def __init__(self, database: Path) -> None:
-        self._log = database.with_name(f"{database.name}-wal")
-        self._copy = database.with_name(f"{database.name}-wal.damaged")
-        self._unfinished = database.with_name(f"{database.name}-wal.copying")
+        wal = database.with_name(f"{database.name}-wal")
+        super().__init__(
+            wal, wal.with_name(f"{wal.name}.damaged"), wal.with_name(f"{wal.name}.copying")
+        )
 
-    @property
-    def there(self) -> bool:
-        """Whether there is a copy that would still fit."""
-        return self._copy.exists()
+    def create(self) -> None:
+        self.archive_if_stale()  # an old copy can reappear if its deletion was not synced
+        super().create()
 
-    def put_back(self) -> None:
-        """Gives the database its log again, which it has not got any more. It must not be open."""
-        if self.there and not _size(self._log):
-            self._copy.rename(self._log)
-            sync_directory(self._log.parent)
+    def archive_if_stale(self) -> None:
+        """Archive the copy if the WAL has been written since the copy was made."""
+        if self.exists and not filecmp.cmp(self.original, self.path, shallow=False):
+            self.archive()
 
-    def hold(self) -> None:
-        """Makes sure that closing the database cannot cost the log. It must not be open yet."""
-        self.compare()  # an older copy may have come back: its removal need not have lasted
-        if self.there or not _size(self._log):
-            return
-        try:
-            os.link(self._log, self._copy)
-        except OSError:  # some file systems know no second names
-            self._copy_log()
-        sync_directory(self._log.parent)
+    def keep_if_needed(self, valid_frames: int) -> None:
+        """Make a real copy if a checkpoint would drop frames, and discard the copy otherwise.
 
-    def save(self, found: int) -> None:
-        """Copies the log, durably, if it holds more than the frames that SQLite found and not yet wrote
-        anything behind. Else there is no copy from now on."""
-        if _holds_more(self._log, found):
-            self._copy_log()
+        SQLite must not have written to the WAL yet.
+        """
+        if _has_dropped_frames(self.original, valid_frames):
+            self.detach()
         else:
             self.discard()
 
-    def _copy_log(self) -> None:
-        shutil.copyfile(self._log, self._unfinished)
-        self._unfinished.chmod(0o600)
-        with self._unfinished.open("rb") as file:
-            os.fsync(file.fileno())
-        self._unfinished.rename(self._copy)
-        sync_directory(self._log.parent)
-
-    def proves_loss(self, found: int) -> bool:
-        """Whether something that had been synced is damaged behind the frames that SQLite found."""
-        return self.there and _goes_on(self._copy, found)
-
-    def compare(self) -> None:
-        """Keeps the copy for people if the log has been written to since."""
-        if self.there and not filecmp.cmp(self._log, self._copy, shallow=False):
-            self.keep()
-
-    def keep(self) -> None:
-        """Keeps the copy for people, since the database is about to change."""
-        if self.there:
-            names = (self._copy.with_name(f"{self._copy.name}-{number}") for number in count(1))
-            self._copy.rename(next(name for name in names if not name.exists()))
-            sync_directory(self._log.parent)
-
-    def discard(self) -> None:
-        """Removes the copy, which holds nothing that was acknowledged and is not in the database."""
-        if self.there:
-            self._copy.unlink()
-            # Before anything more is acknowledged: it must never take the place of a newer log.
-            sync_directory(self._log.parent)
+    def proves_loss(self, valid_frames: int) -> bool:
+        """Return whether a transaction after the valid frames had been synced and is now corrupt."""
+        return self.exists and _has_later_transaction(self.path, valid_frames)
 
 
 def require_database(database: Path, url: str) -> None:
-    """Refuses a log without its database, for which SQLite would make a new one and remove the log.
+    """Refuse a WAL without its database. SQLite would create a new database and delete the WAL.
 
     Raises:
-        CorruptEntry: the database is gone, or empty.
+        CorruptEntry: The database file is missing or empty.
     """
-    log = database.with_name(f"{database.name}-wal")
-    # A store that is made anew may find the log of the one before; it has no watermark yet.
-    if (
-        _size(log)
-        and not _size(database)
-        and database.with_name(f"{database.name}.watermark").exists()
-    ):
+    wal = database.with_name(f"{database.name}-wal")
+    # A new store, which has no watermark yet, may find the leftover WAL of a deleted one.
+    was_used = database.with_name(f"{database.name}.watermark").exists()
+    if file_size(wal) and not file_size(database) and was_used:
         raise CorruptEntry(
             0,
-            f"the database {database} is gone or empty, and its log {log.name} is there; put it back, or "
-            "restore the store from a backup, or remove it, with the files beside it, and run "
+            f"the database {database} is missing or empty, but its write-ahead log {wal.name} exists; "
+            "put it back, restore the store from a backup, or remove the sidecar files and run "
             "`mosaik log reset --data-dir DIR`",
             url=url,
         )
 
 
-def _size(path: Path) -> int:
-    try:
-        return path.stat().st_size
-    except FileNotFoundError:
-        return 0
-
-
-def _holds_more(log: Path, found: int) -> bool:
-    size = _size(log)
+def _has_dropped_frames(wal: Path, valid_frames: int) -> bool:
+    """Return whether the header is corrupt, or a frame after the valid ones has its salts."""
+    size = file_size(wal)
     if size <= _HEADER.size + _FRAME.size:
         return False
-    with log.open("rb") as file:
+    with wal.open("rb") as file:
         header = file.read(_HEADER.size)
-        magic, _, page, _, *salts, first, second = _HEADER.unpack(header)
+        magic, _, page_size, _, *salts, first, second = _HEADER.unpack(header)
         if magic & ~1 != _MAGIC or _checksum(header[:-8], magic & 1) != (first, second):
             return True
-        step = _FRAME.size + page
-        for at in range(_HEADER.size + found * step, size - _FRAME.size + 1, step):
-            file.seek(at)
+        step = _FRAME.size + page_size
+        for offset in range(_HEADER.size + valid_frames * step, size - _FRAME.size + 1, step):
+            file.seek(offset)
             if [*_FRAME.unpack(file.read(_FRAME.size))[2:4]] == salts:
                 return True
     return False
 
 
-def _goes_on(log: Path, found: int) -> bool:
-    """Whether a transaction is followed by a whole one behind the frames that SQLite found."""
-    with log.open("rb") as file:
+def _has_later_transaction(wal: Path, valid_frames: int) -> bool:
+    """Return whether, after the valid frames, a commit is followed by an intact transaction."""
+    with wal.open("rb") as file:
         header = file.read(_HEADER.size)
-        magic, _, page, _, *salts, first, second = _HEADER.unpack(header)
+        magic, _, page_size, _, *salts, first, second = _HEADER.unpack(header)
         if magic & ~1 == _MAGIC and _checksum(header[:-8], magic & 1) == (first, second):
-            file.seek(found * (_FRAME.size + page), os.SEEK_CUR)
-            return _is_followed(file, page, magic & 1, salts)
-        # SQLite found nothing. What the header said is known from the frames, if there are any.
+            file.seek(valid_frames * (_FRAME.size + page_size), os.SEEK_CUR)
+            return _scan_for_second_transaction(file, page_size, magic & 1, salts)
+        # The header is corrupt. Take the salts from the first frame, and try every page size and byte order.
         salts = [*_FRAME.unpack(file.read(_FRAME.size))[2:4]]
-        for page, order in product(_PAGES, (0, 1)):
+        for page_size, order in product(_PAGE_SIZES, (0, 1)):
             file.seek(_HEADER.size)
-            if _is_followed(file, page, order, salts):
+            if _scan_for_second_transaction(file, page_size, order, salts):
                 return True
     return False
 
 
-def _is_followed(file: BinaryIO, page: int, big_endian: int, salts: list[int]) -> bool:
-    """Whether a whole transaction of these salts follows another one from here on."""
-    before: tuple[int, int] | None = None
-    whole = False  # every frame since the last commit
-    while len(frame := file.read(_FRAME.size + page)) == _FRAME.size + page:
-        _, commits, *theirs, first, second = _FRAME.unpack_from(frame)
-        if theirs != salts:
-            before, whole = None, False
+def _scan_for_second_transaction(
+    file: BinaryIO, page_size: int, big_endian: int, salts: list[int]
+) -> bool:
+    """Return whether the rest of the file has a commit and then an intact transaction with these salts."""
+    previous: tuple[int, int] | None = None
+    intact = False  # a commit was seen, and every frame since then is intact
+    while len(frame := file.read(_FRAME.size + page_size)) == _FRAME.size + page_size:
+        _, is_commit, *frame_salts, first, second = _FRAME.unpack_from(frame)
+        if frame_salts != salts:
+            previous, intact = None, False
             continue
-        if whole and before is not None:
-            summed = _checksum(frame[:8] + frame[_FRAME.size :], big_endian, before)
-            whole = summed == (first, second)
-        if commits and whole:
+        if intact and previous is not None:
+            checksum = _checksum(frame[:8] + frame[_FRAME.size :], big_endian, previous)
+            intact = checksum == (first, second)
+        if is_commit and intact:
             return True
-        before, whole = (first, second), whole or bool(commits)
+        previous, intact = (first, second), intact or bool(is_commit)
     return False
 
 
-def _checksum(data: bytes, big_endian: int, before: tuple[int, int] = (0, 0)) -> tuple[int, int]:
+def _checksum(data: bytes, big_endian: int, previous: tuple[int, int] = (0, 0)) -> tuple[int, int]:
     words = struct.unpack(f"{'>' if big_endian else '<'}{len(data) // 4}I", data)
-    first, second = before
+    first, second = previous
     for even, odd in zip(words[::2], words[1::2], strict=True):
         first = (first + even + second) & 0xFFFFFFFF
         second = (second + odd + first) & 0xFFFFFFFF

@@ -1,3 +1,3 @@
-"""user."""
+"""The backend for user-written `Storage` classes: an adapter to `Engine`, and the plugin that opens them."""
 
 __all__: list[str] = []

@@ -1,25 +1,27 @@
-"""An `Engine` on top of a `Storage`, so that an application's store gets the whole storage contract.
+"""An `Engine` on top of a `Storage`, which gives an application's store the whole storage contract.
 
 Theory of operation
 -------------------
-An engine holds rows and a meta record for each of many logs. A `Storage` has one table of entries and one
-state record. The adapter maps the first onto the second, and one commit onto one `Batch`.
+An engine holds segments and a metadata record for each of many logs. A `Storage` has one table of
+entries and one state record. The adapter maps the first onto the second, and one commit onto one
+`Batch`.
 
-*Entries.* A row is split into its entries, and each entry is read back as a row of its own. Each log owns
-a window of `WINDOW` store indexes. The first log's window begins at 0, so in a store with one group the
-store index is the log index.
+*Entries.* A segment is split into its entries, and each entry is read back as a segment of its own.
+Each log owns a window of `WINDOW` store indexes. The first log's window begins at 0, so in a store
+with one group the store index is the log index.
 
-*State.* The state record lists each log's meta, its window, and its first and last index. It has a
-checksum and is rewritten by every batch. The store therefore needs no query but a range read.
+*State.* The state record lists each log's metadata, its window, and its first and last index. It
+has a checksum and is rewritten by every batch. The store therefore needs no query but a range read.
 
-*Missing entries.* An index that the state record lists and the store does not return is presented as an
-empty row. The framework then reports or repairs it like any other corrupt entry; it never sees a log that
-is merely shorter.
+*Missing entries.* An index that the state record lists and the store does not return is presented
+as an empty segment. The framework then reports or repairs it like any other corrupt entry; it never
+sees a log that is merely shorter.
 
-*Other writers.* A store without a path has no lock, and the protocol has no conditional write. Its owner is
-in the state record, which keeps out every node that opens it later. Nodes that find it empty at the same time
-each write a claim, wait, and read it back, so that only the last writer goes on (Fischer's protocol). That
-relies on timing, so the state record is also compared before every commit.
+*Other writers.* A store without a path has no lock, and the protocol has no conditional write. Its
+owner is in the state record, which keeps out every node that opens it later. Nodes that find it
+empty at the same time each write a claim, wait, and read it back, so that only the last writer
+continues (Fischer's protocol). That relies on timing, so the state record is also compared before
+every commit.
 """
 
 from __future__ import annotations
@@ -45,11 +47,11 @@ from mosaik.storage.store.format.segments import segment_of_entry, split_segment
 
 __all__ = ["MAX_GROUPS", "WINDOW", "RemoteStorageEngine", "StorageEngine"]
 
-#: Store indexes that one log owns.
+#: The number of store indexes that one log owns.
 WINDOW: Final = 1 << 48
-#: Logs in one store, at most. Every batch rewrites a record that lists them all.
+#: The maximum number of logs in one store. Every batch rewrites a record that lists them all.
 MAX_GROUPS: Final = 1024
-#: Entries that one call of `Storage.read` asks for, at most.
+#: The maximum number of entries requested in one call of `Storage.read`.
 _MAX_READ: Final = 4096
 #: A claim waits this many seconds, plus a multiple of the time that it took to write, for competing claims.
 _CLAIM_DELAY: Final = 0.02
@@ -60,10 +62,11 @@ class _Log(msgspec.Struct, frozen=True, array_like=True):
     """One log in the state record.
 
     Attributes:
-        key: see `Change.log`.
-        meta: see `Change.meta`; empty if there is none.
-        offset: store index minus log index.
-        first, last: the log indexes that the store holds; ``first > last`` if it holds none.
+        key: See `Change.log`.
+        meta: See `Change.meta`. Empty if there is none.
+        offset: The store index minus the log index.
+        first: The lowest log index that the store holds.
+        last: The highest log index that the store holds. Less than ``first`` if it holds none.
     """
 
     key: bytes
@@ -85,9 +88,11 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
     """The state record.
 
     Attributes:
-        name: random; names the sidecar files of a store without a path.
-        epoch: see `Fenced.last_write_epoch`.
-        revision: counts the batches. A database may skip a write, and its sync, that changes no byte.
+        name: A random name for the sidecar files of a store without a path.
+        epoch: See `Fenced.last_write_epoch`.
+        revision: Counts the batches, so that each changes the record. A database may skip a write,
+            and its sync, if no byte changes.
+        logs: All logs in the store.
     """
 
     name: str
@@ -100,10 +105,11 @@ _codec: Final = RecordCodec(_State, "store's state")
 
 
 class StorageEngine:
-    """Implements `Engine` for a store that is locked before it is opened. Opens the store.
+    """An `Engine` for a `Storage` that is protected by a file lock. The constructor opens the store.
 
     Raises:
-        CorruptEntry: the state record is corrupt. Also whatever `Storage.open` and `Storage.state` raise.
+        CorruptEntry: The state record is corrupt. Errors of `Storage.open` and `Storage.state`
+            propagate.
     """
 
     def __init__(self, store: Storage[Any], url: str) -> None:
@@ -117,11 +123,11 @@ class StorageEngine:
         )
         self._store = StoreThread(store, url)
         try:
-            self._found = self._load()
-        except BaseException:  # the store is closed in every case
+            self._initial_state = self._load()
+        except BaseException:  # close the store on any failure
             self._store.close()
             raise
-        self._state = self._found or _State(os.urandom(8).hex())
+        self._state = self._initial_state or _State(os.urandom(8).hex())
         self._logs = {log.key: log for log in self._state.logs}
         self._epoch = self._state.epoch + 1
 
@@ -131,7 +137,7 @@ class StorageEngine:
         return self._state.name
 
     def sync(self) -> None:
-        """Writes one batch, whose sync also covers a commit that a killed process left unsynced."""
+        """Write one batch, whose sync also covers a commit that a killed process left unsynced."""
         if self._logs:
             with suppress(StorageFull):  # a full store can still be read
                 self.commit([])
@@ -143,20 +149,20 @@ class StorageEngine:
         return self._logs.get(log, _Log(log)).meta or None
 
     def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
-        held = self._logs.get(log)
-        if held is None or not held.has_entries:
+        record = self._logs.get(log)
+        if record is None or not record.has_entries:
             return []
-        start = min(max(first, held.first), held.last)
-        end = max(start, min(last, held.last))
+        start = min(max(first, record.first), record.last)
+        end = max(start, min(last, record.last))
         found: list[tuple[int, bytes]] = []
         size, step = 0, 1
         while start <= end:
             stop = min(end, start + step - 1)
-            entries = self._store.read(start + held.offset, stop + held.offset)
+            entries = self._store.read(start + record.offset, stop + record.offset)
             for index in range(start, stop + 1):
-                row = segment_of_entry(index, entries.get(index + held.offset, b""))
-                found.append((index, row))
-                size += len(row)
+                segment = segment_of_entry(index, entries.get(index + record.offset, b""))
+                found.append((index, segment))
+                size += len(segment)
                 if size >= limit:
                     return found
             # Sizes are unknown in advance: ask for what should fill the limit, and grow gradually.
@@ -171,13 +177,13 @@ class StorageEngine:
     def commit(self, changes: Sequence[Change]) -> None:
         if not self._logs:
             self._test_new_store()
-        draft = _Draft(self._logs, self._url)
+        builder = _BatchBuilder(self._logs, self._url)
         for change in changes:
-            draft.apply(change)
-        state = self._next_state(tuple(draft.logs.values()))
-        entries = list(draft.entries.items())
-        self._write(Batch(delete=draft.delete, entries=entries, state=_codec.encode(state)))
-        self._state, self._logs = state, draft.logs
+            builder.apply(change)
+        state = self._next_state(tuple(builder.logs.values()))
+        entries = list(builder.entries.items())
+        self._write(Batch(delete=builder.delete, entries=entries, state=_codec.encode(state)))
+        self._state, self._logs = state, builder.logs
 
     def describe(self) -> Description:
         return self._description
@@ -189,7 +195,7 @@ class StorageEngine:
         self._store.write(batch)
 
     def _claim(self) -> None:
-        """Makes sure that no other node starts on this new store. Here the lock does that."""
+        """Make sure that no other node starts on this new store. In this class the file lock does that."""
 
     def _load(self) -> _State | None:
         blob = self._store.state()
@@ -211,9 +217,9 @@ class StorageEngine:
 
 
 class RemoteStorageEngine(StorageEngine):
-    """Implements `Engine` and `Fenced` for a durable store without a ``path``.
+    """An `Engine` for a durable `Storage` without a ``path``. Also implements `Fenced`.
 
-    No local lock keeps another machine out of such a store.
+    No local lock can keep another machine out of such a store.
     """
 
     @property
@@ -225,7 +231,7 @@ class RemoteStorageEngine(StorageEngine):
         return self._state.epoch
 
     def sync(self) -> None:
-        """Writes nothing: the store's owner is not checked yet, and it may be another running node."""
+        """Write nothing: the store's owner has not been checked yet, and may be another running node."""
 
     def check(self) -> None:
         if self._logs:
@@ -237,12 +243,12 @@ class RemoteStorageEngine(StorageEngine):
 
     def _claim(self) -> None:
         began = time.monotonic()
-        self._require_state(self._found)
+        self._require_state(self._initial_state)
         state = self._next_state(())
         self._store.write(Batch(state=_codec.encode(state)))
-        self._found = self._state = state
+        self._initial_state = self._state = state
         time.sleep(_CLAIM_DELAY + _CLAIM_WRITES * (time.monotonic() - began))
-        # No state at all is the store's own fault, which the self-test explains.
+        # A missing state record is a bug in the store, which the self-test reports more clearly.
         self._require_state(state, None)
 
     def _require_state(self, *expected: _State | None) -> None:
@@ -254,12 +260,13 @@ class RemoteStorageEngine(StorageEngine):
             )
 
 
-class _Draft:
-    """Collects the changes of one commit.
+class _BatchBuilder:
+    """The changes of one commit, collected for one `Batch`.
 
     Attributes:
-        logs: the logs after the commit.
-        delete, entries: see `Batch`.
+        logs: The logs as they will be after the commit.
+        delete: See `Batch.delete`.
+        entries: See `Batch.entries`.
     """
 
     def __init__(self, logs: dict[bytes, _Log], url: str) -> None:
@@ -269,10 +276,10 @@ class _Draft:
         self._url = url
 
     def apply(self, change: Change) -> None:
-        """Adds one change.
+        """Add one change.
 
         Raises:
-            StorageFull: the store has `MAX_GROUPS` logs, or a log has used up its window.
+            StorageFull: The store has `MAX_GROUPS` logs, or a log has used up its window.
         """
         log = self.logs.pop(change.log, None) or _Log(change.log)
         if change.drop:
@@ -281,18 +288,18 @@ class _Draft:
             log = self._keep(log, log.first, change.delete_from - 1)
         if change.delete_below is not None:
             log = self._keep(log, change.delete_below, log.last)
-        for first, row in change.segments:
-            log = self._put(log, first, split_segment(first, row))
+        for first, segment in change.segments:
+            log = self._put(log, first, split_segment(first, segment))
         if change.meta is not None:
             log = replace(log, meta=change.meta)
         if log.meta or log.has_entries:
-            # The store's own record takes the place of one more log.
+            # The store's own metadata record occupies one additional slot.
             if len(self.logs) > MAX_GROUPS:
                 raise StorageFull(f"a Storage holds at most {MAX_GROUPS} logs", url=self._url)
             self.logs[log.key] = log
 
     def _keep(self, log: _Log, first: int, last: int) -> _Log:
-        """Deletes the entries outside ``first`` to ``last``."""
+        """Delete the entries outside ``first`` to ``last``."""
         first, last = max(first, log.first), min(last, log.last)
         if first > last:
             self._delete(log, log.first, log.last)
@@ -305,7 +312,8 @@ class _Draft:
         if first <= last:
             first, last = first + log.offset, last + log.offset
             self.delete.append((first, last))
-            # The store deletes before it inserts, so it would keep what an earlier change has put.
+            # The store deletes before it inserts, so entries that an earlier change added are
+            # dropped here.
             self.entries = {i: data for i, data in self.entries.items() if not first <= i <= last}
 
     def _put(self, log: _Log, first: int, entries: list[bytes]) -> _Log:

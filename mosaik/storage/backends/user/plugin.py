@@ -1,14 +1,14 @@
-"""Opening a `Storage`: as an instance, by an entry point that names its class, or by a ``python://`` URL.
+"""Open a `Storage`: as an instance, by an entry point that names its class, or by a ``python://`` URL.
 
 Theory of operation
 -------------------
 A URL is turned into an instance first, and all three ways then take the same steps. A store that an
 application wrote as an instance can therefore be opened by the command line tools through a URL.
 
-The lock and the watermark depend on the instance alone. With a ``path`` they lie beside it, and the lock is
-taken before the store is opened. Without one they lie in the data directory, under a name that the store
-itself holds, and the store is treated like one on a server (see `mosaik.storage.store.rollback`). A volatile
-store has neither.
+The lock and the watermark depend only on the instance. If it has a ``path``, they are stored next
+to that path, and the lock is taken before the store is opened. Otherwise they are in the data
+directory, under a name that the store itself holds, and the store is treated like one on a database
+server (see `mosaik.storage.store.rollback`). A volatile store has neither.
 """
 
 from __future__ import annotations
@@ -53,36 +53,36 @@ _PYTHON: Final = "python"
 
 
 class _NoOptions(msgspec.Struct, frozen=True):
-    """An instance was configured by its constructor."""
+    """The options of an instance, which has none: its constructor configured it."""
 
 
 class _PythonOptions(msgspec.Struct, frozen=True):
     """Options of a ``python://`` URL.
 
     Attributes:
-        name: ``class`` in the URL: the `Storage` class, as ``module:Class``.
+        name: The `Storage` class, as ``module:Class``. The URL calls this option ``class``.
     """
 
     name: str = msgspec.field(name="class")
 
 
 def class_url(name: str, path: str) -> str:
-    """Returns the ``python://`` URL of the class ``module:Class``. ``path`` is used as given."""
+    """Return the ``python://`` URL of the class ``module:Class``. ``path`` is not escaped."""
     return f"{_PYTHON}://{path}?class={name}"
 
 
 def instance_url(store: Storage[Any]) -> str:
-    """Returns the URL that describes an instance. It opens the store if the path is its only argument."""
+    """Return the URL that describes an instance. It can open the store if the path is the only argument."""
     name = f"{type(store).__module__}:{type(store).__qualname__}"
     path = path_of(store)
     return StorageURL(scheme=_PYTHON, path=str(path or ""), query={"class": name}).text()
 
 
 def opens_by_url(url: StorageURL) -> bool:
-    """Returns False if a ``python://`` URL may not lead to the store that it describes.
+    """Return False if a ``python://`` URL may not lead to the store that it describes.
 
-    The URL of an instance holds its ``path`` attribute, which the constructor may have derived from other
-    arguments. The class is not constructed to find out, because that might create files.
+    The URL of an instance holds its ``path`` attribute, which the constructor may have derived from
+    other arguments. The class is not constructed to find out, because that might create files.
     """
     if url.scheme != _PYTHON:
         return True
@@ -99,28 +99,29 @@ def opens_by_url(url: StorageURL) -> bool:
 
 
 def open_instance(store: Storage[Any], *, peer: bytes, data_dir: Path | None) -> Store:
-    """Opens a store, or shares the opening if this instance is open. See `open_storage`."""
+    """Open a `Storage` instance, or share it if it is already open. See `open_storage`."""
     require_storage(store)
     if native_url(store) is not None:
         assert isinstance(store, LogStore)
         options = read_options(store.url, store.plugin.options)
         return store.plugin.open(store.url, options, data_dir=data_dir, peer=peer)
-    # Not by path: two instances with one path may differ in an argument that selects the data.
+    # The key is not the path: two instances with one path may differ in an argument that selects
+    # the data.
     key, url = f"{type(store).__qualname__}#{id(store):x}", instance_url(store)
     return share(key, _NoOptions(), lambda: _open(store, key, url, peer, data_dir), peer=peer)
 
 
 def probe_instance(store: Storage[Any], url: str, *, peer: bytes, data_dir: Path | None) -> Probe:
-    """Tells whether a store's files exist, without opening it. A store without a path is presumed to."""
+    """Check whether a store's files exist, without opening it. A store without a path is assumed to exist."""
     if native_url(store) is not None:
         assert isinstance(store, LogStore)
         options = read_options(store.url, store.plugin.options)
         return store.plugin.probe(store.url, options, data_dir=data_dir, peer=peer) or Probe(url)
     with _typed_errors(store, url):
-        path, beside = path_of(store), _beside(store)
-        if path is None or beside is None:
+        path, sidecars = path_of(store), _sidecars_of(store)
+        if path is None or sidecars is None:
             return Probe(url)
-        probe = Probe(url, watermark=beside.watermark)
+        probe = Probe(url, watermark=sidecars.watermark)
         if path.is_dir() and not any(path.iterdir()):
             return probe._replace(missing=f"{path} is empty")
         # Some libraries, such as dbm, add suffixes to the path.
@@ -131,17 +132,17 @@ def probe_instance(store: Storage[Any], url: str, *, peer: bytes, data_dir: Path
 
 
 class ClassPlugin:
-    """Implements `Plugin` for `Storage` classes.
+    """The `Plugin` for a `Storage` class.
 
-    The constructor's first argument is the URL's path, or the whole URL if it names a host. Its other
-    parameters are the URL's options.
+    The constructor's first argument is the URL's path, or the whole URL if it names a host. Its
+    other parameters are the URL's options.
 
     Args:
-        scheme: the URL scheme.
-        cls: the class; None if each URL names one.
+        scheme: The URL scheme.
+        cls: The `Storage` class, or None if each URL names one.
 
     Raises:
-        ConfigError: the class does not implement `Storage`.
+        ConfigError: The class does not implement `Storage`.
     """
 
     def __init__(self, scheme: str, cls: type | None = None) -> None:
@@ -153,7 +154,7 @@ class ClassPlugin:
         self.options: type[msgspec.Struct] = _PythonOptions
         self.capabilities = frozenset[Capability]()
         self.delegates: Final = cls is None
-        """The capabilities are those of the class that a URL names."""
+        """Whether the capabilities depend on the class that a URL names."""
         if cls is not None:
             require_storage(cls)
             self.options = _options_of(cls)
@@ -166,18 +167,20 @@ class ClassPlugin:
         store = self._construct(url, options, data_dir)
         if native_url(store) is not None:
             return open_instance(store, peer=peer, data_dir=data_dir)
-        shown = self._shown(url, store)
-        key = f"{type(store).__qualname__}:{shown}"
+        display_url = self._display_url(url, store)
+        key = f"{type(store).__qualname__}:{display_url}"
         if not store.durable:
             key += f"#{peer.hex()}"
-        return share(key, options, lambda: _open(store, key, shown, peer, data_dir), peer=peer)
+        return share(
+            key, options, lambda: _open(store, key, display_url, peer, data_dir), peer=peer
+        )
 
     def probe(
         self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None, peer: bytes
     ) -> Probe:
         """See `EnginePlugin.probe`."""
         store = self._construct(url, options, data_dir)
-        return probe_instance(store, self._shown(url, store), peer=peer, data_dir=data_dir)
+        return probe_instance(store, self._display_url(url, store), peer=peer, data_dir=data_dir)
 
     def owner(self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None) -> bytes:
         """See `EnginePlugin.owner`."""
@@ -186,20 +189,22 @@ class ClassPlugin:
             assert isinstance(store, LogStore)
             native = read_options(store.url, store.plugin.options)
             return store.plugin.owner(store.url, native, data_dir=data_dir)
-        shown = self._shown(url, store)
-        with _typed_errors(store, shown), ExitStack() as held:
-            if (beside := _beside(store)) is not None:
-                if not beside.exists:
-                    raise StorageUnavailable("there is no store", url=shown)
-                held.callback(StoreLock(beside.lock).release)
-            return read_owner(held.enter_context(closing(StorageEngine(store, shown))), shown)
+        display_url = self._display_url(url, store)
+        with _typed_errors(store, display_url), ExitStack() as stack:
+            if (sidecars := _sidecars_of(store)) is not None:
+                if not sidecars.exists:
+                    raise StorageUnavailable("there is no store", url=display_url)
+                stack.callback(StoreLock(sidecars.lock).release)
+            return read_owner(
+                stack.enter_context(closing(StorageEngine(store, display_url))), display_url
+            )
 
     def format(self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None) -> Schema:
         """See `EnginePlugin.format`."""
         self.owner(url, options, data_dir=data_dir)
         return Schema(str(FORMAT), str(FORMAT))
 
-    def _shown(self, url: StorageURL, store: Storage[Any]) -> str:
+    def _display_url(self, url: StorageURL, store: Storage[Any]) -> str:
         path = path_of(store)
         if url.host or url.path or path is None:
             return url.text()
@@ -252,13 +257,13 @@ def _import_class(name: str) -> type:
 
 
 def _location_of(cls: type) -> inspect.Parameter | None:
-    """The constructor's first parameter, if it can be passed by position."""
+    """Return the constructor's first parameter, if it can be passed by position."""
     first = next(iter(inspect.signature(cls).parameters.values()), None)
     return first if first is not None and first.kind <= first.POSITIONAL_OR_KEYWORD else None
 
 
 def _options_of(cls: type) -> type[msgspec.Struct]:
-    """The constructor's other parameters as a struct. A parameter without a type or default is a string."""
+    """Return a struct of the constructor's other parameters. One without a type or default is a string."""
     try:
         signature = inspect.signature(cls, eval_str=True)
     except NameError:  # an annotation names something that is imported only for type checkers
@@ -277,39 +282,41 @@ def _options_of(cls: type) -> type[msgspec.Struct]:
     return msgspec.defstruct("Options", fields, frozen=True, kw_only=True)
 
 
-def _beside(store: Storage[Any]) -> SidecarFiles | None:
+def _sidecars_of(store: Storage[Any]) -> SidecarFiles | None:
     path = path_of(store)
     if path is None:
         return None
-    # The infix keeps them apart from a lock file of the store's own.
+    # The infix avoids a clash with a lock file that the store itself may create.
     path = path.resolve()
     return SidecarFiles.of(path.with_name(f"{path.name}.mosaik"), Layout.FILE)
 
 
 def _open(store: Storage[Any], key: str, url: str, peer: bytes, data_dir: Path | None) -> Store:
     def open_with(
-        connect: Callable[[], StorageEngine], beside: SidecarFiles | None, notes: Path | None = None
+        connect: Callable[[], StorageEngine],
+        sidecars: SidecarFiles | None,
+        watermark_path: Path | None = None,
     ) -> Store:
-        if beside is not None:
-            make_directory(beside.lock.parent)
+        if sidecars is not None:
+            make_directory(sidecars.lock.parent)
         return open_engine_store(
             connect,
             key=key,
             url=url,
             peer=peer,
-            sidecars=beside,
-            remote_watermark=notes,
+            sidecars=sidecars,
+            remote_watermark=watermark_path,
             is_engine_file=store_file_matcher(path_of(store)),
         )
 
     with _typed_errors(store, url), ExitStack() as undo:
-        beside = _beside(store)
-        if beside is not None or not store.durable:
-            return open_with(lambda: StorageEngine(store, url), beside)
+        sidecars = _sidecars_of(store)
+        if sidecars is not None or not store.durable:
+            return open_with(lambda: StorageEngine(store, url), sidecars)
         engine = undo.enter_context(closing(RemoteStorageEngine(store, url)))
         if data_dir is not None:
-            beside = SidecarFiles.of(data_dir / f"storage-{engine.name}", Layout.FILE)
-        opened = open_with(lambda: engine, beside, beside.watermark if beside else None)
+            sidecars = SidecarFiles.of(data_dir / f"storage-{engine.name}", Layout.FILE)
+        opened = open_with(lambda: engine, sidecars, sidecars.watermark if sidecars else None)
         undo.pop_all()
         return opened
 

@@ -21,18 +21,19 @@ _DATA: Final = bytes(range(256))
 
 
 def self_test(store: StoreThread, next_state: Callable[[], bytes], *, durable: bool) -> None:
-    """Writes, replaces, reads and deletes a few entries. A crash during the test leaves a usable store.
+    """Write, replace, read and delete a few entries. A crash during the test leaves a usable store.
 
     Args:
-        next_state: returns a new state record of an empty store on each call.
-        durable: the store must also keep a batch when it is closed and opened again.
+        store: The empty store.
+        next_state: Returns a new state record of an empty store on each call.
+        durable: Whether the store must also keep a batch when it is closed and opened again.
 
     Raises:
-        StorageUnavailable: names the rule that the store broke.
+        StorageUnavailable: The store broke a rule, which the message states.
     """
 
-    def require(kept: bool, rule: str) -> None:
-        if not kept:
+    def require(condition: bool, rule: str) -> None:
+        if not condition:
             raise StorageUnavailable(
                 f"{store.name} failed the self-test of a new store: {rule}", url=store.url
             )

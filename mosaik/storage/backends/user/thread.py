@@ -1,7 +1,8 @@
-"""One opening of a `Storage`, with all its calls on one thread.
+"""Run all calls to a `Storage` on one dedicated thread.
 
-The framework opens a store on one thread and writes it on another. Many drivers, ``sqlite3`` among them,
-bind a connection to the thread that made it, so an application's store gets a thread of its own.
+The framework opens a store on one thread and writes it on another. Many drivers, ``sqlite3`` among
+them, bind a connection to the thread that created it, so an application's store gets a thread of
+its own.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from mosaik.storage.protocol import Batch, Storage
 __all__ = ["StoreMethodError", "StoreThread"]
 
 T = TypeVar("T")
-#: The frames between a caller and the store's method.
+#: The source files of the stack frames between a caller and the store's method.
 _OWN_FILES: Final = (__file__, getfile(Future))
 
 
@@ -29,13 +30,14 @@ class StoreMethodError(Exception):
 
 
 class StoreThread:
-    """Opens a store and forwards calls to it. Each call blocks.
+    """An open `Storage` whose calls are forwarded to its thread. Each call blocks.
 
-    A `MosaikError` of the store is raised as it is, any other exception as a `StoreMethodError`.
+    A `MosaikError` from the store propagates unchanged. Any other exception becomes a
+    `StoreMethodError`.
 
     Attributes:
-        name: the name of the store's class, for messages.
-        url: the store's URL, for messages.
+        name: The name of the store's class, for messages.
+        url: The store's URL, for messages.
     """
 
     def __init__(self, store: Storage[Any], url: str) -> None:
@@ -49,7 +51,7 @@ class StoreThread:
         self._thread.start()
         try:
             self._connect()
-        except BaseException:  # the thread ends in every case
+        except BaseException:  # stop the thread on any failure
             self.close()
             raise
 
@@ -59,7 +61,7 @@ class StoreThread:
         return None if found is None else self._bytes(found, "state() must return bytes or None")
 
     def read(self, first: int, last: int) -> dict[int, bytes]:
-        """Returns the entries of `Storage.read` by index."""
+        """Return the entries of `Storage.read` by index."""
         # A cursor or a generator has to be consumed on the store's thread, too.
         pairs = self._call(
             "read", lambda: [(index, data) for index, data in self._store.read(first, last)]
@@ -72,12 +74,12 @@ class StoreThread:
         self._call("write", lambda: self._store.write(batch))
 
     def reopen(self) -> None:
-        """Closes the store and opens it again."""
+        """Close the store and open it again."""
         self._disconnect()
         self._connect()
 
     def close(self) -> None:
-        """Closes the store and ends the thread. Closing twice does nothing."""
+        """Close the store and stop the thread. Closing twice has no effect."""
         try:
             self._disconnect()
         finally:
@@ -108,10 +110,10 @@ class StoreThread:
         except MosaikError:
             raise
         except Exception as error:  # the application's store may raise anything
-            what = (
+            message = (
                 f"{self.name}.{method}() raised {type(error).__name__}{_location(error)}: {error}"
             )
-            raise StoreMethodError(what) from error
+            raise StoreMethodError(message) from error
 
     def _run(self) -> None:
         while (call := self._calls.get()) is not None:
@@ -123,6 +125,6 @@ class StoreThread:
 
 
 def _location(error: Exception) -> str:
-    """The line of the store's method at which an exception arose; empty if the method had returned."""
+    """Return the file and line in the store's method that raised, or an empty string if there is none."""
     frames = [each for each in extract_tb(error.__traceback__) if each.filename not in _OWN_FILES]
     return f" at {frames[0].filename}:{frames[0].lineno}" if frames else ""

@@ -14,7 +14,8 @@ import pytest
 
 from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.storage import examine_storage, open_storage
-from mosaik.storage.backends.rocksdb.wal import _checksum, check_records
+from mosaik.storage.backends.rocksdb.preflight import check_records
+from mosaik.storage.backends.rocksdb.wal import masked_crc32c
 from mosaik.testing.storage import PEER, make_entries, make_identity
 
 BLOCK = 32 * 1024
@@ -129,7 +130,7 @@ def test_a_damaged_length_is_not_taken_for_the_end(tmp_path: Path) -> None:
 def batch_of(number: int) -> bytes:
     """A batch as it lies in a log."""
     body = b"\1" + struct.pack("<QI", number, 1) + b"." * 100
-    return struct.pack("<IH", _checksum(body), len(body) - 1) + body
+    return struct.pack("<IH", masked_crc32c(body), len(body) - 1) + body
 
 
 def test_nor_is_it_at_the_end_of_a_log_that_another_one_follows(tmp_path: Path) -> None:
@@ -146,7 +147,7 @@ def test_nor_is_it_at_the_end_of_a_log_that_another_one_follows(tmp_path: Path) 
         check_records(tmp_path, "rocksdb:")
     # The disk may have forgotten that a log was removed, of which nothing is needed any more.
     needs = b"\1\2\3"
-    (tmp_path / "MANIFEST-000001").write_bytes(struct.pack("<IH", _checksum(needs), 2) + needs)
+    (tmp_path / "MANIFEST-000001").write_bytes(struct.pack("<IH", masked_crc32c(needs), 2) + needs)
     assert check_records(tmp_path, "rocksdb:")
 
 
@@ -239,9 +240,10 @@ def test_a_damaged_file_of_settings_does_not_end_the_process(tmp_path: Path, rem
     settings.write_bytes(flipped)
     script = (
         "import sys\n"
-        "from mosaik.storage import open_storage, rocksdb\n"
+        "from mosaik.storage import open_storage\n"
+        "from mosaik.storage.backends.rocksdb import engine\n"
         "from mosaik.testing.storage import PEER, identity\n"
-        f"if not {remedy}: rocksdb.forget_settings = lambda path: None\n"
+        f"if not {remedy}: engine.remove_options_files = lambda path: None\n"
         "store = open_storage(sys.argv[1], peer=PEER)\n"
         "assert store.log(identity()).last_id.index == 200\n"
         "store.close()\n"
@@ -287,7 +289,7 @@ def test_what_a_command_holds_is_no_batch(tmp_path: Path) -> None:
     (tmp_path / "CURRENT").write_text("MANIFEST-000001")
     held = batch_of(70) + batch_of(71) + b"." * 100
     body = b"\1" + struct.pack("<QI", 6, 1) + held + b"." * 1000
-    long = struct.pack("<IH", _checksum(body), len(body) - 1) + body
+    long = struct.pack("<IH", masked_crc32c(body), len(body) - 1) + body
     (tmp_path / "000002.log").write_bytes(batch_of(5) + long[: len(held) + 50])
     assert check_records(tmp_path, "rocksdb:"), "its end may be dropped"
     damaged = bytearray(batch_of(5) + long + batch_of(7))

@@ -14,7 +14,7 @@ import pytest
 
 from mosaik.errors import CorruptEntry
 from mosaik.storage import open_storage
-from mosaik.storage.backends.rocksdb.wal import _checksum, torn_at
+from mosaik.storage.backends.rocksdb.wal import find_torn_batch, masked_crc32c
 from mosaik.testing.storage import PEER, make_identity
 from tests.storage.stores import ROOT
 
@@ -94,9 +94,9 @@ def test_an_empty_log_behind_the_torn_one_hides_nothing(tmp_path: Path) -> None:
 @pytest.mark.parametrize("beyond", [1, 10])
 def test_a_last_page_that_holds_a_few_bytes_may_be_missing(beyond: int) -> None:
     payload = bytes([7]) * (PAGE - 7 + beyond)
-    whole = struct.pack("<IHB", _checksum(b"\1" + payload), len(payload), 1) + payload
-    assert torn_at(whole) is None
-    assert torn_at(whole[:PAGE] + bytes(beyond)) == 0
+    whole = struct.pack("<IHB", masked_crc32c(b"\1" + payload), len(payload), 1) + payload
+    assert find_torn_batch(whole) is None
+    assert find_torn_batch(whole[:PAGE] + bytes(beyond)) == 0
 
 
 def test_rot_is_not_taken_for_a_gap(tmp_path: Path) -> None:
@@ -114,7 +114,7 @@ def test_a_gap_that_was_written_behind_had_been_synced(tmp_path: Path) -> None:
     log, before = died(tmp_path / "store", 200)
     erase(log, PAGE, 2 * PAGE)
     assert before > 2 * PAGE
-    assert torn_at(log.read_bytes()) is None
+    assert find_torn_batch(log.read_bytes()) is None
     with pytest.raises(CorruptEntry, match="had been acknowledged"):
         open_storage(f"rocksdb://{tmp_path / 'store'}", peer=PEER)
 

@@ -256,7 +256,7 @@ def test_alembic_is_loaded_for_a_migration_only(tmp_path: Path, upgrade: Upgrade
     scripts = tmp_path / "migrations"
     tomorrow = (
         "from pathlib import Path\n"
-        "from mosaik.storage import schema\n"
+        "from mosaik.storage.backends.sql import schema\n"
         f"schema.REVISIONS = {(FIRST, OLD, NEW)}\n"
         f"schema.migrations = lambda: Path({str(scripts)!r})\n"
     )

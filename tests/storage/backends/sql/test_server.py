@@ -96,7 +96,7 @@ def test_without_the_lock_two_would_open_it(url: str, monkeypatch: pytest.Monkey
         return True
 
     for server in (PostgresDialect, MariaDBDialect):
-        monkeypatch.setattr(server, "lock", always)
+        monkeypatch.setattr(server, "try_lock", always)
     first = open_storage(url, peer=PEER)
     log = first.log(identity(peer=PEER))
     monkeypatch.setattr(pool, "_table", {})  # as in another process
@@ -334,7 +334,7 @@ def test_whoever_looks_learns_that_the_store_is_somebody_elses(
 
 def test_rows_are_fetched_in_bounded_pages(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A range is never fetched whole: lengths are asked for first."""
-    monkeypatch.setattr(sql_server, "_PAGE", 4)
+    monkeypatch.setattr(sql_server, "_MAX_SEGMENTS_PER_READ", 4)
     store = open_storage(url, peer=PEER)
     log = store.log(identity(peer=PEER))
     written = entries(64, size=30_000)

@@ -108,7 +108,7 @@ def test_child_forked_while_connecting_has_no_copy_of_the_session(
     children.append(stopped_child())
     try:
         engine = as_engine_store(store)
-        session = descriptors()[engine._server.descriptor(engine._driver)]
+        session = descriptors()[engine._dialect.socket_descriptor(engine._driver)]
         files = {name for name in descriptors().values() if name.startswith(str(tmp_path))}
         assert files, "the watermark is open"
         for child in children:

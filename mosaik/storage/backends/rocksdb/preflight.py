@@ -1,0 +1,180 @@
+"""Checks and repairs of RocksDB's files that must run before RocksDB opens them.
+
+Theory of operation
+-------------------
+Left to itself, RocksDB mishandles five kinds of fault.
+
+*A corrupt record type.* One flipped bit turns a type into that of a recycled file. mosaik never recycles
+files, but RocksDB's reader acts on the type before it verifies the checksum, and then waits forever while it
+holds the GIL. `check_records` refuses such a file.
+
+*A corrupt record length.* RocksDB takes a record that is longer than the rest of the file for an interrupted
+write, and drops it along with everything after it. `check_records` refuses the file if the next batch
+follows. It also does so if the next log starts with a higher sequence number, because RocksDB reuses the
+number of an interrupted write. Without either proof the files are saved, and the watermark decides.
+
+*A corrupt OPTIONS file.* The file has no checksum. rocksdict reads it even when it is given options, and one
+flipped bit can crash the process (SIGSEGV). RocksDB writes a new one on every open, so `remove_options_files`
+deletes it first.
+
+*A missing CURRENT file.* RocksDB sees no database and creates a new one; the open after that deletes the old
+files. `require_current_file` refuses a store that has been used before.
+
+*A torn last write.* After a power failure the last batch may contain zeros in place of some pages. RocksDB
+then reports a checksum error and never opens the store again, although the batch was never acknowledged.
+`truncate_torn_batch` saves the files and cuts the batch off. Any other checksum error is real corruption, and
+RocksDB's refusal stands.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from mosaik._util.fs import sync_directory
+from mosaik.errors import CorruptEntry
+from mosaik.storage.backends.rocksdb import wal
+from mosaik.storage.backends.saved_copy import SavedDirectory
+
+__all__ = [
+    "ROCKSDB_REMEDY",
+    "SAVED_COPY_NAME",
+    "check_records",
+    "remove_options_files",
+    "require_current_file",
+    "save_files",
+    "saved_files",
+    "truncate_torn_batch",
+]
+
+_logger = logging.getLogger(__name__)
+
+#: The remedy in errors that report corruption.
+ROCKSDB_REMEDY: Final = (
+    "restore the store from a backup, or remove it and run `mosaik log reset --data-dir DIR`"
+)
+#: The prefix of the subdirectories that hold saved copies.
+SAVED_COPY_NAME: Final = "set-aside"
+
+_DATA_FILES: Final = ("CURRENT", "MANIFEST-*", "[0-9]*.log", "[0-9]*.sst", "[0-9]*.blob")
+
+
+def saved_files(directory: Path) -> SavedDirectory:
+    """Return the handle of the saved copy of the store in ``directory``."""
+    staging = directory / f"{SAVED_COPY_NAME}.unfinished"
+    return SavedDirectory(_DATA_FILES, directory / SAVED_COPY_NAME, staging)
+
+
+def save_files(directory: Path) -> None:
+    """Save the store's files, unless it has never acknowledged anything."""
+    if _was_used(directory):
+        saved_files(directory).create()
+
+
+def _was_used(directory: Path) -> bool:
+    # The watermark is created before the first write is acknowledged.
+    return (directory / "mosaik.watermark").exists()
+
+
+def require_current_file(directory: Path, url: str) -> None:
+    """Refuse a used store that RocksDB would take for an empty directory.
+
+    Raises:
+        CorruptEntry: The CURRENT file is missing.
+    """
+    if _was_used(directory) and not (directory / "CURRENT").exists():
+        reason = f"RocksDB's file CURRENT is missing; put it back, {ROCKSDB_REMEDY}"
+        raise CorruptEntry(0, reason, url=url)
+
+
+def check_records(directory: Path, url: str) -> bool:
+    """Check the record headers of the MANIFEST and the write-ahead logs.
+
+    Missing files and checksum errors are ignored, because RocksDB reports those itself.
+
+    Returns:
+        Whether a file appears to end in an interrupted write, which RocksDB would drop.
+
+    Raises:
+        CorruptEntry: A record has an unknown type, or RocksDB would stop reading before the real end.
+    """
+
+    def corrupt(name: str, problem: str) -> CorruptEntry:
+        return CorruptEntry(0, f"RocksDB's {name} {problem}; {ROCKSDB_REMEDY}", url=url)
+
+    has_break = False
+    oldest_live_log = 0
+    interrupted_log, interrupted_sequence = "", 0
+    for path in _record_files(directory):
+        try:
+            content = path.read_bytes()
+        except OSError:
+            continue
+        if interrupted_sequence and wal.sequence_number(content, 0) > interrupted_sequence:
+            raise corrupt(interrupted_log, "appears truncated, but the next log continues after it")
+        is_log = path.suffix == ".log"
+        if not is_log:
+            oldest_live_log = wal.oldest_live_log(content)
+        break_ = wal.find_break(content)
+        if break_ is None:
+            continue
+        at = break_.offset
+        if break_.has_unknown_type:
+            raise corrupt(path.name, f"has a record of an unknown type at byte {at}")
+        if wal.has_next_batch(content, break_) if is_log else wal.has_batch_after(content, at):
+            problem = f"is corrupt at byte {at}, and the data after it had been acknowledged"
+            raise corrupt(path.name, problem)
+        has_break = True
+        # An obsolete log proves nothing. It can reappear if its deletion was not synced.
+        if break_.type and path.stem.isdecimal() and int(path.stem) >= oldest_live_log:
+            interrupted_log = path.name
+            interrupted_sequence = wal.sequence_number(content, break_.batch or 0)
+    return has_break
+
+
+def _record_files(directory: Path) -> Iterator[Path]:
+    """Yield the current MANIFEST and then the write-ahead logs, oldest first."""
+    try:
+        name = (directory / "CURRENT").read_text(encoding="ascii").strip()
+    except (OSError, ValueError):
+        return
+    yield directory / Path(name).name
+    yield from sorted(directory.glob("*.log"), key=lambda path: (len(path.name), path.name))
+
+
+def remove_options_files(directory: Path) -> None:
+    """Delete the OPTIONS files that earlier opens wrote."""
+    for path in directory.glob("OPTIONS-*"):
+        # If the directory is not writable, RocksDB fails next and reports that.
+        with suppress(OSError):
+            path.unlink()
+
+
+def truncate_torn_batch(directory: Path) -> bool:
+    """Cut a torn last batch off the newest write-ahead log, and return whether there was one."""
+    # Skip empty logs: a crash during an open can leave one after the torn log.
+    logs = [
+        path for path in directory.glob("*.log") if path.stem.isdecimal() and path.stat().st_size
+    ]
+    if not logs:
+        return False
+    newest = max(logs, key=lambda path: int(path.stem))
+    content = newest.read_bytes()
+    end = wal.find_torn_batch(content)
+    if end is None:
+        return False
+    save_files(directory)
+    # The saved copy is a hard link to this file, so the file is replaced, not truncated in place.
+    truncated = newest.with_suffix(".dbtmp")
+    with truncated.open("wb") as file:
+        file.write(content[:end])
+        file.flush()
+        os.fsync(file.fileno())
+    truncated.rename(newest)
+    sync_directory(directory)
+    _logger.warning("%s: removed a torn last write, which was never acknowledged", newest)
+    return True

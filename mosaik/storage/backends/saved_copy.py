@@ -1,0 +1,173 @@
+"""Save an engine's files before its crash recovery can destroy acknowledged data.
+
+Theory of operation
+-------------------
+SQLite and RocksDB replay their write-ahead log when they open. If the log is corrupt, they may take the
+corruption for the end of the log and delete what follows. The watermark detects such a loss, but it can be
+compared only after the engine has opened. So the files are saved first. Hard links are used where the file
+system has them, which also works on a full disk.
+
+A saved copy ends in one of three ways:
+
+- `discard`: every acknowledged entry was found, so the copy is not needed.
+- `restore`: the store is closed, or reopened after a kill, and nothing was written. The original files come
+  back, so an open that was refused leaves the store as it was.
+- `archive`: the store is about to be written, after which the copy must never be restored. It is renamed to
+  ``NAME-1``, ``NAME-2``, ... and left for the operator.
+
+A copy appears under its name atomically and complete. Every step syncs the directory before it returns.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from itertools import count
+from pathlib import Path
+
+from mosaik._util.fs import sync_directory
+
+__all__ = ["SavedCopy", "SavedDirectory", "SavedFile", "copy_synced", "file_size"]
+
+
+class SavedCopy(ABC):
+    """A saved copy, which may or may not exist at the moment.
+
+    Args:
+        path: The name of the complete copy.
+        staging: The name of an incomplete copy, in the same directory.
+    """
+
+    def __init__(self, path: Path, staging: Path) -> None:
+        self.path = path
+        self._staging = staging
+
+    @property
+    def exists(self) -> bool:
+        """Whether there is a copy that can still be restored."""
+        return self.path.exists()
+
+    @abstractmethod
+    def create(self) -> None:
+        """Save the files, unless a copy exists already. The engine must be closed."""
+
+    @abstractmethod
+    def restore(self) -> None:
+        """Move the saved files back, if there are any. The engine must be closed."""
+
+    @abstractmethod
+    def discard(self) -> None:
+        """Delete the copy durably, so that it can never replace newer data after a crash."""
+
+    def archive(self) -> None:
+        """Rename the copy so that it is never restored. Call this before the store is written."""
+        if self.exists:
+            names = (self.path.with_name(f"{self.path.name}-{number}") for number in count(1))
+            _rename(self.path, next(name for name in names if not name.exists()))
+
+
+class SavedFile(SavedCopy):
+    """A saved copy of one file, such as SQLite's write-ahead log.
+
+    Args:
+        original: The file to save.
+    """
+
+    def __init__(self, original: Path, path: Path, staging: Path) -> None:
+        super().__init__(path, staging)
+        self.original = original
+
+    def create(self) -> None:
+        if self.exists or not file_size(self.original):
+            return
+        try:
+            os.link(self.original, self.path)
+        except OSError:  # the file system has no hard links
+            self.detach()
+        sync_directory(self.path.parent)
+
+    def detach(self) -> None:
+        """Replace the hard link with a real copy, so that the engine may overwrite the original."""
+        copy_synced(self.original, self._staging, mode=0o600)
+        _rename(self._staging, self.path)
+
+    def restore(self) -> None:
+        if self.exists and not file_size(self.original):
+            _rename(self.path, self.original)
+
+    def discard(self) -> None:
+        if self.exists:
+            self.path.unlink()
+            sync_directory(self.path.parent)
+
+
+class SavedDirectory(SavedCopy):
+    """A saved copy of several files, in a subdirectory of their directory.
+
+    Hard links are enough only if the engine never modifies the files of an earlier open, as with RocksDB.
+
+    Args:
+        patterns: Glob patterns that select the files to save.
+    """
+
+    def __init__(self, patterns: Sequence[str], path: Path, staging: Path) -> None:
+        super().__init__(path, staging)
+        self._patterns = patterns
+
+    def create(self) -> None:
+        if self.exists:
+            return
+        shutil.rmtree(self._staging, ignore_errors=True)
+        self._staging.mkdir(mode=0o700)
+        _link_all(self._originals(), self._staging)
+        _rename(self._staging, self.path)
+
+    def restore(self) -> None:
+        if not self.exists:
+            return
+        # The copy stays complete until the end, so an interrupted restore is simply repeated.
+        for file in self._originals():
+            file.unlink()
+        _link_all(list(self.path.iterdir()), self.path.parent)
+        self.discard()
+
+    def discard(self) -> None:
+        if self.exists:
+            _rename(self.path, self._staging)  # a half-deleted copy must not look complete
+            shutil.rmtree(self._staging)
+
+    def _originals(self) -> list[Path]:
+        return [file for pattern in self._patterns for file in self.path.parent.glob(pattern)]
+
+
+def file_size(path: Path) -> int:
+    """Return the size of a file in bytes, or 0 if it does not exist."""
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
+
+
+def copy_synced(source: Path, target: Path, *, mode: int | None = None) -> None:
+    """Copy a file and sync the copy's content, but not its directory entry."""
+    shutil.copyfile(source, target)
+    if mode is not None:
+        target.chmod(mode)
+    with target.open("rb") as file:
+        os.fsync(file.fileno())
+
+
+def _link_all(files: Sequence[Path], directory: Path) -> None:
+    for file in files:
+        try:
+            os.link(file, directory / file.name)
+        except OSError:  # the file system has no hard links
+            copy_synced(file, directory / file.name)
+    sync_directory(directory)
+
+
+def _rename(source: Path, target: Path) -> None:
+    source.rename(target)
+    sync_directory(target.parent)
