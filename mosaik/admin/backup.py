@@ -1,24 +1,25 @@
-"""Writing a backup's bytes into a file, off the event loop: there whole or not at all.
-
-"Backups: one file that holds logs, whatever backend they came from.
+"""Write and read backups: one file that holds the logs of a store, independent of its backend.
 
 Theory of operation
 -------------------
-A backup is not a copy of an engine's files. Those can be opened, and then a replica answers for what it has
-forgotten; and they carry damage along. It is a stream of *frames* that no node can run on::
+A backup is deliberately not a copy of an engine's files. A node could be started on such a copy,
+and would act as the original replica without its later votes and entries. A file copy also carries
+corruption along unnoticed. Instead, a backup is a stream of *frames* that no node can run on::
 
     "MSKB", format (2 bytes)
-    length (4) ‖ CRC-32 of the rest (4) ‖ kind (1) ‖ body      again and again
-      H  who made it, when, and from which store: MessagePack
-      L  a log without its entries (`LogHeader`): MessagePack; its entries follow
-      E  a run of sealed entries, as they lie in every log
-      Z  the end: how many entries there were, and BLAKE3 of all that came before this frame
+    then repeatedly: length (4) ‖ CRC-32 of kind and body (4) ‖ kind (1) ‖ body
 
-What is read from the store is verified entry by entry, and so is what is read from a backup. One that was cut
-short has no end, and is refused.
+      H  the `BackupHeader`, as MessagePack
+      L  a `LogHeader`, as MessagePack; the log's entries follow
+      E  a run of sealed entries, exactly as they are stored
+      Z  the `BackupTrailer`: the number of entries, and BLAKE3 of everything before this frame
 
-A backup of a running node holds each log up to its commit index: what is committed never changes, so reading
-it in slices between the node's own writes gives one state and stops nobody, on any backend.
+Every entry is verified when it is read from the store, and again when it is read from the backup. A
+truncated backup has no trailer and is refused.
+
+A backup of a running node holds each log up to its commit index. Committed entries never change, so
+reading them in slices between the node's own writes gives a consistent result without blocking the
+node.
 """
 
 from __future__ import annotations
@@ -92,13 +93,20 @@ _NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 def backup_path(target: Path, peer: bytes, now: datetime | None = None) -> Path:
-    """The file that a backup goes to: the target, or in a directory one named after node and time.
+    """Return the path of the backup file.
+
+    Args:
+        target: A file, which is returned unchanged, or a directory in which to choose a name.
+        peer: The node's peer id, for the name.
+        now: The time for the name. Defaults to the current time.
 
     Raises:
-        ConfigError: the target is ``-``, by which people mean the standard output.
+        ConfigError: The target is ``-``. Standard output is not supported.
     """
     if target.name == "-":
-        raise ConfigError("a backup is not written to standard output; name a file or a directory")
+        raise ConfigError(
+            "a backup cannot be written to standard output; name a file or a directory"
+        )
     if not target.is_dir():
         return target
     moment = (now or datetime.now(UTC)).strftime("%Y%m%dT%H%M%SZ")
@@ -108,19 +116,20 @@ def backup_path(target: Path, peer: bytes, now: datetime | None = None) -> Path:
 async def write_backup(
     path: Path, pieces: AsyncIterator[bytes], report: ProgressCallback | None = None
 ) -> int:
-    """Writes a backup's bytes into a file that was not there, readable by its owner alone.
+    """Write a backup to a new file with mode 0600. The file appears complete and synced, or not at
+    all.
 
     Args:
-        path: the file. While it is written its name ends with ``.part``.
-        pieces: the bytes.
-        report: is called with the number of bytes written since the last call.
+        path: The file to create. Until it is complete, its name has the suffix ``.part``.
+        pieces: The content, usually from `stream_backup`. An exception from it propagates.
+        report: Called with the number of bytes written since the last call.
 
     Returns:
-        Its size.
+        The size of the file in bytes.
 
     Raises:
-        StorageUnavailable: there is such a file, or it cannot be written. `StorageFull`: no room for it.
-        Whatever the pieces raise; then nothing is left behind.
+        StorageUnavailable: The file exists already or cannot be written.
+        StorageFull: The disk is full.
     """
     partial = path.with_name(path.name + ".part")
     try:
@@ -129,12 +138,12 @@ async def write_backup(
         return await _write(partial, path, pieces, report)
     except FileExistsError as error:
         raise StorageUnavailable(
-            f"{partial} is there: another backup is being written, or one was killed; remove it if "
-            f"nobody is writing it"
+            f"{partial} exists: another backup is being written, or one was killed; "
+            "remove the file if no backup is running"
         ) from error
     except OSError as error:
         if error.errno in _NO_ROOM:
-            raise StorageFull(f"there is no room for the backup at {path}") from error
+            raise StorageFull(f"there is no space for the backup at {path}") from error
         raise StorageUnavailable(f"{path} cannot be written: {error.strerror or error}") from error
 
 
@@ -153,14 +162,14 @@ async def _write(
                     report(len(piece))
             await file.flush()
             await asyncio.to_thread(_publish, file.fileno(), partial, path)
-        except BaseException:  # a cancellation, too, leaves no part of a backup
+        except BaseException:  # also clean up after a cancellation
             await asyncio.to_thread(partial.unlink, missing_ok=True)
             raise
     return size
 
 
 def _taken(path: Path) -> StorageUnavailable:
-    return StorageUnavailable(f"{path} is there already; a backup is never written over another")
+    return StorageUnavailable(f"{path} exists already; a backup never overwrites a file")
 
 
 def _open_for_owner(path: str, flags: int) -> int:
@@ -168,15 +177,15 @@ def _open_for_owner(path: str, flags: int) -> int:
 
 
 def _publish(descriptor: int, partial: Path, path: Path) -> None:
-    """Syncs the file, gives it its name, which nothing may have got meanwhile, and syncs the name."""
+    """Sync the file and give it its final name durably, without replacing a file created meanwhile."""
     os.fsync(descriptor)
     try:
-        # Unlike a rename, a link replaces nothing.
+        # Unlike a rename, a link fails if the target exists.
         os.link(partial, path)
     except FileExistsError as error:
         raise _taken(path) from error
     except OSError as error:
-        # Some file systems, such as FAT, have no links. There the last look is all that can be done.
+        # Some file systems, such as FAT, have no hard links. There a small race is unavoidable.
         if path.exists():
             raise _taken(path) from error
         partial.rename(path)
@@ -192,21 +201,23 @@ _MAGIC: Final = b"MSKB"
 _FILE_HEAD: Final = struct.Struct(">4sH")
 _FRAME_HEAD: Final = struct.Struct(">IIB")
 _HEAD, _LOG, _ENTRIES, _END = b"HLEZ"
-#: Sealed bytes that are asked of a store at a time: what verifying takes about two milliseconds.
+#: Bytes of entries that are read from a store at a time. Verifying them takes about two
+#: milliseconds.
 _SLICE: Final = 128 * 1024
-#: No frame is longer: a run is a slice, unless one entry is longer; a head may name many terms.
+#: The maximum frame length in bytes. It allows for one large entry, or a log header with many
+#: terms.
 _MAX_FRAME: Final = 64 * 1024 * 1024
 
 
 class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
-    """What a backup says of itself.
+    """The first frame of a backup, which says where it came from.
 
     Attributes:
-        made_ms: when it was made, milliseconds since 1970.
-        version: of the mosaik that made it.
-        url: the store that it is of.
-        peer: the node that the store belongs to.
-        hot: the node was running; then it holds what was committed, else the whole logs.
+        made_ms: The creation time, in milliseconds since the Unix epoch.
+        version: The version of mosaik that wrote the backup.
+        url: The URL of the source store.
+        peer: The peer id of the store's node.
+        hot: Whether the node was running. If so, the backup holds only committed entries.
     """
 
     made_ms: int
@@ -217,11 +228,11 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BackupTrailer(msgspec.Struct, frozen=True, array_like=True):
-    """The last frame.
+    """The last frame of a backup.
 
     Attributes:
-        entries: how many there are in all logs.
-        digest: BLAKE3 of the file up to this frame.
+        entries: The total number of entries in all logs.
+        digest: The BLAKE3 hash of the file up to this frame.
     """
 
     entries: int
@@ -234,12 +245,13 @@ _ends: Final[Codec[BackupTrailer]] = Codec(BackupTrailer, limit=1024)
 
 
 class BlockingRunner(Protocol):
-    """Does something that blocks elsewhere, such as on a store's own thread."""
+    """A function that runs blocking work off the event loop, for example on the store's own thread."""
 
     def __call__(self, work: Callable[[], T], /) -> Awaitable[T]: ...
 
 
-# -- making one -------------------------------------------------------------------------------------
+# -- encoding
+# ---------------------------------------------------------------------------------------
 
 
 def _frame(kind: int, body: bytes) -> bytes:
@@ -248,7 +260,7 @@ def _frame(kind: int, body: bytes) -> bytes:
 
 
 def truncate_header(head: LogHeader, tail: LogId) -> LogHeader:
-    """What the log's head would be if the log ended there."""
+    """Return the header that the log would have if it ended at ``last_id``."""
     hard, index = head.hard_state, tail.index
 
     def reached(at: int) -> int:
@@ -268,15 +280,15 @@ def truncate_header(head: LogHeader, tail: LogId) -> LogHeader:
 async def stream_backup(
     head: BackupHeader, logs: Sequence[tuple[LogHeader, GroupLog[Any]]], call: BlockingRunner
 ) -> AsyncIterator[bytes]:
-    """The bytes of a backup, a frame at a time.
+    """Yield the content of a backup, one frame at a time.
 
     Args:
-        head: what it says of itself.
-        logs: what of which log it is to hold.
-        call: runs what blocks.
+        header: The backup's header.
+        logs: Each log to include, with a header that says which range of it to read.
+        call: Runs the blocking reads.
 
     Raises:
-        CorruptEntry: an entry is damaged, or is gone since the log's head was taken.
+        CorruptEntry: An entry is corrupt, or was removed after the log's header was read.
     """
     digest = blake3()
     count = 0
@@ -296,7 +308,7 @@ async def stream_backup(
             count += len(run)
             yield hashed(_frame(_ENTRIES, join_sealed(run)))
         if before != log_head.tail:
-            raise CorruptEntry(before.index, "it is not the entry with which the log ends")
+            raise CorruptEntry(before.index, "it is not the log's expected last entry")
     yield _frame(_END, _ends.encode(BackupTrailer(count, digest.digest())))
 
 
@@ -304,18 +316,19 @@ def _reading(log: GroupLog[Any], first: int, last: int) -> Callable[[], list[Ent
     return lambda: log.get_range(first, last, limit=_SLICE)
 
 
-# -- reading one ------------------------------------------------------------------------------------
+# -- decoding
+# ---------------------------------------------------------------------------------------
 
 Piece = BackupHeader | LogHeader | list[Entry[Any]] | BackupTrailer
 
 
 class BackupContents(NamedTuple):
-    """What a backup holds, all of it read and found good.
+    """A summary of a backup that was verified completely.
 
     Attributes:
-        head: what it says of itself.
-        logs: its logs, without their entries.
-        size: of the file, in bytes.
+        header: The backup's header.
+        logs: The header of each log.
+        size: The size of the file in bytes.
     """
 
     head: BackupHeader
@@ -324,7 +337,7 @@ class BackupContents(NamedTuple):
 
 
 def is_backup(path: Path) -> bool:
-    """Whether there is a file that begins as backups do."""
+    """Return whether ``path`` is a readable file that starts with the magic bytes of a backup."""
     try:
         with path.open("rb") as file:
             return file.read(len(_MAGIC)) == _MAGIC
@@ -333,14 +346,16 @@ def is_backup(path: Path) -> bool:
 
 
 def check_backup(path: Path, report: ProgressCallback | None = None) -> BackupContents:
-    """Reads all of a backup.
+    """Read and verify a whole backup.
 
     Args:
-        report: is called with the number of entries that were read since the last call.
+        path: The backup file.
+        report: Called with the number of entries read since the last call.
 
     Raises:
-        CorruptEntry: it is damaged or cut short. `StorageFormatTooNew`. `StorageUnavailable`: it cannot be
-            read, or is no backup.
+        CorruptEntry: The backup is corrupt or truncated.
+        StorageFormatTooNew: A newer version of mosaik wrote it.
+        StorageUnavailable: The file cannot be read or is not a backup.
     """
     heads: list[BackupHeader] = []
     logs: list[LogHeader] = []
@@ -355,7 +370,7 @@ def check_backup(path: Path, report: ProgressCallback | None = None) -> BackupCo
 
 
 def read_runs(path: Path, head: LogHeader) -> Iterator[list[Entry[Any]]]:
-    """The entries of one log of a backup. Raises as `check_backup`."""
+    """Yield the entries of one log of a backup, in runs. Raises the same errors as `check_backup`."""
     ours = False
     for piece in read_backup(path):
         if isinstance(piece, LogHeader):
@@ -365,9 +380,10 @@ def read_runs(path: Path, head: LogHeader) -> Iterator[list[Entry[Any]]]:
 
 
 def read_backup(path: Path) -> Iterator[Piece]:
-    """Everything that is in a backup, in order, each piece verified as far as it goes.
+    """Yield the decoded frames of a backup in order, each after it has been verified.
 
-    Only after the last piece it is certain that nothing is missing. Raises as `check_backup`.
+    The backup is known to be complete only after the last frame. Raises the same errors as
+    `check_backup`.
     """
     try:
         with path.open("rb") as file:
@@ -377,7 +393,7 @@ def read_backup(path: Path) -> Iterator[Piece]:
 
 
 class _Reader:
-    """Goes through a file once."""
+    """A single verifying pass over a backup file."""
 
     def __init__(self, file: BinaryIO, name: str) -> None:
         self._file = file
@@ -391,7 +407,7 @@ class _Reader:
         self._read_file_head()
         kind, body = self._frame()
         if kind != _HEAD:
-            raise self._damaged("it does not say what it is")
+            raise self._damaged("it has no header")
         yield self._decoded(_heads, body)
         while True:
             kind, body = self._frame()
@@ -407,30 +423,30 @@ class _Reader:
                 yield self._finish(self._decoded(_ends, body))
                 return
             else:
-                raise self._damaged(f"it holds a frame of unknown kind {kind}")
+                raise self._damaged(f"it has a frame of unknown kind {kind}")
 
     def _read_file_head(self) -> None:
         head = self._file.read(_FILE_HEAD.size)
         if len(head) < _FILE_HEAD.size or not head.startswith(_MAGIC):
-            raise StorageUnavailable(f"{self._name} is not a backup of mosaik")
+            raise StorageUnavailable(f"{self._name} is not a backup made by mosaik")
         version = _FILE_HEAD.unpack(head)[1]
         if version > BACKUP_FORMAT:
             raise StorageFormatTooNew(
-                f"the backup {self._name} has format {version}; this mosaik reads up to {BACKUP_FORMAT}. "
-                f"Install the newer version that made it"
+                f"the backup {self._name} has format {version}, but this version of "
+                f"mosaik reads only up to {BACKUP_FORMAT}; upgrade mosaik"
             )
         self._digest.update(head)
 
     def _frame(self) -> tuple[int, bytes]:
         head = self._file.read(_FRAME_HEAD.size)
         if len(head) < _FRAME_HEAD.size:
-            raise self._damaged("it is cut short")
+            raise self._damaged("it is truncated")
         length, checksum, kind = _FRAME_HEAD.unpack(head)
         if length > _MAX_FRAME:
-            raise self._damaged(f"a frame of {length} bytes")
+            raise self._damaged(f"a frame has the invalid length {length}")
         body = self._file.read(length)
         if len(body) < length:
-            raise self._damaged("it is cut short")
+            raise self._damaged("it is truncated")
         if crc32(bytes([kind]) + body) != checksum:
             raise self._damaged("a frame fails its checksum")
         if kind != _END:
@@ -446,7 +462,7 @@ class _Reader:
 
     def _run(self, body: bytes) -> list[Entry[Any]]:
         if self._log is None:
-            raise self._damaged("it holds entries of no log")
+            raise self._damaged("it has entries before the first log header")
         try:
             run = split_sealed(body, first=self._end.index + 1)
         except Corruption as damage:
@@ -461,17 +477,20 @@ class _Reader:
     def _finish_log(self) -> None:
         if self._log is not None and self._end != self._log.tail:
             group = short(self._log.identity.group)
-            raise self._damaged(f"group {group} does not end as it should", self._end.index + 1)
+            raise self._damaged(
+                f"the log of group {group} does not end with its expected last entry",
+                self._end.index + 1,
+            )
 
     def _finish(self, end: BackupTrailer) -> BackupTrailer:
         if end.digest != self._digest.digest() or end.entries != self._count:
-            raise self._damaged("it is not what was written")
+            raise self._damaged("its digest or entry count does not match the trailer")
         if self._file.read(1):
-            raise self._damaged("something follows its end")
+            raise self._damaged("there is data after the trailer")
         return end
 
     def _damaged(self, what: str, index: int = 0) -> CorruptEntry:
-        return CorruptEntry(index, f"the backup {self._name} is damaged: {what}")
+        return CorruptEntry(index, f"the backup {self._name} is corrupt: {what}")
 
 
 # -- backing up a stopped node ----------------------------------------------------------------------

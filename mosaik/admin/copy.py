@@ -1,15 +1,15 @@
-"""Moving whole logs: from one store into another, whatever backends they are on.
+"""Copy whole logs from one store to another, on any two backends.
 
 Theory of operation
 -------------------
-Everything goes through the contract, so any two backends will do. While a log is being written it is
-*quarantined* under the replica id that it is to have: a node that is started on it by mistake takes no part
-in anything. It stays so until everything that was written has been read back; one transaction then makes all
-logs of the store live. So a transfer that was interrupted at any moment leaves a store that harms nobody,
-and that is removed before the next attempt.
+A copy uses only the storage contract. While a log is being written it is *quarantined*: a node that
+is started on it by mistake does not take part in its group. The quarantine lasts until everything
+has been read back and compared. One transaction then activates all logs of the store. An
+interrupted copy therefore leaves a harmless store, which must be removed before the next attempt.
 
-A copy keeps the log's store id: it *is* the same replica, in another place. Two places of one replica must
-not run, for the one would answer for what only the other remembers.
+A copy keeps the log's store id, so it is the *same replica* in a new location. The source and the
+copy must never both be used: each would lack the votes and acknowledgements that the other has
+given.
 """
 
 from __future__ import annotations
@@ -54,9 +54,9 @@ __all__ = [
     "require_finished",
 ]
 
-#: Sealed bytes that are read, and written in one transaction, at a time.
+#: Bytes of entries that are read at a time, and written in one transaction.
 _SLICE: Final = 1 << 20
-#: Called with the number of entries that were done since the last call.
+#: A function that is called with the amount of work done since its last call, usually in entries.
 ProgressCallback = Callable[[int], None]
 
 
@@ -65,7 +65,12 @@ def ignore_progress(_: int) -> None:
 
 
 def index_reporter(start: int, report: ProgressCallback) -> Callable[[int], None]:
-    """For what tells the index that it has reached, such as `Store.verify`."""
+    """Adapt ``report`` to a function that reports the index it has reached, such as `Store.verify`.
+
+    Args:
+        start: The index before the first entry.
+        report: Called with the number of entries since the last call.
+    """
 
     def reached(index: int) -> None:
         nonlocal start
@@ -76,14 +81,15 @@ def index_reporter(start: int, report: ProgressCallback) -> Callable[[int], None
 
 
 class LogHeader(msgspec.Struct, frozen=True, array_like=True):
-    """All of a log but its entries.
+    """Everything about a log except its entries.
 
     Attributes:
-        identity: whose it is.
-        hard_state: what its replica remembers.
-        anchor, tail: where it begins and ends.
-        term_starts: the first index of each run of equal terms, and the term.
-        snapshot: the newest; the file that it names is not part of the store.
+        identity: The group and node that the log belongs to.
+        hard_state: The replica's persistent state.
+        last_pruned: The id of the entry before the first one.
+        last_id: The id of the last entry.
+        term_starts: The first index and the term of each run of entries with the same term.
+        snapshot: The latest snapshot. Its file is not part of the store.
     """
 
     identity: LogIdentity
@@ -95,50 +101,55 @@ class LogHeader(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def count(self) -> int:
-        """How many entries there are."""
+        """The number of entries in the log."""
         return self.tail.index - self.last_pruned.index
 
 
 def read_header(identity: LogIdentity, log: GroupLog[Any]) -> LogHeader:
-    """All of an opened log but its entries.
+    """Return the header of an open log.
 
     Raises:
-        CorruptEntry: its end is suspect; what is carried elsewhere would forget that.
+        CorruptEntry: The log has a suspect tail, which a copy cannot represent.
     """
     if log.suspect is not None:
         raise CorruptEntry(
             log.suspect.start,
-            f"the entries {log.suspect} of group {short(identity.group)} are suspect, and a copy would "
-            f"forget that; start the node, so that its peers supply them, and stop it again",
+            (
+                f"the entries {log.suspect} of group {short(identity.group)} are suspect, and "
+                "a copy cannot record that; start the node so that it fetches them from its "
+                "peers, then stop it and try again"
+            ),
             url=log.store.describe().url,
         )
     return intact_header(identity, log)
 
 
 def require_finished(heads: Sequence[LogHeader], url: str) -> None:
-    """Refuses a store that a transfer has begun and never ended: its logs lack entries, and nobody was told.
+    """Refuse a store that an interrupted copy or restore left behind, because its logs are incomplete.
 
     Raises:
-        CorruptEntry: it is such a one.
+        CorruptEntry: The store is such a leftover.
     """
     begun = [
         head for head in heads if head.hard_state.quarantine and not head.hard_state.cluster_id
     ]
-    # All logs are begun at first, and made live at once at the end.
+    # A transfer begins all logs first and activates them together at the end.
     together = len(heads) > 1 and all(head.hard_state.quarantine for head in heads)
     unfinished = [head for head in begun if head.count or together]
     if unfinished:
         raise CorruptEntry(
             unfinished[0].tail.index + 1,
-            f"the log of group {short(unfinished[0].identity.group)} was being written by `mosaik log copy` "
-            "or `restore`, which did not come to its end; remove this store, and begin anew from what it was "
-            "made of",
+            (
+                f"the log of group {short(unfinished[0].identity.group)} is incomplete, "
+                "because `mosaik log copy` or `restore` was interrupted; remove this store "
+                "and repeat the command"
+            ),
             url=url,
         )
 
 
 def intact_header(identity: LogIdentity, log: GroupLog[Any]) -> LogHeader:
-    """The same, up to where the log is good; it is forgotten what was damaged behind that."""
+    """Return the header of a log up to its last intact entry, ignoring a suspect tail."""
     return LogHeader(
         identity=identity,
         hard_state=log.hard_state,
@@ -150,10 +161,10 @@ def intact_header(identity: LogIdentity, log: GroupLog[Any]) -> LogHeader:
 
 
 def read_entries(log: GroupLog[Any], head: LogHeader) -> Iterator[list[Entry[Any]]]:
-    """The entries between a head's anchor and tail, each verified, in runs of about a megabyte.
+    """Yield the entries in a header's range, verified, in runs of about one megabyte.
 
     Raises:
-        CorruptEntry: one is damaged or missing, or does not continue the one before it.
+        CorruptEntry: An entry is corrupt or missing, or does not continue the previous one.
     """
     before = head.last_pruned
     while before.index < head.tail.index:
@@ -161,14 +172,15 @@ def read_entries(log: GroupLog[Any], head: LogHeader) -> Iterator[list[Entry[Any
         before = follow(before, run)
         yield run
     if before != head.tail:
-        raise CorruptEntry(before.index, "it is not the entry with which the log ends")
+        raise CorruptEntry(before.index, "it is not the log's expected last entry")
 
 
 def follow(before: LogId, run: list[Entry[Any]]) -> LogId:
-    """Where a log ends that ended at ``before``, once this run was added.
+    """Verify that ``run`` directly follows the entry ``previous``, and return the id of its last
+    entry.
 
     Raises:
-        CorruptEntry: the run does not continue it.
+        CorruptEntry: The run is empty, or has the wrong index, term or chained checksum.
     """
     first, last = (run[0], run[-1]) if run else (None, None)
     if first is None or last is None or first.index != before.index + 1:
@@ -179,25 +191,26 @@ def follow(before: LogId, run: list[Entry[Any]]) -> LogId:
 
 
 def require_empty(store: Store) -> None:
-    """Refuses a store that holds logs.
+    """Refuse a destination store that has logs.
 
     Raises:
-        StorageMismatch: it holds some.
+        StorageMismatch: The store has at least one log.
     """
     if held := store.logs():
         named = ", ".join(short(identity.group) for identity in held)
         raise StorageMismatch(
-            f"the destination holds logs already ({named}), and nothing is written over a log; name a new "
-            f"place, or remove that store first",
+            f"the destination already has logs ({named}), and a log is never overwritten; "
+            "use a new location, or remove that store first",
             url=store.describe().url,
         )
 
 
 def begin_log(store: Store, head: LogHeader) -> GroupLog[Any]:
-    """Makes a log in a store that has none of this group, or begins it again, quarantined for now.
+    """Create an empty, quarantined log for the replica in ``header``, or reset one that was begun
+    earlier.
 
     Raises:
-        StorageError: the store refuses it.
+        StorageError: The write failed.
     """
     log = store.log(head.identity)
     hard = HardState(
@@ -210,10 +223,10 @@ def begin_log(store: Store, head: LogHeader) -> GroupLog[Any]:
 def fill_log(
     log: GroupLog[Any], runs: Iterable[list[Entry[Any]]], report: ProgressCallback | None = None
 ) -> None:
-    """Adds entries to a log that was begun.
+    """Append runs of entries to a log from `begin_log`, calling ``report`` with the length of each.
 
     Raises:
-        StorageError: they do not continue it, or the store refuses them.
+        StorageError: The entries do not continue the log, or the write failed.
     """
     for run in runs:
         log.append(run)
@@ -222,21 +235,21 @@ def fill_log(
 
 
 def complete_log(log: GroupLog[Any], head: LogHeader) -> None:
-    """Gives a log that has all its entries what its replica remembers; it is quarantined still.
+    """Write the hard state and snapshot reference of a filled log. The log stays quarantined.
 
     Raises:
-        CorruptEntry: it has not.
+        CorruptEntry: The log does not have all its entries.
     """
     if log.last_id != head.tail:
-        raise CorruptEntry(log.last_id.index + 1, "it is missing in what was to be written")
+        raise CorruptEntry(log.last_id.index + 1, "it is missing from the source")
     log.write(WriteBatch(hard_state=_quarantined(head).hard_state, snapshot=head.snapshot))
 
 
 def activate_logs(store: Store, heads: Iterable[LogHeader]) -> None:
-    """Ends the quarantine of complete logs, of all of them at once.
+    """End the quarantine of completed logs, all in one transaction.
 
     Raises:
-        StorageError: the store refuses it.
+        StorageError: The write failed.
     """
     store.commit(
         [(store.log(head.identity), WriteBatch[Any](hard_state=head.hard_state)) for head in heads]
@@ -254,11 +267,20 @@ def copy_log(
     identity: LogIdentity,
     report: ProgressCallback | None = None,
 ) -> LogHeader:
-    """Copies one log, with the replica that it is. The copy is quarantined until it is finished.
+    """Copy one log, keeping its replica id. The copy stays quarantined until `activate_logs`.
+
+    Args:
+        source: The store to read.
+        destination: The store to write.
+        identity: The log to copy.
+        report: Called with the number of entries written since the last call.
+
+    Returns:
+        The header of the source log, to be passed to `activate_logs`.
 
     Raises:
-        CorruptEntry: an entry of the source is damaged.
-        StorageError: the destination refuses it.
+        CorruptEntry: An entry of the source is corrupt.
+        StorageError: A write to the destination failed.
     """
     log = source.log(identity)
     head = read_header(identity, log)
@@ -274,21 +296,23 @@ def require_equal(
     identity: LogIdentity,
     report: ProgressCallback | None = None,
 ) -> None:
-    """Reads a log in both stores and compares everything: identity, hard state, and each entry's bytes.
+    """Compare a log in two stores: its identity, its hard state, and the bytes of every entry.
 
-    Only whether they are quarantined may differ, as it does before a copy is finished.
+    Only the quarantine flag may differ, as it does until a copy is activated.
 
     Raises:
-        StorageError: they differ; names the first difference.
+        StorageError: The logs differ. The message names the first difference.
     """
     logs = source.log(identity), destination.log(identity)
     if identity not in destination.logs():
-        raise _difference(identity, "the group's parts are not the same", destination)
+        raise _difference(identity, "the group id components differ", destination)
     heads = read_header(identity, logs[0]), read_header(identity, logs[1])
     for name in LogHeader.__struct_fields__:
         one, other = (getattr(_quarantined(head), name) for head in heads)
         if one != other:
-            raise _difference(identity, f"{name} is {one} there and {other} here", destination)
+            raise _difference(
+                identity, f"{name} is {one} in the source and {other} in the copy", destination
+            )
     pairs = zip_longest(
         (entry for run in read_entries(logs[0], heads[0]) for entry in run),
         (entry for run in read_entries(logs[1], heads[1]) for entry in run),
@@ -298,7 +322,7 @@ def require_equal(
         done += 1
         if one is None or other is None or one.sealed != other.sealed:
             where = heads[0].last_pruned.index + done
-            raise _difference(identity, f"entry {where} is not the same", destination)
+            raise _difference(identity, f"entry {where} differs", destination)
         if report is not None and done % 4096 == 0:
             report(4096)
     if report is not None:

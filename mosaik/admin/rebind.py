@@ -1,8 +1,9 @@
-"""Moving a log to another identity: the cure when a group's parameters were changed on purpose.
+"""Move a log to a new group id, after the group's parameters were changed on purpose.
 
-A group's id is made of its key and its parameters, so a group with other parameters is another group, and
-would begin anew. `rebind` carries the log over instead. It has to be done at every node, while the node is
-stopped; a node where it was not done does not find the others.
+A group's id is derived from its key and its parameters. With other parameters it is a different
+group, which would start with an empty log. `rebind` carries the existing log over instead. It must
+be run for every node, while that node is stopped. A node that was not rebound cannot connect to the
+others.
 """
 
 from __future__ import annotations
@@ -32,16 +33,20 @@ _SERVER_SCHEMES: Final = ("postgresql", "mariadb")
 
 
 def rebind(store: Store, identity: LogIdentity) -> LogIdentity:
-    """Gives the log that has this identity's key the rest of this identity.
+    """Move the log that has the same group key as ``identity`` to that identity.
 
-    Interrupted at any moment, the log is whole under the old identity or under the new one.
+    After a crash at any point, the log is complete under either the old or the new identity.
+
+    Args:
+        store: The store, in which the log must not be open.
+        identity: The log's new identity.
 
     Returns:
-        The identity that it had; the given one when there is nothing to do.
+        The log's previous identity. It equals ``identity`` if there was nothing to do.
 
     Raises:
-        ConfigError: the store holds no log with this key, or it is of a kind that cannot do this.
-        StorageMismatch: the store is another node's.
+        ConfigError: The store has no log with this key, or does not support rebinding.
+        StorageMismatch: The store belongs to another node.
     """
     inner = as_engine_store(store)
     for held in inner.logs():

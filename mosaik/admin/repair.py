@@ -1,9 +1,12 @@
-"""The damaged entries of closed stores, put back from one another.
+"""Repair corrupt entries in the stores of stopped nodes, using the copies in the other stores.
 
-Replicas that run do so themselves (`mosaik.groups.runtime.log.repair_fetch`), each when it meets its damage. What is left of a
-group without a majority has no leader, and then nobody reads the older entries, nor meets what is wrong with
-them. Here all of them are read. An entry is known by its place: its checksum stands in the one after it, or
-in the watermark (`mosaik.storage.store.repair`). So nothing is put into a log that was not in it.
+A running replica repairs a corrupt entry itself when it reads one, by fetching it from a peer. But
+a group that has lost its quorum has no leader, so older entries are never read and their corruption
+goes unnoticed. This module reads every entry.
+
+A replacement is accepted only if it has the expected checksum, which the next entry or the
+watermark records (see `mosaik.storage.store.repair`). So a repair never puts an entry into a log
+that was not there before.
 """
 
 from __future__ import annotations
@@ -29,18 +32,18 @@ from mosaik.storage.url import StorageURL
 
 __all__ = ["RepairResult", "repair_stores"]
 
-#: Bytes that are read of another log for one gap, at most.
+#: The maximum number of bytes read from another log to repair one corrupt range.
 _LONGEST: Final = 256 * 1024 * 1024
 
 
 class RepairResult(NamedTuple):
-    """What became of one log.
+    """The result of repairing one log.
 
     Attributes:
-        url: of its store, without a password.
-        group: whose log it is.
-        entries: how many were damaged and are there again.
-        left: what is still wrong with it.
+        url: The URL of the log's store, without its password.
+        group: The group id.
+        repaired: The number of corrupt entries that were replaced.
+        remaining: The corruption that could not be repaired.
     """
 
     url: str
@@ -50,15 +53,20 @@ class RepairResult(NamedTuple):
 
 
 def repair_stores(urls: Iterable[str], report: ProgressCallback) -> list[RepairResult]:
-    """Puts back into each store's logs what is damaged there and can be read in another one.
+    """Replace each corrupt entry in these stores with an intact copy from another of them.
 
     Args:
-        urls: of the stores; their nodes are stopped.
-        report: is called with the number of entries that were read since the last call.
+        urls: The stores. Their nodes must be stopped.
+        report: Called with the number of entries read since the last call.
+
+    Returns:
+        One result for each log in each store.
 
     Raises:
-        CorruptEntry: one of them cannot even be opened.
-        StorageLocked, StorageUnavailable, ConfigError: as `open_offline`.
+        CorruptEntry: A store is too corrupt to be opened.
+        StorageLocked: A node is running on a store.
+        StorageUnavailable: A store does not exist or cannot be read.
+        ConfigError: A URL is invalid, or its store does not support repair.
     """
     logs: list[_Log] = []
     lost: list[RepairResult] = []
@@ -73,7 +81,7 @@ def repair_stores(urls: Iterable[str], report: ProgressCallback) -> list[RepairR
                     lost.append(RepairResult(shown, group, 0, [Finding(0, 0, found.reason)]))
                 else:
                     logs.append(_Log(shown, engine, found, report))
-        # What one gets back it may lend in turn.
+        # Repeat, because entries that were just repaired in one log may help another.
         while sum(log.borrow(logs) for log in logs):
             pass
         for log in logs:
@@ -95,17 +103,18 @@ class _Log:
         return RepairResult(self._url, self._group, self._damaged - _count(self._left), self._left)
 
     def borrow(self, logs: Iterable[_Log]) -> bool:
-        """Whether less is damaged now."""
+        """Repair what the group's other logs can supply, and return whether less is corrupt now."""
         others = [log for log in logs if log is not self and log._group == self._group]
         gaps = [finding.first for finding in self._left if finding.first and not finding.suspect]
         if not sum(any(self._fill(gap, other) for other in others) for gap in gaps):
             return False
         damaged, self._left = _count(self._left), self._read()
-        # What has lost a truncation, too, holds entries that are none that were acknowledged, and others may.
+        # A successful write is not enough. A log that also lost a truncation holds entries that
+        # were never acknowledged, and others may too, so the loop could otherwise continue forever.
         return _count(self._left) < damaged
 
     def trust(self) -> None:
-        """Has the log count again as a whole, if its node went on without what is there now."""
+        """Clear the log's faulty mark, if its node set one and the entries are intact again."""
         if clear_faulty(self._engine, self._group):
             self._left = self._read()
 
@@ -121,7 +130,7 @@ class _Log:
             if self._engine.repair(self._identity, lent):
                 return True
             if sum(len(entry.sealed) for entry in lent) < limit:
-                break  # that is all it has
+                break  # the other log has no more
             limit *= 2
         return False
 

@@ -1,23 +1,25 @@
-"""Who a restored log is: never the replica that wrote it.
+"""Restore a backup under a new replica id, so that it cannot vote as the original.
 
 Theory of operation
 -------------------
-A backup is older than the replica it was made of. Since then that replica may have voted, and acknowledged
-entries that the backup does not hold; others count on both. So what is restored gets a *new store id* and
-life 0: to its group it is a replica that nobody has heard of. (A further life of the old one would be read
-as a proof about that one.) It has voted for nobody. It keeps the history and the entries, to which no more
-weight is given than to any newcomer's: it asks to join as a learner, the leader compares the logs, cuts
-what differs and supplies what is missing, and only a change of the configuration makes it count. The old
-replica of this peer is replaced as soon as a majority sees the new one.
+A backup is older than the replica it was made from. That replica may since have voted, and
+acknowledged entries that are not in the backup; the group relies on both. So a restored log gets a
+*new store id* and incarnation 0, which makes it a replica that the group has never seen. (A higher
+incarnation of the old store id would be taken as evidence about the old replica.)
 
-Some of what the old one remembered is not the new one's: its vote, its part in an attempt to found, and its
-quarantine, to which a new store id is the cure. A log whose founding was not certain holds nothing that was
-acknowledged; it is restored as the empty log of a newcomer.
+The restored log keeps the cluster id and the entries, which are trusted no more than those of any
+joining node. The node joins as a learner. The leader compares the logs, truncates what conflicts
+and sends what is missing. Only a configuration change makes the node a voter. The peer's old
+replica is replaced as soon as a majority has seen the new one.
 
-When a majority of the voters is lost for good, no learner can ever be let in. Then, and only then,
-`force_new_cluster` makes a *new history* of the log, whose only voter is the restored replica. Under a new history
-id nothing that an old replica still says or hears is mistaken for it; old replicas that turn up report that
-the two diverge.
+The old replica's vote and bootstrap proposal are not carried over. Neither is its quarantine, which
+a new store id resolves. A log that is not known to be bootstrapped holds no acknowledged command,
+and is restored as an empty log.
+
+After a permanent quorum loss no learner can be added. Only then is `force_new_cluster` appropriate:
+it starts a *new cluster* from the log, with the restored replica as the only voter. The new cluster
+id keeps the messages of old and new replicas apart. An old replica that returns reports that the
+clusters have diverged.
 """
 
 from __future__ import annotations
@@ -77,14 +79,18 @@ __all__ = [
 
 
 def is_bootstrapped(head: LogHeader) -> bool:
-    """Whether the log certainly belongs to a founded history, so that it may hold what was acknowledged."""
+    """Return whether the log is known to be bootstrapped, and so may hold acknowledged commands."""
     return bool(head.hard_state.cluster_id) and 0 < head.hard_state.bootstrapped <= head.tail.index
 
 
 def as_new_replica(head: LogHeader, peer: bytes, replaces: bytes = b"") -> LogHeader:
-    """The head of a log as a new replica of this peer is to have it; empty if it was not founded.
+    """Return the header that the log gets as a new replica. A log that is not bootstrapped becomes
+    empty.
 
-    Its store id is a successor of ``replaces``, by default of the head's own.
+    Args:
+        header: The header of the log in the backup.
+        peer: The peer id of the node that the new replica belongs to.
+        replaces: The store id that the new one succeeds. Defaults to the one in ``header``.
     """
     old = head.hard_state
     store = next_store_id(replaces or old.store, os.urandom(STORE_ID_SIZE))
@@ -114,28 +120,29 @@ def as_new_replica(head: LogHeader, peer: bytes, replaces: bytes = b"") -> LogHe
 
 
 def force_new_cluster(head: LogHeader, time_ms: int) -> tuple[LogHeader, Entry[bytes]]:
-    """A new history that continues a reborn log, with this replica as its only voter.
+    """Start a new cluster that continues a log, with the log's replica as the only voter.
 
     Args:
-        head: as `as_new_replica` made it.
-        time_ms: when the log's last entry was sealed.
+        header: The header of a log that already has a new store id; see `as_new_replica`.
+        time_ms: The timestamp of the log's last entry, in milliseconds since the Unix epoch.
 
     Returns:
-        The log's head, and the entry that comes after its last.
+        The log's new header, and the configuration entry to append.
 
     Raises:
-        ConfigError: the log's history was not founded, or was being dissolved into another.
+        ConfigError: The log's cluster was never bootstrapped, or was being abandoned.
     """
     hard, end = head.hard_state, head.tail
     if not is_bootstrapped(head):
         raise ConfigError(
-            "the log's history was never founded, so there is nothing to begin a new one with; restore it "
-            "without a new history, or start the node with an empty store"
+            "the log's cluster was never bootstrapped, so a new cluster cannot be "
+            "started from it; restore it without --new-cluster, or start the node with "
+            "an empty store"
         )
     if hard.abandon:
         raise ConfigError(
-            "the log's history was being dissolved into another, which is where its node belongs; restore "
-            "it without a new history"
+            "the log's cluster was being abandoned in favor of another, which its node "
+            "should join; restore it without --new-cluster"
         )
     me = Replica(head.identity.peer, hard.store, hard.incarnation)
     # The only initial voter is durable, so the new cluster is durable whatever the old one was.
@@ -163,25 +170,27 @@ def restore_log(
     replaces: bytes = b"",
     report: ProgressCallback | None = None,
 ) -> LogHeader:
-    """Makes a log of a backup in a store that has none of its group. It is quarantined until it is finished.
+    """Restore one log of a backup as a new replica. It stays quarantined until `activate_logs`.
 
     Args:
-        backup: the file, which was found good.
-        head: the log's, as it stands there.
-        peer: the node that the store belongs to.
-        new_cluster: found it anew, with this replica as its only voter.
-        replaces: see `as_new_replica`.
-        report: is called with the number of entries written since the last call.
+        store: The destination, which must not have a log of this group.
+        backup: The backup file, already verified by `check_backup`.
+        header: The header of the log in the backup.
+        peer: The peer id of the destination's node.
+        new_cluster: Whether to start a new cluster with this replica as its only voter.
+        replaces: See `as_new_replica`.
+        report: Called with the number of entries written since the last call.
 
     Returns:
-        What was made.
+        The header of the restored log, to be passed to `activate_logs`.
 
     Raises:
-        ConfigError: it cannot begin a new history. StorageError: the store refuses it.
+        ConfigError: A new cluster cannot be started from this log.
+        StorageError: A write to the destination failed.
     """
     made = as_new_replica(head, peer, replaces)
     if new_cluster:
-        force_new_cluster(made, 0)  # what is wrong with that is said before anything is written
+        force_new_cluster(made, 0)  # a dry run, to fail before anything is written
     log = begin_log(store, made)
     if made.count:
         fill_log(log, read_runs(backup, head), report)

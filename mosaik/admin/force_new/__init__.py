@@ -1,3 +1,7 @@
-"""force_new."""
+"""Force a new cluster after a permanent quorum loss.
+
+`survey` reads the surviving stores, `plan` chooses the log that continues, and `apply` changes the
+stores.
+"""
 
 __all__: list[str] = []

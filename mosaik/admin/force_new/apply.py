@@ -1,4 +1,17 @@
-"""Apply a recovery plan to one store."""
+"""Apply a recovery plan to the surviving stores, one store at a time.
+
+Theory of operation
+-------------------
+The chosen log starts a new cluster with its replica as the only voter. This is one transaction, so
+after an interruption the store is either unchanged or done, and the plan can be applied again. The
+replica gets the new store id that the plan names, which shows that the plan was applied. The new
+cluster id keeps old messages out: an old voter that returns after all is refused.
+
+The plan's other stores are emptied, and their nodes join as new replicas.
+
+A store is identified by its replica id and not by its URL, because the plan may have been made from
+copies. A store that has changed since the plan was made is left untouched.
+"""
 
 from __future__ import annotations
 
@@ -25,29 +38,32 @@ __all__ = ["apply_plan", "identify_store"]
 
 
 def identify_store(plan: RecoveryPlan, url: str) -> SurvivingStore:
-    """Which of the plan's stores lies at a URL, wherever it was when the plan was made.
+    """Return the plan's record of the store at ``url``, even if the plan saw it at another URL.
 
     Raises:
-        ConfigError: the plan does not speak of this store.
-        StorageMismatch: its node has another replica there by now.
+        ConfigError: The plan does not include this store.
+        StorageMismatch: The store now holds another replica of the same node.
     """
     with open_offline(url) as store:
         return _identified(plan, as_engine_store(store))[0]
 
 
 def apply_plan(plan: RecoveryPlan, url: str, report: ProgressCallback = ignore_progress) -> bool:
-    """Does what the plan says to one store, whose node is stopped.
+    """Apply the plan to one store: start the new cluster if it is the chosen one, and empty it
+    otherwise.
 
     Args:
-        report: is called with the number of entries that were read since the last call.
+        plan: The plan from `make_plan`.
+        url: The store. Its node must be stopped.
+        report: Called with the number of entries read since the last call.
 
     Returns:
-        False if that was done before.
+        False if the plan had already been applied to this store.
 
     Raises:
-        ConfigError: the plan does not speak of this store.
-        StorageMismatch: the store is not what the plan saw.
-        CorruptEntry: it is to go on, and is damaged by now; nothing was done.
+        ConfigError: The plan does not include this store.
+        StorageMismatch: The store has changed since the plan was made.
+        CorruptEntry: The chosen store is now corrupt. Nothing was changed.
     """
     group = bytes.fromhex(plan.group)
     with open_offline(url) as store:
@@ -63,7 +79,8 @@ def apply_plan(plan: RecoveryPlan, url: str, report: ProgressCallback = ignore_p
         if not plan.is_chosen(survivor):
             _ = reset_log(engine, group)
             return True
-        # The plan may have read a copy, and the others are given up for this one.
+        # Verify again: the plan may have read a copy, and all other logs are discarded for this
+        # one.
         look = inspect_log(engine, group)
         if trouble := find_problem(look) or find_corruption(look, report):
             raise CorruptEntry(0, f"{trouble}; make a new plan", url=engine.url)
@@ -72,14 +89,14 @@ def apply_plan(plan: RecoveryPlan, url: str, report: ProgressCallback = ignore_p
 
 
 def _identified(plan: RecoveryPlan, engine: EngineStore) -> tuple[SurvivingStore, bool]:
-    """Which of the plan's stores this is, and whether what the plan says was done to it."""
+    """Return the plan's record of this store, and whether the plan was already applied to it."""
     group, peer = bytes.fromhex(plan.group), engine.record.peer.hex()
     theirs = [each for each in plan.surviving_stores if each.peer == peer]
     if not theirs:
         named = ", ".join(sorted({each.peer[:10] for each in plan.surviving_stores if each.peer}))
         raise ConfigError(
-            f"the plan does not speak of {engine.url}: that is a store of node {peer[:10]}, and it names "
-            f"those of {named}"
+            f"the plan does not include {engine.url}: that is a store of node "
+            f"{peer[:10]}, and the plan has stores of {named}"
         )
     store, pristine = _replica(engine, group)
     for each in theirs:
@@ -91,16 +108,17 @@ def _identified(plan: RecoveryPlan, engine: EngineStore) -> tuple[SurvivingStore
         if not plan.is_chosen(each) and pristine:
             return each, True
     raise StorageMismatch(
-        f"node {peer[:10]} has another replica there than the plan saw: a node ran on it since, or it was "
-        f"emptied. Make a new plan",
+        f"the store of node {peer[:10]} holds another replica than the plan recorded: a "
+        "node has run on it since, or it was emptied; make a new plan",
         url=engine.url,
     )
 
 
 def _replica(engine: EngineStore, group: bytes) -> tuple[str | None, bool]:
-    """The store id of a group's log, and whether the log never held anything.
+    """Return the store id of a group's log in hex, and whether the log is uninitialized.
 
-    The id is None where there is no log, and empty where it cannot be read, as the plan has it then.
+    The id is None if there is no such log. It is empty if the log is unreadable, as it is in the
+    plan.
     """
     if group not in {held for held, _ in survey_logs(engine)}:
         return None, True
@@ -112,7 +130,9 @@ def _replica(engine: EngineStore, group: bytes) -> tuple[str | None, bool]:
 
 
 def _is_missed(engine: EngineStore, group: bytes) -> bool:
-    """Whether a log was emptied and is still expected to hold something, since that was cut short."""
+    """Return whether emptying the log was interrupted, so that the watermark still expects its old
+    content.
+    """
     if group not in {held for held, _ in survey_logs(engine)}:
         return False
     look = inspect_log(engine, group)
@@ -140,9 +160,10 @@ def _require_unchanged(engine: EngineStore, group: bytes, survivor: SurvivingSto
     )
     if seen != planned:
         raise StorageMismatch(
-            f"the log ends at {tail.index} of term {tail.term}, and the plan saw it end at {survivor.last_index} "
-            f"of term {survivor.last_term}, or it is another replica by now: a node ran on it since. Make "
-            "a new plan",
+            f"the log has changed since the plan was made: it ends at {tail.index} of "
+            f"term {tail.term} (planned: {survivor.last_index} of term "
+            f"{survivor.last_term}), or has another term or incarnation. A node has run "
+            "on it; make a new plan",
             url=engine.url,
         )
 
@@ -150,7 +171,7 @@ def _require_unchanged(engine: EngineStore, group: bytes, survivor: SurvivingSto
 def _go_on(engine: EngineStore, group: bytes, store: bytes) -> None:
     look = inspect_log(engine, group)
     log = look.log
-    # What stood in a damaged end is named no more.
+    # Drop the hard state's references to entries in a suspect tail.
     head = truncate_header(intact_header(log.identity, log), log.last_id)
     last: Any = log.get(head.tail.index)
     alone = msgspec.structs.replace(

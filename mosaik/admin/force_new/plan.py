@@ -1,24 +1,23 @@
-"""When a majority of a group's voters is lost for good: which store goes on, and making it go on.
+"""Plan the recovery from a permanent quorum loss: choose the surviving log that continues.
 
 Theory of operation
 -------------------
-Without a majority nobody can lead, and nobody can be let in. Only people can know that the others will
-never come back, so people decide, in two steps. A *plan* reads all stores that are left, every entry of them,
-since all but one will be given up; those that are damaged do not count. It chooses the one whose log has the
-newest end: the highest last term, and of these the longest (the order by which voters
-choose a leader, thesis §3.6.1). While no more voters are missing than a majority can do without, that log
-holds everything that was acknowledged; with more missing, what only the lost ones held is lost. So may it be
-when a learner is missing with half of the voters: they can have made it a voter, and with it be a majority of
-which nobody who is left has heard. A log that is damaged only beyond what was certainly acknowledged
-may go on up to there; that it is left proves nothing.
+Without a quorum, no leader can be elected and no member added. Only an operator can know that the
+missing voters will never return, so recovery is manual and has two steps: a plan, which changes
+nothing, and `mosaik.admin.force_new.apply`.
 
-*Applying* it makes the chosen log the beginning of a new history with that replica as its only voter, in one
-transaction: interrupted at any moment the store is as it was or as it has to be, and applying again
-finishes. It gets a new store id, which the plan names, so that it is known to be done. Under the new
-history's id nothing that a voter of the old one still says is mistaken for a word in the new one: an old
-voter that comes back after all is refused. The other stores of the plan are emptied, and their nodes join
-as new replicas. A store is known by the replica that it is and not by its place: the plan may have seen a
-copy of it. One that is not what the plan saw is left alone.
+Planning reads every entry of every surviving store, because all but one will be discarded. Corrupt
+stores are not eligible. The plan chooses the most up-to-date log: the one with the highest last
+term, and among those the longest (the election restriction, thesis §3.6.1).
+
+That log holds every acknowledged command if each possible quorum included a surviving voter.
+Otherwise, commands that only the lost voters held are lost. The same risk exists if a learner is
+lost together with half of the voters: they may have promoted it, and formed a quorum that no
+surviving node has heard of.
+
+A log with a suspect tail (corrupt only after the last entry known to be acknowledged) can be
+chosen, and continues up to the corruption. But it does not count as a surviving voter in the
+argument above.
 """
 
 from __future__ import annotations
@@ -54,26 +53,30 @@ __all__ = [
 ]
 
 _VERSION: Final = 2
-#: No sensible plan is longer, in bytes.
+#: The maximum size of a plan file, in bytes.
 MAX_PLAN: Final = 1024 * 1024
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What is to be done.
+    """A recovery plan, as stored in a plan file. All ids are in hex.
 
     Attributes:
-        version: of this format.
-        group, history: whose stores these are, in hex.
-        peer, store: the replica whose log goes on, in hex.
-        chosen: the URL of its store, for people: without a password, so that others may look the same.
-        new_store: the id that it will have, in hex.
-        survivors: all that are left, the chosen one included.
-        lost: the voters that are not among them, as ``peer/store``.
-        heirs: the learners that are not among them, or are damaged, and that the lost voters may have made
-            voters.
-        complete: whether every majority of the voters that the chosen log names, and of those with one of the
-            heirs, had one that is left. Then it holds all that was acknowledged, unless the lost ones had
-            removed some of these, which did not hear of it: a removal is committed by those who stay.
+        version: The version of the plan format.
+        group: The group id.
+        cluster_id: The id of the cluster that lost its quorum.
+        peer: The peer id of the chosen replica, whose log continues.
+        store: The store id of the chosen replica.
+        chosen: The URL of the chosen store, for display only. It has no password, so it may not be
+            unique.
+        new_store: The store id that the chosen replica will get.
+        surviving_stores: All stores that were read, including the chosen one.
+        lost_voters: The voters without a usable surviving store, as abbreviated ``peer/store``.
+        possibly_promoted_learners: Missing or corrupt learners, which the lost voters may have
+            promoted.
+        complete: Whether every possible quorum of the chosen log's configurations included a
+            surviving voter, and no learner may have been promoted. The log then holds every
+            acknowledged command, unless the lost voters had removed a surviving one without its
+            knowledge: a removal is committed by the remaining voters alone.
     """
 
     version: int
@@ -89,29 +92,31 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     complete: bool
 
     def is_chosen(self, survivor: SurvivingStore) -> bool:
-        """Whether this is the one whose log goes on."""
+        """Return whether this is the store whose log continues."""
         return (survivor.peer, survivor.store) == (self.peer, self.store)
 
 
 def plan_to_bytes(plan: RecoveryPlan) -> bytes:
-    """The plan as a file has it."""
+    """Encode a plan as the JSON content of a plan file."""
     return msgspec.json.format(msgspec.json.encode(plan), indent=2) + b"\n"
 
 
 def plan_from_bytes(text: bytes) -> RecoveryPlan:
-    """The plan in a file.
+    """Decode the content of a plan file.
 
     Raises:
-        ConfigError: it is none, or a newer mosaik made it.
+        ConfigError: The content is not a valid plan, or has another version.
     """
     if len(text) > MAX_PLAN:
-        raise ConfigError(f"a plan of {len(text)} bytes; the limit is {MAX_PLAN}")
+        raise ConfigError(f"the plan has {len(text)} bytes; the limit is {MAX_PLAN}")
     try:
         plan = msgspec.json.decode(text, type=RecoveryPlan)
     except msgspec.MsgspecError as error:
-        raise ConfigError(f"this is not a plan that `mosaik recover plan` made: {error}") from error
+        raise ConfigError(f"this is not a plan from `mosaik recover plan`: {error}") from error
     if plan.version != _VERSION:
-        raise ConfigError(f"a plan of version {plan.version}; this mosaik knows version {_VERSION}")
+        raise ConfigError(
+            f"the plan has version {plan.version}, but this mosaik supports only version {_VERSION}"
+        )
     return plan
 
 
@@ -125,17 +130,19 @@ def make_plan(
     *,
     restored: bool = False,
 ) -> RecoveryPlan:
-    """Reads all stores that are left, and says how to go on. Changes no log.
+    """Read all surviving stores and choose the log that continues. No log is changed.
 
     Args:
-        urls: of the stores; their nodes are stopped.
-        choose: of the groups that a store holds, the one that is meant.
-        report: is called with the number of entries that were read since the last call.
-        restored: those on a server are of an earlier time, as their nodes say, which refuse them.
+        urls: The surviving stores. Their nodes must be stopped.
+        choose: Given the group ids in a store, returns the one to recover, as a list.
+        report: Called with the number of entries read since the last call.
+        rolled_back: Whether the stores on a database server were rolled back, so that their nodes
+            refuse to start on them.
 
     Raises:
-        ConfigError: nothing has to be recovered, or nothing can be; or the stores are not of one history.
-        StorageLocked: a node runs on one of them. StorageUnavailable: one is not there, or may not be read.
+        ConfigError: Recovery is unnecessary or impossible, or the stores are not of one cluster.
+        StorageLocked: A node is running on one of the stores.
+        StorageUnavailable: A store does not exist or cannot be read.
     """
     found = mark_stale([survey_store(url, choose, report) for url in urls])
     _require_one_history(found)
@@ -144,10 +151,13 @@ def make_plan(
     _require_nothing_to_mend(found, good)
     if not good:
         raise ConfigError(
-            "none of these logs can go on: "
+            "none of these logs can be recovered: "
             + "; ".join(f"{each.survivor.url}: {each.survivor.problem}" for each in found)
-            + ". `mosaik log verify` says more. With a backup, `mosaik log restore --new-cluster` begins "
-            "anew; `mosaik log backup --salvage` makes one of what stands before the damage"
+            + (
+                ". See `mosaik log verify` for details. If you have a backup, use `mosaik "
+                "log restore --new-cluster`; `mosaik log backup --salvage` makes one from "
+                "the entries before the corruption"
+            )
         )
     best = max(good, key=lambda each: (each.survivor.last_term, each.survivor.last_index))
     here = {each.survivor.id: each for each in good}
@@ -161,10 +171,10 @@ def make_plan(
     for configuration in best.configurations:
         these = replica_ids(configuration.voters)
         left = len(these & counted)
-        # Whatever was acknowledged is on a majority, so on one of these if no more are missing than that.
+        # An acknowledged entry is on a majority, and so on a survivor unless a majority is missing.
         complete &= len(these) - left <= len(these) // 2
         voters |= these
-        # With one voter more, half of these were a majority.
+        # If a learner was promoted, half of these voters and that learner were a majority.
         heirs |= replica_ids(
             each.replica
             for each in configuration.members
@@ -193,10 +203,10 @@ def make_plan(
 
 
 def _require_no_way_back(found: Sequence[SurveyedLog], *, restored: bool) -> None:
-    """Refuses to give anything up while a majority is left, be its entries damaged here and there.
+    """Refuse to discard any log while a quorum survives, even if some of its entries need repair.
 
     Raises:
-        ConfigError: the nodes need only be started.
+        ConfigError: A quorum survives, so its nodes only need to be started.
     """
     able = [each for each in found if each.mendable or not each.survivor.problem]
     named = [each for each in able if each.configurations]
@@ -207,7 +217,8 @@ def _require_no_way_back(found: Sequence[SurveyedLog], *, restored: bool) -> Non
         key=lambda each: (each.survivor.last_term, each.survivor.last_index, each.survivor.suspect),
     )
     voters = replica_ids(newest.configurations[-1].voters)
-    # A suspect end may be one that nobody else has. What is damaged before it was acknowledged.
+    # A suspect tail may exist on no other replica. Corrupt entries before it were acknowledged, so
+    # they can be repaired.
     whole = {
         each.survivor.id: each.survivor
         for each in able
@@ -221,36 +232,38 @@ def _require_no_way_back(found: Sequence[SurveyedLog], *, restored: bool) -> Non
     further = ""
     if any(each.mendable for each in able):
         further = (
-            ". They give each other back what is damaged, and so does `mosaik recover repair` while they are "
-            "stopped; only if both fail, make the plan without these stores"
+            ". The nodes repair each other's corrupt entries, and so does `mosaik "
+            "recover repair` while they are stopped; only if both fail, make the plan "
+            "without the corrupt stores"
         )
     if any(each.no_watermark for each in left):
         further += (
-            ". But if they say that their stores are of an earlier time, or lack what was acknowledged, the "
-            "server was restored from a backup: stop them all again, and make the plan with --rolled-back"
+            ". But if the nodes report that their stores were rolled back or lack "
+            "acknowledged data, the server was restored from a backup: stop them all "
+            "again, and make the plan with --rolled-back"
         )
     elif restored:
-        further += ". A node whose store was restored joins anew after `mosaik log reset`"
+        further += ". A node whose store was rolled back rejoins after `mosaik log reset`"
     raise ConfigError(
-        f"{len(left)} of {len(voters)} voters are left, which is a majority: start their nodes, "
-        f"and the group goes on without losing anything{further}"
+        f"{len(left)} of {len(voters)} voters are left, which is a majority: start their "
+        f"nodes, and the group continues without data loss{further}"
     )
 
 
 def _require_nothing_to_mend(found: Sequence[SurveyedLog], good: Sequence[SurveyedLog]) -> None:
-    """Refuses to give up a log that others may make whole again; see `mosaik.admin.repair`.
+    """Refuse to discard a log that `mosaik.admin.repair` might make the best candidate.
 
     Raises:
-        ConfigError: there is one that reaches further than all whole ones.
+        ConfigError: A repairable log is more up to date than every intact one.
     """
     furthest = max((each.reach for each in good), default=Cursor())
     mendable = [each for each in found if each.mendable and each.reach > furthest]
     if mendable and len(found) > 1:
         named = ", ".join(each.survivor.url for each in mendable)
         raise ConfigError(
-            f"{named} holds more than the others, and some of its entries are damaged: `mosaik recover repair` "
-            "with these stores puts back what another one has. What none of them has is lost: make the plan "
-            "without that store then"
+            f"{named} holds more than the others, but some of its entries are corrupt; "
+            "run `mosaik recover repair` on these stores. If no other store has those "
+            "entries, they are lost: then make the plan without that store"
         )
 
 
@@ -266,8 +279,10 @@ def _require_one_history(found: Sequence[SurveyedLog]) -> None:
         raise ConfigError(f"these are logs of {len(groups)} groups; name the stores of one")
     if len(histories) > 1:
         raise ConfigError(
-            f"these are logs of {len(histories)} histories, which hold different commands; name the "
-            "stores of the one that is to go on, and `mosaik log reset` the others"
+            f"these are logs of {len(histories)} clusters, which hold different commands; "
+            "name the stores of the one to keep, and run `mosaik log reset` on the others"
         )
     if len({*replicas}) < len(replicas):
-        raise ConfigError("two of these are one replica; name each store once, and no copies")
+        raise ConfigError(
+            "two of these stores are the same replica; name each store once, and no copies"
+        )

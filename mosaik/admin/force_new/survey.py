@@ -1,4 +1,4 @@
-"""The stores that are left of a group, as they lie there: what each holds, and what counts against it."""
+"""Read the surviving stores of a group: what each log holds, and whether a recovery can use it."""
 
 from __future__ import annotations
 
@@ -38,23 +38,31 @@ __all__ = [
 
 Text = Annotated[str, msgspec.Meta(max_length=8192)]
 Hex = Annotated[str, msgspec.Meta(max_length=128, pattern="^([0-9a-f][0-9a-f])*$")]
-#: A replica as a plan names it: peer and store in hex, and life.
+#: A replica id as a plan has it: peer id in hex, store id in hex, and incarnation.
 ReplicaId = tuple[str, str, int]
 
 
 class SurvivingStore(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A store that is left.
+    """A plan's record of one surviving store. Fields that could not be read keep their defaults.
 
     Attributes:
-        url: where it was looked at, without its password.
-        peer, store, life: the replica that it is, in hex; empty where that cannot be read.
-        term: the newest that it knows; last_term, last: where its log ends, with its checksum in hex.
-        voter: whether it is one, by the chosen log's newest configurations.
-        suspect: the last index of a damaged end, which is cut and may have been acknowledged; 0 without one.
-        unmarked: nothing here says what was acknowledged, as with a store on a server, whose node keeps that
-            in its data directory: the server may have been restored from an old backup.
-        older: what shows that its node wrote more, so that it does not count; empty when nothing does.
-        trouble: why it cannot be chosen and does not count; empty when it can.
+        url: The URL at which the store was read, without its password.
+        peer: The replica's peer id, in hex.
+        store: The replica's store id, in hex.
+        incarnation: The replica's incarnation.
+        term: The replica's current term.
+        last_term: The term of the last intact entry.
+        last_index: The index of the last intact entry.
+        checksum: The checksum of the last intact entry, in hex.
+        voter: Whether the replica is a voter in the chosen log's latest configurations.
+        suspect: The last index of a suspect tail, which is corrupt and may have been acknowledged.
+            Recovery cuts it off. 0 if there is none.
+        no_watermark: Whether a rollback would have gone unnoticed. This is the case for a store on
+            a database server, whose watermark is in its node's data directory.
+        stale: Evidence from another store that this replica once held more. A stale store does not
+            count as a surviving voter. Empty if there is none.
+        problem: Why the store can neither be chosen nor count as a surviving voter. Empty if it
+            can.
     """
 
     url: Text
@@ -73,21 +81,24 @@ class SurvivingStore(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
 
     @property
     def id(self) -> ReplicaId:
+        """The replica id."""
         return self.peer, self.store, self.incarnation
 
 
 class SurveyedLog(NamedTuple):
-    """A store and its log, as they lie there.
+    """What the survey learned about the group's log in one store.
 
     Attributes:
-        survivor: as the plan names it.
-        group, history: whose log it is; empty where that cannot be read.
-        configurations: the two newest, since the newer may not have been committed; none of a log that
-            cannot go on.
-        hidden: whether one of these is in the damaged end: nobody knows whom it admitted.
-        mendable: its only trouble are damaged entries, which peers may give back.
-        reach: up to where it certainly held entries, readable or not.
-        floors: how far it saw others confirm what they held.
+        store: The plan's record of the store.
+        group: The group id; empty if it cannot be read.
+        cluster_id: The cluster id; empty if it cannot be read.
+        configurations: The latest two, since the newer one may be uncommitted. Empty if the log is
+            unusable.
+        has_lost_config: Whether one of those two is in the suspect tail, so that its members are
+            unknown.
+        repairable: Whether the only problem is corrupt entries, which other replicas may have.
+        held_until: The last position that the log is known to have held, readable or not.
+        acked_positions: The highest position that this replica saw each other replica acknowledge.
     """
 
     survivor: SurvivingStore
@@ -103,14 +114,14 @@ class SurveyedLog(NamedTuple):
 def survey_store(
     url: str, choose: Callable[[list[bytes]], list[bytes]], report: ProgressCallback
 ) -> SurveyedLog:
-    """A store and its log; see `mosaik.admin.force_new.plan.make_plan`."""
+    """Read and verify the group's log in one store. See `make_plan` for the arguments."""
     shown = StorageURL.parse(url).text()
     try:
         with open_offline(url) as store:
             engine = as_engine_store(store)
             groups = choose([group for group, _ in survey_logs(engine)])
             if len(groups) != 1:
-                raise ConfigError(f"{shown} holds {len(groups)} logs; say which --group is meant")
+                raise ConfigError(f"{shown} holds {len(groups)} logs; select one with --group")
             return _read(shown, engine, groups[0], report)
     except CorruptEntry as error:
         return SurveyedLog(
@@ -123,20 +134,20 @@ def _read(shown: str, engine: EngineStore, group: bytes, report: ProgressCallbac
     try:
         look = inspect_log(engine, group)
     except CorruptEntry as error:
-        peer, trouble = engine.record.peer.hex(), f"damaged: {error.reason}"
+        peer, trouble = engine.record.peer.hex(), f"corrupt: {error.reason}"
         return SurveyedLog(SurvivingStore(url=shown, peer=peer, problem=trouble), group)
     hard, tail = look.log.hard_state, look.log.last_id
     damage = find_corruption(look, report)
     trouble = find_problem(look)
-    # A log that waits for a leader lies there still, and it may be the longest.
+    # A log that awaits repair by a leader still has its later entries, and may be the longest.
     mendable = bool(damage) and not (trouble or (look.loss and not look.repair_end))
     if not trouble:
         trouble = damage
-        with suppress(CorruptEntry):  # then that is the damage
+        with suppress(CorruptEntry):  # `corruption` already reports this
             found = [look.log.get(index) for index in good_configs(look)]
             configurations = [configuration_codec.decode(each.payload) for each in found if each]
             if len(configurations) < len(found):
-                trouble = "a configuration that its record names is missing"
+                trouble = "a configuration entry that its hard state refers to is missing"
     survivor = SurvivingStore(
         url=shown,
         peer=bytes(look.log.identity.peer).hex(),
@@ -167,33 +178,35 @@ def _read(shown: str, engine: EngineStore, group: bytes, report: ProgressCallbac
 
 
 def good_configs(look: InspectedLog) -> tuple[int, ...]:
-    """The entries of the newest configurations, but for those in a damaged end."""
+    """Return the indexes of the latest configuration entries, except those in a suspect tail."""
     suspect = look.log.suspect
     return tuple(i for i in look.log.hard_state.configs if suspect is None or i not in suspect)
 
 
 def find_corruption(look: InspectedLog, report: ProgressCallback) -> str:
-    """What is damaged in a log, before its suspect end; empty when nothing is. Reads all of it."""
+    """Read the whole log and describe its first corruption outside a suspect tail, or return ""."""
     for damage in scan_inspected_log(look, index_reporter(look.log.last_pruned.index, report)):
         if not damage.suspect:
-            return f"damaged: {damage}"
+            return f"corrupt: {damage}"
     return ""
 
 
 def find_problem(look: InspectedLog) -> str:
-    """Why a log cannot go on, were it whole; empty when it can."""
+    """Explain why the log cannot start a new cluster even if it is intact, or return ""."""
     log, hard = look.log, look.log.hard_state
     if hard.quarantine:
-        return "it is quarantined: an unfinished copy, or its disk was rolled back"
+        return "it is quarantined: it is an unfinished copy, or its disk was rolled back"
     if hard.abandon:
-        return "its history was being dissolved into another"
+        return "its cluster was being abandoned in favor of another"
     return (
-        "" if is_bootstrapped(intact_header(log.identity, log)) else "its history was never founded"
+        ""
+        if is_bootstrapped(intact_header(log.identity, log))
+        else "its cluster was never bootstrapped"
     )
 
 
 def mark_stale(found: Sequence[SurveyedLog]) -> list[SurveyedLog]:
-    """The stores, each with what another one knows better of it."""
+    """Mark each store that is behind a position that another store saw it acknowledge."""
     seen = [(each.survivor, floor) for each in found for floor in each.acked_positions]
 
     def older(one: SurvivingStore) -> str:
@@ -210,5 +223,5 @@ def mark_stale(found: Sequence[SurveyedLog]) -> list[SurveyedLog]:
 
 
 def replica_ids(replicas: Iterable[Replica]) -> set[ReplicaId]:
-    """Replicas as a plan names them."""
+    """Convert replicas to the ids that a plan uses."""
     return {(each.peer.hex(), each.store.hex(), each.incarnation) for each in replicas}
