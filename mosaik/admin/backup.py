@@ -40,15 +40,15 @@ from blake3 import blake3
 
 from mosaik._util.fs import sync_directory
 from mosaik._version import __version__
-from mosaik.admin.copy import (
-    LogHeader,
-    ProgressCallback,
-    follow,
-    intact_header,
-    read_header,
-    require_finished,
-)
-from mosaik.admin.progress import ProgressTracker, log_warning, no_progress
+from mosaik.admin.copy import LogHeader
+from mosaik.admin.copy import ProgressCallback
+from mosaik.admin.copy import intact_header
+from mosaik.admin.copy import read_header
+from mosaik.admin.copy import require_finished
+from mosaik.admin.copy import verify_run
+from mosaik.admin.progress import ProgressTracker
+from mosaik.admin.progress import log_warning
+from mosaik.admin.progress import no_progress
 from mosaik.errors import (
     CodecError,
     ConfigError,
@@ -89,124 +89,20 @@ __all__ = [
 ]
 
 
-_NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
-
-
-def backup_path(target: Path, peer: bytes, now: datetime | None = None) -> Path:
-    """Return the path of the backup file.
-
-    Args:
-        target: A file, which is returned unchanged, or a directory in which to choose a name.
-        peer: The node's peer id, for the name.
-        now: The time for the name. Defaults to the current time.
-
-    Raises:
-        ConfigError: The target is ``-``. Standard output is not supported.
-    """
-    if target.name == "-":
-        raise ConfigError(
-            "a backup cannot be written to standard output; name a file or a directory"
-        )
-    if not target.is_dir():
-        return target
-    moment = (now or datetime.now(UTC)).strftime("%Y%m%dT%H%M%SZ")
-    return target / f"mosaik-{short(peer)}-{moment}.backup"
-
-
-async def write_backup(
-    path: Path, pieces: AsyncIterator[bytes], report: ProgressCallback | None = None
-) -> int:
-    """Write a backup to a new file with mode 0600. The file appears complete and synced, or not at
-    all.
-
-    Args:
-        path: The file to create. Until it is complete, its name has the suffix ``.part``.
-        pieces: The content, usually from `stream_backup`. An exception from it propagates.
-        report: Called with the number of bytes written since the last call.
-
-    Returns:
-        The size of the file in bytes.
-
-    Raises:
-        StorageUnavailable: The file exists already or cannot be written.
-        StorageFull: The disk is full.
-    """
-    partial = path.with_name(path.name + ".part")
-    try:
-        if await asyncio.to_thread(path.exists):
-            raise _taken(path)
-        return await _write(partial, path, pieces, report)
-    except FileExistsError as error:
-        raise StorageUnavailable(
-            f"{partial} exists: another backup is being written, or one was killed; "
-            "remove the file if no backup is running"
-        ) from error
-    except OSError as error:
-        if error.errno in _NO_ROOM:
-            raise StorageFull(f"there is no space for the backup at {path}") from error
-        raise StorageUnavailable(f"{path} cannot be written: {error.strerror or error}") from error
-
-
-async def _write(
-    partial: Path, path: Path, pieces: AsyncIterator[bytes], report: ProgressCallback | None
-) -> int:
-    import aiofiles
-
-    size = 0
-    async with aiofiles.open(partial, "xb", opener=_open_for_owner) as file:
-        try:
-            async for piece in pieces:
-                await file.write(piece)
-                size += len(piece)
-                if report is not None:
-                    report(len(piece))
-            await file.flush()
-            await asyncio.to_thread(_publish, file.fileno(), partial, path)
-        except BaseException:  # also clean up after a cancellation
-            await asyncio.to_thread(partial.unlink, missing_ok=True)
-            raise
-    return size
-
-
-def _taken(path: Path) -> StorageUnavailable:
-    return StorageUnavailable(f"{path} exists already; a backup never overwrites a file")
-
-
-def _open_for_owner(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)
-
-
-def _publish(descriptor: int, partial: Path, path: Path) -> None:
-    """Sync the file and give it its final name durably, without replacing a file created meanwhile."""
-    os.fsync(descriptor)
-    try:
-        # Unlike a rename, a link fails if the target exists.
-        os.link(partial, path)
-    except FileExistsError as error:
-        raise _taken(path) from error
-    except OSError as error:
-        # Some file systems, such as FAT, have no hard links. There a small race is unavoidable.
-        if path.exists():
-            raise _taken(path) from error
-        partial.rename(path)
-    else:
-        partial.unlink()
-    sync_directory(path.parent)
-
-
 T = TypeVar("T")
 
 BACKUP_FORMAT: Final = 1
 _MAGIC: Final = b"MSKB"
-_FILE_HEAD: Final = struct.Struct(">4sH")
-_FRAME_HEAD: Final = struct.Struct(">IIB")
-_HEAD, _LOG, _ENTRIES, _END = b"HLEZ"
+_PREAMBLE: Final = struct.Struct(">4sH")
+_FRAME_HEADER: Final = struct.Struct(">IIB")
+_HEADER, _LOG, _ENTRIES, _TRAILER = b"HLEZ"
 #: Bytes of entries that are read from a store at a time. Verifying them takes about two
 #: milliseconds.
 _SLICE: Final = 128 * 1024
 #: The maximum frame length in bytes. It allows for one large entry, or a log header with many
 #: terms.
 _MAX_FRAME: Final = 64 * 1024 * 1024
+_DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
@@ -239,9 +135,9 @@ class BackupTrailer(msgspec.Struct, frozen=True, array_like=True):
     digest: bytes
 
 
-_heads: Final[Codec[BackupHeader]] = Codec(BackupHeader, limit=1024 * 1024)
-_logs: Final[Codec[LogHeader]] = Codec(LogHeader, limit=_MAX_FRAME)
-_ends: Final[Codec[BackupTrailer]] = Codec(BackupTrailer, limit=1024)
+_header_codec: Final[Codec[BackupHeader]] = Codec(BackupHeader, limit=1024 * 1024)
+_log_codec: Final[Codec[LogHeader]] = Codec(LogHeader, limit=_MAX_FRAME)
+_trailer_codec: Final[Codec[BackupTrailer]] = Codec(BackupTrailer, limit=1024)
 
 
 class BlockingRunner(Protocol):
@@ -256,29 +152,31 @@ class BlockingRunner(Protocol):
 
 def _frame(kind: int, body: bytes) -> bytes:
     rest = bytes([kind]) + body
-    return _FRAME_HEAD.pack(len(body), crc32(rest), kind) + body
+    return _FRAME_HEADER.pack(len(body), crc32(rest), kind) + body
 
 
-def truncate_header(head: LogHeader, tail: LogId) -> LogHeader:
+def truncate_header(header: LogHeader, last_id: LogId) -> LogHeader:
     """Return the header that the log would have if it ended at ``last_id``."""
-    hard, index = head.hard_state, tail.index
+    hard_state, index = header.hard_state, last_id.index
 
-    def reached(at: int) -> int:
+    def clip(at: int) -> int:
         return at if at <= index else 0
 
-    hard = msgspec.structs.replace(
-        hard,
-        configs=tuple(at for at in hard.configs if at <= index),
-        bootstrapped=reached(hard.bootstrapped),
-        first_command=reached(hard.first_command),
-        abandon=reached(hard.abandon),
+    hard_state = msgspec.structs.replace(
+        hard_state,
+        configs=tuple(at for at in hard_state.configs if at <= index),
+        bootstrapped=clip(hard_state.bootstrapped),
+        first_command=clip(hard_state.first_command),
+        abandon=clip(hard_state.abandon),
     )
-    starts = tuple(start for start in head.term_starts if start[0] <= index)
-    return msgspec.structs.replace(head, hard_state=hard, tail=tail, term_starts=starts)
+    starts = tuple(start for start in header.term_starts if start[0] <= index)
+    return msgspec.structs.replace(
+        header, hard_state=hard_state, last_id=last_id, term_starts=starts
+    )
 
 
 async def stream_backup(
-    head: BackupHeader, logs: Sequence[tuple[LogHeader, GroupLog[Any]]], call: BlockingRunner
+    header: BackupHeader, logs: Sequence[tuple[LogHeader, GroupLog[Any]]], call: BlockingRunner
 ) -> AsyncIterator[bytes]:
     """Yield the content of a backup, one frame at a time.
 
@@ -297,23 +195,128 @@ async def stream_backup(
         digest.update(piece)
         return piece
 
-    yield hashed(_FILE_HEAD.pack(_MAGIC, BACKUP_FORMAT))
-    yield hashed(_frame(_HEAD, _heads.encode(head)))
-    for log_head, log in logs:
-        yield hashed(_frame(_LOG, _logs.encode(log_head)))
-        before = log_head.last_pruned
-        while before.index < log_head.tail.index:
-            run = await call(_reading(log, before.index + 1, log_head.tail.index))
-            before = follow(before, run)
+    yield hashed(_PREAMBLE.pack(_MAGIC, BACKUP_FORMAT))
+    yield hashed(_frame(_HEADER, _header_codec.encode(header)))
+    for log_header, log in logs:
+        yield hashed(_frame(_LOG, _log_codec.encode(log_header)))
+        previous = log_header.last_pruned
+        while previous.index < log_header.last_id.index:
+            run = await call(_slice_reader(log, previous.index + 1, log_header.last_id.index))
+            previous = verify_run(previous, run)
             count += len(run)
             yield hashed(_frame(_ENTRIES, join_sealed(run)))
-        if before != log_head.tail:
-            raise CorruptEntry(before.index, "it is not the log's expected last entry")
-    yield _frame(_END, _ends.encode(BackupTrailer(count, digest.digest())))
+        if previous != log_header.last_id:
+            raise CorruptEntry(previous.index, "it is not the log's expected last entry")
+    yield _frame(_TRAILER, _trailer_codec.encode(BackupTrailer(count, digest.digest())))
 
 
-def _reading(log: GroupLog[Any], first: int, last: int) -> Callable[[], list[Entry[Any]]]:
+def _slice_reader(log: GroupLog[Any], first: int, last: int) -> Callable[[], list[Entry[Any]]]:
     return lambda: log.get_range(first, last, limit=_SLICE)
+
+
+# -- writing the file -------------------------------------------------------------------------------
+
+
+def backup_path(target: Path, peer: bytes, now: datetime | None = None) -> Path:
+    """Return the path of the backup file.
+
+    Args:
+        target: A file, which is returned unchanged, or a directory in which to choose a name.
+        peer: The node's peer id, for the name.
+        now: The time for the name. Defaults to the current time.
+
+    Raises:
+        ConfigError: The target is ``-``. Standard output is not supported.
+    """
+    if target.name == "-":
+        raise ConfigError(
+            "a backup cannot be written to standard output; name a file or a directory"
+        )
+    if not target.is_dir():
+        return target
+    timestamp = (now or datetime.now(UTC)).strftime("%Y%m%dT%H%M%SZ")
+    return target / f"mosaik-{short(peer)}-{timestamp}.backup"
+
+
+async def write_backup(
+    path: Path, pieces: AsyncIterator[bytes], report: ProgressCallback | None = None
+) -> int:
+    """Write a backup to a new file with mode 0600. The file appears complete and synced, or not at
+    all.
+
+    Args:
+        path: The file to create. Until it is complete, its name has the suffix ``.part``.
+        pieces: The content, usually from `stream_backup`. An exception from it propagates.
+        report: Called with the number of bytes written since the last call.
+
+    Returns:
+        The size of the file in bytes.
+
+    Raises:
+        StorageUnavailable: The file exists already or cannot be written.
+        StorageFull: The disk is full.
+    """
+    partial = path.with_name(path.name + ".part")
+    try:
+        if await asyncio.to_thread(path.exists):
+            raise _already_exists(path)
+        return await _write(partial, path, pieces, report)
+    except FileExistsError as error:
+        raise StorageUnavailable(
+            f"{partial} exists: another backup is being written, or one was killed; "
+            "remove the file if no backup is running"
+        ) from error
+    except OSError as error:
+        if error.errno in _DISK_FULL:
+            raise StorageFull(f"there is no space for the backup at {path}") from error
+        raise StorageUnavailable(f"{path} cannot be written: {error.strerror or error}") from error
+
+
+async def _write(
+    partial: Path, path: Path, pieces: AsyncIterator[bytes], report: ProgressCallback | None
+) -> int:
+    import aiofiles
+
+    size = 0
+    async with aiofiles.open(partial, "xb", opener=_open_for_owner) as file:
+        try:
+            async for piece in pieces:
+                await file.write(piece)
+                size += len(piece)
+                if report is not None:
+                    report(len(piece))
+            await file.flush()
+            await asyncio.to_thread(_publish, file.fileno(), partial, path)
+        except BaseException:  # also clean up after a cancellation
+            await asyncio.to_thread(partial.unlink, missing_ok=True)
+            raise
+    return size
+
+
+def _already_exists(path: Path) -> StorageUnavailable:
+    return StorageUnavailable(f"{path} exists already; a backup never overwrites a file")
+
+
+def _open_for_owner(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
+def _publish(descriptor: int, partial: Path, path: Path) -> None:
+    """Sync the file and give it its final name durably, without replacing a file created meanwhile."""
+    os.fsync(descriptor)
+    try:
+        # Unlike a rename, a link fails if the target exists.
+        os.link(partial, path)
+    except FileExistsError as error:
+        raise _already_exists(path) from error
+    except OSError as error:
+        # Some file systems, such as FAT, have no hard links. There a small race is unavoidable.
+        if path.exists():
+            raise _already_exists(path) from error
+        partial.rename(path)
+    else:
+        partial.unlink()
+    sync_directory(path.parent)
 
 
 # -- decoding
@@ -331,7 +334,7 @@ class BackupContents(NamedTuple):
         size: The size of the file in bytes.
     """
 
-    head: BackupHeader
+    header: BackupHeader
     logs: tuple[LogHeader, ...]
     size: int
 
@@ -357,25 +360,25 @@ def check_backup(path: Path, report: ProgressCallback | None = None) -> BackupCo
         StorageFormatTooNew: A newer version of mosaik wrote it.
         StorageUnavailable: The file cannot be read or is not a backup.
     """
-    heads: list[BackupHeader] = []
+    headers: list[BackupHeader] = []
     logs: list[LogHeader] = []
     for piece in read_backup(path):
         if isinstance(piece, BackupHeader):
-            heads.append(piece)
+            headers.append(piece)
         elif isinstance(piece, LogHeader):
             logs.append(piece)
         elif isinstance(piece, list) and report is not None:
             report(len(piece))
-    return BackupContents(heads[0], tuple(logs), path.stat().st_size)
+    return BackupContents(headers[0], tuple(logs), path.stat().st_size)
 
 
-def read_runs(path: Path, head: LogHeader) -> Iterator[list[Entry[Any]]]:
+def read_runs(path: Path, header: LogHeader) -> Iterator[list[Entry[Any]]]:
     """Yield the entries of one log of a backup, in runs. Raises the same errors as `check_backup`."""
-    ours = False
+    selected = False
     for piece in read_backup(path):
         if isinstance(piece, LogHeader):
-            ours = piece.identity.group == head.identity.group
-        elif isinstance(piece, list) and ours:
+            selected = piece.identity.group == header.identity.group
+        elif isinstance(piece, list) and selected:
             yield piece
 
 
@@ -400,97 +403,97 @@ class _Reader:
         self._name = name
         self._digest = blake3()
         self._log: LogHeader | None = None
-        self._end = LogId()
+        self._last_id = LogId()
         self._count = 0
 
     def pieces(self) -> Iterator[Piece]:
-        self._read_file_head()
+        self._read_preamble()
         kind, body = self._frame()
-        if kind != _HEAD:
-            raise self._damaged("it has no header")
-        yield self._decoded(_heads, body)
+        if kind != _HEADER:
+            raise self._corrupt("it has no header")
+        yield self._decode(_header_codec, body)
         while True:
             kind, body = self._frame()
             if kind == _LOG:
                 self._finish_log()
-                self._log = head = self._decoded(_logs, body)
-                self._end = head.last_pruned
-                yield head
+                self._log = header = self._decode(_log_codec, body)
+                self._last_id = header.last_pruned
+                yield header
             elif kind == _ENTRIES:
                 yield self._run(body)
-            elif kind == _END:
+            elif kind == _TRAILER:
                 self._finish_log()
-                yield self._finish(self._decoded(_ends, body))
+                yield self._finish(self._decode(_trailer_codec, body))
                 return
             else:
-                raise self._damaged(f"it has a frame of unknown kind {kind}")
+                raise self._corrupt(f"it has a frame of unknown kind {kind}")
 
-    def _read_file_head(self) -> None:
-        head = self._file.read(_FILE_HEAD.size)
-        if len(head) < _FILE_HEAD.size or not head.startswith(_MAGIC):
+    def _read_preamble(self) -> None:
+        header = self._file.read(_PREAMBLE.size)
+        if len(header) < _PREAMBLE.size or not header.startswith(_MAGIC):
             raise StorageUnavailable(f"{self._name} is not a backup made by mosaik")
-        version = _FILE_HEAD.unpack(head)[1]
+        version = _PREAMBLE.unpack(header)[1]
         if version > BACKUP_FORMAT:
             raise StorageFormatTooNew(
                 f"the backup {self._name} has format {version}, but this version of "
                 f"mosaik reads only up to {BACKUP_FORMAT}; upgrade mosaik"
             )
-        self._digest.update(head)
+        self._digest.update(header)
 
     def _frame(self) -> tuple[int, bytes]:
-        head = self._file.read(_FRAME_HEAD.size)
-        if len(head) < _FRAME_HEAD.size:
-            raise self._damaged("it is truncated")
-        length, checksum, kind = _FRAME_HEAD.unpack(head)
+        header = self._file.read(_FRAME_HEADER.size)
+        if len(header) < _FRAME_HEADER.size:
+            raise self._corrupt("it is truncated")
+        length, checksum, kind = _FRAME_HEADER.unpack(header)
         if length > _MAX_FRAME:
-            raise self._damaged(f"a frame has the invalid length {length}")
+            raise self._corrupt(f"a frame has the invalid length {length}")
         body = self._file.read(length)
         if len(body) < length:
-            raise self._damaged("it is truncated")
+            raise self._corrupt("it is truncated")
         if crc32(bytes([kind]) + body) != checksum:
-            raise self._damaged("a frame fails its checksum")
-        if kind != _END:
-            self._digest.update(head)
+            raise self._corrupt("a frame fails its checksum")
+        if kind != _TRAILER:
+            self._digest.update(header)
             self._digest.update(body)
         return kind, body
 
-    def _decoded(self, codec: Codec[T], body: bytes) -> T:
+    def _decode(self, codec: Codec[T], body: bytes) -> T:
         try:
             return codec.decode(body)
         except CodecError as error:
-            raise self._damaged(str(error)) from error
+            raise self._corrupt(str(error)) from error
 
     def _run(self, body: bytes) -> list[Entry[Any]]:
         if self._log is None:
-            raise self._damaged("it has entries before the first log header")
+            raise self._corrupt("it has entries before the first log header")
         try:
-            run = split_sealed(body, first=self._end.index + 1)
-        except Corruption as damage:
-            raise self._damaged(damage.reason, damage.index) from damage
+            run = split_sealed(body, first=self._last_id.index + 1)
+        except Corruption as corruption:
+            raise self._corrupt(corruption.reason, corruption.index) from corruption
         try:
-            self._end = follow(self._end, run)
+            self._last_id = verify_run(self._last_id, run)
         except CorruptEntry as error:
-            raise self._damaged(error.reason, error.index) from error
+            raise self._corrupt(error.reason, error.index) from error
         self._count += len(run)
         return run
 
     def _finish_log(self) -> None:
-        if self._log is not None and self._end != self._log.tail:
+        if self._log is not None and self._last_id != self._log.last_id:
             group = short(self._log.identity.group)
-            raise self._damaged(
+            raise self._corrupt(
                 f"the log of group {group} does not end with its expected last entry",
-                self._end.index + 1,
+                self._last_id.index + 1,
             )
 
-    def _finish(self, end: BackupTrailer) -> BackupTrailer:
-        if end.digest != self._digest.digest() or end.entries != self._count:
-            raise self._damaged("its digest or entry count does not match the trailer")
+    def _finish(self, trailer: BackupTrailer) -> BackupTrailer:
+        if trailer.digest != self._digest.digest() or trailer.entries != self._count:
+            raise self._corrupt("its digest or entry count does not match the trailer")
         if self._file.read(1):
-            raise self._damaged("there is data after the trailer")
-        return end
+            raise self._corrupt("there is data after the trailer")
+        return trailer
 
-    def _damaged(self, what: str, index: int = 0) -> CorruptEntry:
-        return CorruptEntry(index, f"the backup {self._name} is corrupt: {what}")
+    def _corrupt(self, problem: str, index: int = 0) -> CorruptEntry:
+        return CorruptEntry(index, f"the backup {self._name} is corrupt: {problem}")
 
 
 # -- backing up a stopped node ----------------------------------------------------------------------

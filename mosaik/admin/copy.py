@@ -43,7 +43,7 @@ __all__ = [
     "complete_log",
     "copy_log",
     "fill_log",
-    "follow",
+    "verify_run",
     "ignore_progress",
     "index_reporter",
     "intact_header",
@@ -95,14 +95,14 @@ class LogHeader(msgspec.Struct, frozen=True, array_like=True):
     identity: LogIdentity
     hard_state: HardState
     last_pruned: LogId
-    tail: LogId
+    last_id: LogId
     term_starts: tuple[tuple[int, int], ...] = ()
     snapshot: SnapshotRef | None = None
 
     @property
     def count(self) -> int:
         """The number of entries in the log."""
-        return self.tail.index - self.last_pruned.index
+        return self.last_id.index - self.last_pruned.index
 
 
 def read_header(identity: LogIdentity, log: GroupLog[Any]) -> LogHeader:
@@ -124,21 +124,23 @@ def read_header(identity: LogIdentity, log: GroupLog[Any]) -> LogHeader:
     return intact_header(identity, log)
 
 
-def require_finished(heads: Sequence[LogHeader], url: str) -> None:
+def require_finished(headers: Sequence[LogHeader], url: str) -> None:
     """Refuse a store that an interrupted copy or restore left behind, because its logs are incomplete.
 
     Raises:
         CorruptEntry: The store is such a leftover.
     """
     begun = [
-        head for head in heads if head.hard_state.quarantine and not head.hard_state.cluster_id
+        header
+        for header in headers
+        if header.hard_state.quarantine and not header.hard_state.cluster_id
     ]
     # A transfer begins all logs first and activates them together at the end.
-    together = len(heads) > 1 and all(head.hard_state.quarantine for head in heads)
-    unfinished = [head for head in begun if head.count or together]
+    all_quarantined = len(headers) > 1 and all(header.hard_state.quarantine for header in headers)
+    unfinished = [header for header in begun if header.count or all_quarantined]
     if unfinished:
         raise CorruptEntry(
-            unfinished[0].tail.index + 1,
+            unfinished[0].last_id.index + 1,
             (
                 f"the log of group {short(unfinished[0].identity.group)} is incomplete, "
                 "because `mosaik log copy` or `restore` was interrupted; remove this store "
@@ -154,28 +156,28 @@ def intact_header(identity: LogIdentity, log: GroupLog[Any]) -> LogHeader:
         identity=identity,
         hard_state=log.hard_state,
         last_pruned=log.last_pruned,
-        tail=log.last_id,
+        last_id=log.last_id,
         term_starts=tuple((first, term) for first, term in log.term_starts),
         snapshot=log.snapshot,
     )
 
 
-def read_entries(log: GroupLog[Any], head: LogHeader) -> Iterator[list[Entry[Any]]]:
+def read_entries(log: GroupLog[Any], header: LogHeader) -> Iterator[list[Entry[Any]]]:
     """Yield the entries in a header's range, verified, in runs of about one megabyte.
 
     Raises:
         CorruptEntry: An entry is corrupt or missing, or does not continue the previous one.
     """
-    before = head.last_pruned
-    while before.index < head.tail.index:
-        run = log.get_range(before.index + 1, head.tail.index, limit=_SLICE)
-        before = follow(before, run)
+    previous = header.last_pruned
+    while previous.index < header.last_id.index:
+        run = log.get_range(previous.index + 1, header.last_id.index, limit=_SLICE)
+        previous = verify_run(previous, run)
         yield run
-    if before != head.tail:
-        raise CorruptEntry(before.index, "it is not the log's expected last entry")
+    if previous != header.last_id:
+        raise CorruptEntry(previous.index, "it is not the log's expected last entry")
 
 
-def follow(before: LogId, run: list[Entry[Any]]) -> LogId:
+def verify_run(previous: LogId, run: list[Entry[Any]]) -> LogId:
     """Verify that ``run`` directly follows the entry ``previous``, and return the id of its last
     entry.
 
@@ -183,9 +185,9 @@ def follow(before: LogId, run: list[Entry[Any]]) -> LogId:
         CorruptEntry: The run is empty, or has the wrong index, term or chained checksum.
     """
     first, last = (run[0], run[-1]) if run else (None, None)
-    if first is None or last is None or first.index != before.index + 1:
-        raise CorruptEntry(before.index + 1, "it is missing")
-    if first.previous != before.checksum or first.term < before.term:
+    if first is None or last is None or first.index != previous.index + 1:
+        raise CorruptEntry(previous.index + 1, "it is missing")
+    if first.previous != previous.checksum or first.term < previous.term:
         raise CorruptEntry(first.index, "it does not continue the entry before it")
     return LogId(last.term, last.index, last.checksum)
 
@@ -196,27 +198,27 @@ def require_empty(store: Store) -> None:
     Raises:
         StorageMismatch: The store has at least one log.
     """
-    if held := store.logs():
-        named = ", ".join(short(identity.group) for identity in held)
+    if existing := store.logs():
+        groups = ", ".join(short(identity.group) for identity in existing)
         raise StorageMismatch(
-            f"the destination already has logs ({named}), and a log is never overwritten; "
+            f"the destination already has logs ({groups}), and a log is never overwritten; "
             "use a new location, or remove that store first",
             url=store.describe().url,
         )
 
 
-def begin_log(store: Store, head: LogHeader) -> GroupLog[Any]:
+def begin_log(store: Store, header: LogHeader) -> GroupLog[Any]:
     """Create an empty, quarantined log for the replica in ``header``, or reset one that was begun
     earlier.
 
     Raises:
         StorageError: The write failed.
     """
-    log = store.log(head.identity)
-    hard = HardState(
-        store=head.hard_state.store, incarnation=head.hard_state.incarnation, quarantine=True
+    log = store.log(header.identity)
+    hard_state = HardState(
+        store=header.hard_state.store, incarnation=header.hard_state.incarnation, quarantine=True
     )
-    log.write(WriteBatch(hard_state=hard, reset_to=head.last_pruned))
+    log.write(WriteBatch(hard_state=hard_state, reset_to=header.last_pruned))
     return log
 
 
@@ -234,31 +236,34 @@ def fill_log(
             report(len(run))
 
 
-def complete_log(log: GroupLog[Any], head: LogHeader) -> None:
+def complete_log(log: GroupLog[Any], header: LogHeader) -> None:
     """Write the hard state and snapshot reference of a filled log. The log stays quarantined.
 
     Raises:
         CorruptEntry: The log does not have all its entries.
     """
-    if log.last_id != head.tail:
+    if log.last_id != header.last_id:
         raise CorruptEntry(log.last_id.index + 1, "it is missing from the source")
-    log.write(WriteBatch(hard_state=_quarantined(head).hard_state, snapshot=head.snapshot))
+    log.write(WriteBatch(hard_state=_quarantined(header).hard_state, snapshot=header.snapshot))
 
 
-def activate_logs(store: Store, heads: Iterable[LogHeader]) -> None:
+def activate_logs(store: Store, headers: Iterable[LogHeader]) -> None:
     """End the quarantine of completed logs, all in one transaction.
 
     Raises:
         StorageError: The write failed.
     """
     store.commit(
-        [(store.log(head.identity), WriteBatch[Any](hard_state=head.hard_state)) for head in heads]
+        [
+            (store.log(header.identity), WriteBatch[Any](hard_state=header.hard_state))
+            for header in headers
+        ]
     )
 
 
-def _quarantined(head: LogHeader) -> LogHeader:
-    hard_state = msgspec.structs.replace(head.hard_state, quarantine=True)
-    return msgspec.structs.replace(head, hard_state=hard_state)
+def _quarantined(header: LogHeader) -> LogHeader:
+    hard_state = msgspec.structs.replace(header.hard_state, quarantine=True)
+    return msgspec.structs.replace(header, hard_state=hard_state)
 
 
 def copy_log(
@@ -283,11 +288,11 @@ def copy_log(
         StorageError: A write to the destination failed.
     """
     log = source.log(identity)
-    head = read_header(identity, log)
-    copy = begin_log(destination, head)
-    fill_log(copy, read_entries(log, head), report)
-    complete_log(copy, head)
-    return head
+    header = read_header(identity, log)
+    copy = begin_log(destination, header)
+    fill_log(copy, read_entries(log, header), report)
+    complete_log(copy, header)
+    return header
 
 
 def require_equal(
@@ -306,32 +311,32 @@ def require_equal(
     logs = source.log(identity), destination.log(identity)
     if identity not in destination.logs():
         raise _difference(identity, "the group id components differ", destination)
-    heads = read_header(identity, logs[0]), read_header(identity, logs[1])
+    headers = read_header(identity, logs[0]), read_header(identity, logs[1])
     for name in LogHeader.__struct_fields__:
-        one, other = (getattr(_quarantined(head), name) for head in heads)
+        one, other = (getattr(_quarantined(header), name) for header in headers)
         if one != other:
             raise _difference(
                 identity, f"{name} is {one} in the source and {other} in the copy", destination
             )
     pairs = zip_longest(
-        (entry for run in read_entries(logs[0], heads[0]) for entry in run),
-        (entry for run in read_entries(logs[1], heads[1]) for entry in run),
+        (entry for run in read_entries(logs[0], headers[0]) for entry in run),
+        (entry for run in read_entries(logs[1], headers[1]) for entry in run),
     )
     done = 0
     for one, other in pairs:
         done += 1
         if one is None or other is None or one.sealed != other.sealed:
-            where = heads[0].last_pruned.index + done
-            raise _difference(identity, f"entry {where} differs", destination)
+            index = headers[0].last_pruned.index + done
+            raise _difference(identity, f"entry {index} differs", destination)
         if report is not None and done % 4096 == 0:
             report(4096)
     if report is not None:
         report(done % 4096)
 
 
-def _difference(identity: LogIdentity, what: str, store: Store) -> StorageError:
+def _difference(identity: LogIdentity, detail: str, store: Store) -> StorageError:
     return StorageError(
-        f"the copy of group {short(identity.group)} differs from its source: {what}; do not use it",
+        f"the copy of group {short(identity.group)} differs from its source: {detail}; do not use it",
         url=store.describe().url,
     )
 

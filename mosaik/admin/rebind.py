@@ -48,15 +48,15 @@ def rebind(store: Store, identity: LogIdentity) -> LogIdentity:
         ConfigError: The store has no log with this key, or does not support rebinding.
         StorageMismatch: The store belongs to another node.
     """
-    inner = as_engine_store(store)
-    for held in inner.logs():
-        if held.key == identity.key:
-            if held.group != identity.group:
-                inner.move_log(held.group, identity)
-            return held
+    engine_store = as_engine_store(store)
+    for current in engine_store.logs():
+        if current.key == identity.key:
+            if current.group != identity.group:
+                engine_store.move_log(current.group, identity)
+            return current
     raise ConfigError(
-        f"the store {inner.url} holds no log under this group key (its logs: "
-        f"{', '.join(short(held.group) for held in inner.logs()) or 'none'})"
+        f"the store {engine_store.url} holds no log under this group key (its logs: "
+        f"{', '.join(short(current.group) for current in engine_store.logs()) or 'none'})"
     )
 
 

@@ -33,7 +33,7 @@ from mosaik.storage.url import StorageURL
 __all__ = ["RepairResult", "repair_stores"]
 
 #: The maximum number of bytes read from another log to repair one corrupt range.
-_LONGEST: Final = 256 * 1024 * 1024
+_MAX_READ: Final = 256 * 1024 * 1024
 
 
 class RepairResult(NamedTuple):
@@ -68,68 +68,78 @@ def repair_stores(urls: Iterable[str], report: ProgressCallback) -> list[RepairR
         StorageUnavailable: A store does not exist or cannot be read.
         ConfigError: A URL is invalid, or its store does not support repair.
     """
-    logs: list[_Log] = []
-    lost: list[RepairResult] = []
+    logs: list[_LogRepair] = []
+    unreadable: list[RepairResult] = []
     with ExitStack() as stack:
         for url in urls:
-            shown, engine = (
+            display_url, engine = (
                 StorageURL.parse(url).text(),
                 as_engine_store(stack.enter_context(open_offline(url))),
             )
-            for group, found in survey_logs(engine):
-                if isinstance(found, CorruptEntry):
-                    lost.append(RepairResult(shown, group, 0, [Finding(0, 0, found.reason)]))
+            for group, identity in survey_logs(engine):
+                if isinstance(identity, CorruptEntry):
+                    unreadable.append(
+                        RepairResult(display_url, group, 0, [Finding(0, 0, identity.reason)])
+                    )
                 else:
-                    logs.append(_Log(shown, engine, found, report))
+                    logs.append(_LogRepair(display_url, engine, identity, report))
         # Repeat, because entries that were just repaired in one log may help another.
-        while sum(log.borrow(logs) for log in logs):
+        while sum(log.repair_from(logs) for log in logs):
             pass
         for log in logs:
-            log.trust()
-        return [*lost, *(log.outcome for log in logs)]
+            log.clear_faulty_mark()
+        return [*unreadable, *(log.result for log in logs)]
 
 
-class _Log:
+class _LogRepair:
     def __init__(
         self, url: str, engine: EngineStore, identity: LogIdentity, report: ProgressCallback
     ) -> None:
         self._url, self._engine, self._report = url, engine, report
         self._identity, self._group = identity, bytes(identity.group)
-        self._left = self._read()
-        self._damaged = _count(self._left)
+        self._remaining = self._scan()
+        self._corrupt_before = _count(self._remaining)
 
     @property
-    def outcome(self) -> RepairResult:
-        return RepairResult(self._url, self._group, self._damaged - _count(self._left), self._left)
+    def result(self) -> RepairResult:
+        return RepairResult(
+            self._url, self._group, self._corrupt_before - _count(self._remaining), self._remaining
+        )
 
-    def borrow(self, logs: Iterable[_Log]) -> bool:
+    def repair_from(self, logs: Iterable[_LogRepair]) -> bool:
         """Repair what the group's other logs can supply, and return whether less is corrupt now."""
         others = [log for log in logs if log is not self and log._group == self._group]
-        gaps = [finding.first for finding in self._left if finding.first and not finding.suspect]
-        if not sum(any(self._fill(gap, other) for other in others) for gap in gaps):
+        gaps = [
+            finding.first for finding in self._remaining if finding.first and not finding.suspect
+        ]
+        if not sum(any(self._repair_range(gap, other) for other in others) for gap in gaps):
             return False
-        damaged, self._left = _count(self._left), self._read()
+        before, self._remaining = _count(self._remaining), self._scan()
         # A successful write is not enough. A log that also lost a truncation holds entries that
         # were never acknowledged, and others may too, so the loop could otherwise continue forever.
-        return _count(self._left) < damaged
+        return _count(self._remaining) < before
 
-    def trust(self) -> None:
+    def clear_faulty_mark(self) -> None:
         """Clear the log's faulty mark, if its node set one and the entries are intact again."""
         if clear_faulty(self._engine, self._group):
-            self._left = self._read()
+            self._remaining = self._scan()
 
-    def _read(self) -> list[Finding]:
-        look = inspect_log(self._engine, self._group)
-        return [*scan_inspected_log(look, index_reporter(look.log.last_pruned.index, self._report))]
+    def _scan(self) -> list[Finding]:
+        inspected = inspect_log(self._engine, self._group)
+        return [
+            *scan_inspected_log(
+                inspected, index_reporter(inspected.log.last_pruned.index, self._report)
+            )
+        ]
 
-    def _fill(self, gap: int, other: _Log) -> bool:
+    def _repair_range(self, gap: int, other: _LogRepair) -> bool:
         first = self._engine.first_corrupt(self._identity, gap)
         limit = SEGMENT_SIZE
-        while limit <= _LONGEST:
-            lent = other._engine.read_for_repair(other._identity, first, limit)
-            if self._engine.repair(self._identity, lent):
+        while limit <= _MAX_READ:
+            entries = other._engine.read_for_repair(other._identity, first, limit)
+            if self._engine.repair(self._identity, entries):
                 return True
-            if sum(len(entry.sealed) for entry in lent) < limit:
+            if sum(len(entry.sealed) for entry in entries) < limit:
                 break  # the other log has no more
             limit *= 2
         return False

@@ -78,12 +78,15 @@ __all__ = [
 ]
 
 
-def is_bootstrapped(head: LogHeader) -> bool:
+def is_bootstrapped(header: LogHeader) -> bool:
     """Return whether the log is known to be bootstrapped, and so may hold acknowledged commands."""
-    return bool(head.hard_state.cluster_id) and 0 < head.hard_state.bootstrapped <= head.tail.index
+    return (
+        bool(header.hard_state.cluster_id)
+        and 0 < header.hard_state.bootstrapped <= header.last_id.index
+    )
 
 
-def as_new_replica(head: LogHeader, peer: bytes, replaces: bytes = b"") -> LogHeader:
+def as_new_replica(header: LogHeader, peer: bytes, replaces: bytes = b"") -> LogHeader:
     """Return the header that the log gets as a new replica. A log that is not bootstrapped becomes
     empty.
 
@@ -92,17 +95,19 @@ def as_new_replica(head: LogHeader, peer: bytes, replaces: bytes = b"") -> LogHe
         peer: The peer id of the node that the new replica belongs to.
         replaces: The store id that the new one succeeds. Defaults to the one in ``header``.
     """
-    old = head.hard_state
+    old = header.hard_state
     store = next_store_id(replaces or old.store, os.urandom(STORE_ID_SIZE))
     identity = LogIdentity(
-        group=head.identity.group,
+        group=header.identity.group,
         peer=peer,
-        key=head.identity.key,
-        components=head.identity.components,
+        key=header.identity.key,
+        components=header.identity.components,
     )
-    if not is_bootstrapped(head):
-        pristine = HardState(store=store, abandoned=old.abandoned)
-        return LogHeader(identity=identity, hard_state=pristine, last_pruned=LogId(), tail=LogId())
+    if not is_bootstrapped(header):
+        uninitialized = HardState(store=store, abandoned=old.abandoned)
+        return LogHeader(
+            identity=identity, hard_state=uninitialized, last_pruned=LogId(), last_id=LogId()
+        )
     hard_state = HardState(
         term=old.term,
         store=store,
@@ -116,10 +121,10 @@ def as_new_replica(head: LogHeader, peer: bytes, replaces: bytes = b"") -> LogHe
             (replica, seen) for replica, seen in old.acked_positions if replica.peer != peer
         ),
     )
-    return msgspec.structs.replace(head, identity=identity, hard_state=hard_state)
+    return msgspec.structs.replace(header, identity=identity, hard_state=hard_state)
 
 
-def force_new_cluster(head: LogHeader, time_ms: int) -> tuple[LogHeader, Entry[bytes]]:
+def force_new_cluster(header: LogHeader, time_ms: int) -> tuple[LogHeader, Entry[bytes]]:
     """Start a new cluster that continues a log, with the log's replica as the only voter.
 
     Args:
@@ -132,38 +137,42 @@ def force_new_cluster(head: LogHeader, time_ms: int) -> tuple[LogHeader, Entry[b
     Raises:
         ConfigError: The log's cluster was never bootstrapped, or was being abandoned.
     """
-    hard, end = head.hard_state, head.tail
-    if not is_bootstrapped(head):
+    hard_state, previous = header.hard_state, header.last_id
+    if not is_bootstrapped(header):
         raise ConfigError(
             "the log's cluster was never bootstrapped, so a new cluster cannot be "
             "started from it; restore it without --new-cluster, or start the node with "
             "an empty store"
         )
-    if hard.abandon:
+    if hard_state.abandon:
         raise ConfigError(
             "the log's cluster was being abandoned in favor of another, which its node "
             "should join; restore it without --new-cluster"
         )
-    me = Replica(head.identity.peer, hard.store, hard.incarnation)
+    replica = Replica(header.identity.peer, hard_state.store, hard_state.incarnation)
     # The only initial voter is durable, so the new cluster is durable whatever the old one was.
-    alone = Configuration((Member(me, Role.VOTER, joined=end.index + 1),))
-    payload = configuration_codec.encode(alone)
-    entry = seal(EntryKind.CONFIG, end.index + 1, end.term, time_ms, payload, end.checksum)
-    cluster_id = Digest.hash(b"mosaik-history-restored", hard.cluster_id, me.peer, me.store)
+    configuration = Configuration((Member(replica, Role.VOTER, joined=previous.index + 1),))
+    payload = configuration_codec.encode(configuration)
+    entry = seal(
+        EntryKind.CONFIG, previous.index + 1, previous.term, time_ms, payload, previous.checksum
+    )
+    cluster_id = Digest.hash(
+        b"mosaik-history-restored", hard_state.cluster_id, replica.peer, replica.store
+    )
     hard_state = msgspec.structs.replace(
-        hard,
+        hard_state,
         cluster_id=bytes(cluster_id),
-        configs=(*hard.configs[-1:], entry.index),
+        configs=(*hard_state.configs[-1:], entry.index),
         acked_positions=(),
     )
-    tail = LogId(entry.term, entry.index, entry.checksum)
-    return msgspec.structs.replace(head, hard_state=hard_state, tail=tail), entry
+    last_id = LogId(entry.term, entry.index, entry.checksum)
+    return msgspec.structs.replace(header, hard_state=hard_state, last_id=last_id), entry
 
 
 def restore_log(
     store: Store,
     backup: Path,
-    head: LogHeader,
+    header: LogHeader,
     peer: bytes,
     *,
     new_cluster: bool = False,
@@ -188,18 +197,18 @@ def restore_log(
         ConfigError: A new cluster cannot be started from this log.
         StorageError: A write to the destination failed.
     """
-    made = as_new_replica(head, peer, replaces)
+    restored = as_new_replica(header, peer, replaces)
     if new_cluster:
-        force_new_cluster(made, 0)  # a dry run, to fail before anything is written
-    log = begin_log(store, made)
-    if made.count:
-        fill_log(log, read_runs(backup, head), report)
+        force_new_cluster(restored, 0)  # a dry run, to fail before anything is written
+    log = begin_log(store, restored)
+    if restored.count:
+        fill_log(log, read_runs(backup, header), report)
     if new_cluster:
-        last = log.get(made.tail.index)
-        made, entry = force_new_cluster(made, last.time_ms if last else 0)
+        last = log.get(restored.last_id.index)
+        restored, entry = force_new_cluster(restored, last.time_ms if last else 0)
         log.append([entry])
-    complete_log(log, made)
-    return made
+    complete_log(log, restored)
+    return restored
 
 
 class RestoreResult(NamedTuple):

@@ -76,7 +76,7 @@ def plan(
     with _reserve_file(output):
         with progress_bar("reading the stores", None) as advance:
             result = make_plan(
-                urls, partial(select_groups, prefix=group), advance, restored=rolled_back
+                urls, partial(select_groups, prefix=group), advance, rolled_back=rolled_back
             )
         try:
             output.write_bytes(plan_to_bytes(result))

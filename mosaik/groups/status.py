@@ -222,7 +222,7 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
 
     def read() -> LogHeader:
         whole = read_header(identity, log)
-        if committed >= whole.tail.index:
+        if committed >= whole.last_id.index:
             return whole
         entry = log.get(committed)
         if entry is None:

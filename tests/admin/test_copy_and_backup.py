@@ -180,7 +180,7 @@ async def test_a_backup_holds_everything(source: Store, tmp_path: Path) -> None:
     assert is_backup(path)
     assert path.stat().st_mode & 0o777 == 0o600
     found = check_backup(path)
-    assert found.head == HEAD
+    assert found.header == HEAD
     assert found.logs == (head,)
     runs = [piece for piece in read_backup(path) if isinstance(piece, list)]
     assert [entry for run in runs for entry in run] == log.get_range(0, 9999)

@@ -203,15 +203,15 @@ def restore(data: bytes) -> None:
 
 def restore_mended(data: bytes) -> None:
     """With good checksums, entries and digest."""
-    made, at, count = backup._FILE_HEAD.pack(backup._MAGIC, backup.BACKUP_FORMAT), 6, 0
+    made, at, count = backup._PREAMBLE.pack(backup._MAGIC, backup.BACKUP_FORMAT), 6, 0
     while at + 9 <= len(data):
-        length, _, kind = backup._FRAME_HEAD.unpack_from(data, at)
+        length, _, kind = backup._FRAME_HEADER.unpack_from(data, at)
         body = data[at + 9 : at + 9 + length]
         if kind == backup._ENTRIES:
             body = mended(body)
             count += len(split_sealed(body))
-        elif kind == backup._END:
-            body = backup._ends.encode(backup.BackupTrailer(count, blake3(made).digest()))
+        elif kind == backup._TRAILER:
+            body = backup._trailer_codec.encode(backup.BackupTrailer(count, blake3(made).digest()))
         made += backup._frame(kind, body)
         at += 9 + length
     restore(made)
@@ -220,18 +220,18 @@ def restore_mended(data: bytes) -> None:
 def backups() -> Iterator[bytes]:
     first = seal(EntryKind.BOOTSTRAPPED, 1, 1, 1000, b"", 0)
     second = seal(EntryKind.COMMAND, 2, 1, 1000, b"\x01", first.checksum)
-    head = backup._frame(backup._HEAD, next(encodings(backup._heads)))
+    head = backup._frame(backup._HEADER, next(encodings(backup._header_codec)))
     log = LogHeader(
         identity=LogIdentity(group=bytes(32), peer=bytes(32), key=bytes(32)),
         hard_state=HardState(term=1),
         last_pruned=LogId(),
-        tail=LogId(1, 2, second.checksum),
+        last_id=LogId(1, 2, second.checksum),
     )
-    made = backup._FILE_HEAD.pack(backup._MAGIC, backup.BACKUP_FORMAT) + head
-    made += backup._frame(backup._LOG, backup._logs.encode(log))
+    made = backup._PREAMBLE.pack(backup._MAGIC, backup.BACKUP_FORMAT) + head
+    made += backup._frame(backup._LOG, backup._log_codec.encode(log))
     made += backup._frame(backup._ENTRIES, join_sealed([first, second]))
     end = backup.BackupTrailer(2, blake3(made).digest())
-    made += backup._frame(backup._END, backup._ends.encode(end))
+    made += backup._frame(backup._TRAILER, backup._trailer_codec.encode(end))
     backup.check_backup(FILE.holding(made))
     yield made
 

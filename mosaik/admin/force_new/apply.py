@@ -45,7 +45,7 @@ def identify_store(plan: RecoveryPlan, url: str) -> SurvivingStore:
         StorageMismatch: The store now holds another replica of the same node.
     """
     with open_offline(url) as store:
-        return _identified(plan, as_engine_store(store))[0]
+        return _identify(plan, as_engine_store(store))[0]
 
 
 def apply_plan(plan: RecoveryPlan, url: str, report: ProgressCallback = ignore_progress) -> bool:
@@ -68,44 +68,44 @@ def apply_plan(plan: RecoveryPlan, url: str, report: ProgressCallback = ignore_p
     group = bytes.fromhex(plan.group)
     with open_offline(url) as store:
         engine = as_engine_store(store)
-        survivor, done = _identified(plan, engine)
+        recorded, done = _identify(plan, engine)
         if done:
-            if plan.is_chosen(survivor) or not _is_missed(engine, group):
+            if plan.is_chosen(recorded) or not _has_stale_watermark(engine, group):
                 return False
             _ = reset_log(engine, group)
             return True
-        if survivor.store:
-            _require_unchanged(engine, group, survivor)
-        if not plan.is_chosen(survivor):
+        if recorded.store:
+            _require_unchanged(engine, group, recorded)
+        if not plan.is_chosen(recorded):
             _ = reset_log(engine, group)
             return True
         # Verify again: the plan may have read a copy, and all other logs are discarded for this
         # one.
-        look = inspect_log(engine, group)
-        if trouble := find_problem(look) or find_corruption(look, report):
-            raise CorruptEntry(0, f"{trouble}; make a new plan", url=engine.url)
-        _go_on(engine, group, bytes.fromhex(plan.new_store))
+        inspected = inspect_log(engine, group)
+        if problem := find_problem(inspected) or find_corruption(inspected, report):
+            raise CorruptEntry(0, f"{problem}; make a new plan", url=engine.url)
+        _start_new_cluster(engine, group, bytes.fromhex(plan.new_store))
     return True
 
 
-def _identified(plan: RecoveryPlan, engine: EngineStore) -> tuple[SurvivingStore, bool]:
+def _identify(plan: RecoveryPlan, engine: EngineStore) -> tuple[SurvivingStore, bool]:
     """Return the plan's record of this store, and whether the plan was already applied to it."""
     group, peer = bytes.fromhex(plan.group), engine.record.peer.hex()
-    theirs = [each for each in plan.surviving_stores if each.peer == peer]
-    if not theirs:
+    candidates = [each for each in plan.surviving_stores if each.peer == peer]
+    if not candidates:
         named = ", ".join(sorted({each.peer[:10] for each in plan.surviving_stores if each.peer}))
         raise ConfigError(
             f"the plan does not include {engine.url}: that is a store of node "
             f"{peer[:10]}, and the plan has stores of {named}"
         )
-    store, pristine = _replica(engine, group)
-    for each in theirs:
+    store, uninitialized = _read_store_id(engine, group)
+    for each in candidates:
         if each.store == store:
             return each, False
         if plan.is_chosen(each) and store == plan.new_store:
             return each, True
-    for each in theirs:
-        if not plan.is_chosen(each) and pristine:
+    for each in candidates:
+        if not plan.is_chosen(each) and uninitialized:
             return each, True
     raise StorageMismatch(
         f"the store of node {peer[:10]} holds another replica than the plan recorded: a "
@@ -114,74 +114,74 @@ def _identified(plan: RecoveryPlan, engine: EngineStore) -> tuple[SurvivingStore
     )
 
 
-def _replica(engine: EngineStore, group: bytes) -> tuple[str | None, bool]:
+def _read_store_id(engine: EngineStore, group: bytes) -> tuple[str | None, bool]:
     """Return the store id of a group's log in hex, and whether the log is uninitialized.
 
     The id is None if there is no such log. It is empty if the log is unreadable, as it is in the
     plan.
     """
-    if group not in {held for held, _ in survey_logs(engine)}:
+    if group not in {existing for existing, _ in survey_logs(engine)}:
         return None, True
     try:
-        hard = inspect_log(engine, group).log.hard_state
+        hard_state = inspect_log(engine, group).log.hard_state
     except CorruptEntry:
         return "", False
-    return hard.store.hex(), not hard.cluster_id
+    return hard_state.store.hex(), not hard_state.cluster_id
 
 
-def _is_missed(engine: EngineStore, group: bytes) -> bool:
+def _has_stale_watermark(engine: EngineStore, group: bytes) -> bool:
     """Return whether emptying the log was interrupted, so that the watermark still expects its old
     content.
     """
-    if group not in {held for held, _ in survey_logs(engine)}:
+    if group not in {existing for existing, _ in survey_logs(engine)}:
         return False
-    look = inspect_log(engine, group)
-    return bool(look.mark.index or look.loss)
+    inspected = inspect_log(engine, group)
+    return bool(inspected.mark.index or inspected.loss)
 
 
-def _require_unchanged(engine: EngineStore, group: bytes, survivor: SurvivingStore) -> None:
+def _require_unchanged(engine: EngineStore, group: bytes, recorded: SurvivingStore) -> None:
     log = inspect_log(engine, group).log
-    hard, tail = log.hard_state, log.last_id
-    seen = (
-        hard.store.hex(),
-        hard.incarnation,
-        hard.term,
-        tail.term,
-        tail.index,
-        f"{tail.checksum:08x}",
+    hard_state, last_id = log.hard_state, log.last_id
+    actual = (
+        hard_state.store.hex(),
+        hard_state.incarnation,
+        hard_state.term,
+        last_id.term,
+        last_id.index,
+        f"{last_id.checksum:08x}",
     )
     planned = (
-        survivor.store,
-        survivor.incarnation,
-        survivor.term,
-        survivor.last_term,
-        survivor.last_index,
-        survivor.checksum,
+        recorded.store,
+        recorded.incarnation,
+        recorded.term,
+        recorded.last_term,
+        recorded.last_index,
+        recorded.checksum,
     )
-    if seen != planned:
+    if actual != planned:
         raise StorageMismatch(
-            f"the log has changed since the plan was made: it ends at {tail.index} of "
-            f"term {tail.term} (planned: {survivor.last_index} of term "
-            f"{survivor.last_term}), or has another term or incarnation. A node has run "
+            f"the log has changed since the plan was made: it ends at {last_id.index} of "
+            f"term {last_id.term} (planned: {recorded.last_index} of term "
+            f"{recorded.last_term}), or has another term or incarnation. A node has run "
             "on it; make a new plan",
             url=engine.url,
         )
 
 
-def _go_on(engine: EngineStore, group: bytes, store: bytes) -> None:
-    look = inspect_log(engine, group)
-    log = look.log
+def _start_new_cluster(engine: EngineStore, group: bytes, store: bytes) -> None:
+    inspected = inspect_log(engine, group)
+    log = inspected.log
     # Drop the hard state's references to entries in a suspect tail.
-    head = truncate_header(intact_header(log.identity, log), log.last_id)
-    last: Any = log.get(head.tail.index)
-    alone = msgspec.structs.replace(
-        head.hard_state,
+    header = truncate_header(intact_header(log.identity, log), log.last_id)
+    last: Any = log.get(header.last_id.index)
+    new_state = msgspec.structs.replace(
+        header.hard_state,
         store=store,
         incarnation=0,
         voted_for=None,
         bootstrap_proposal=None,
     )
-    reborn = msgspec.structs.replace(head, hard_state=alone)
-    made, entry = force_new_cluster(reborn, last.time_ms if last is not None else 0)
-    assert made.tail == LogId(entry.term, entry.index, entry.checksum)
-    start_new_cluster(engine, group, made.hard_state, entry)
+    replica_header = msgspec.structs.replace(header, hard_state=new_state)
+    new_header, entry = force_new_cluster(replica_header, last.time_ms if last is not None else 0)
+    assert new_header.last_id == LogId(entry.term, entry.index, entry.checksum)
+    start_new_cluster(engine, group, new_header.hard_state, entry)

@@ -91,9 +91,9 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     possibly_promoted_learners: list[Text]
     complete: bool
 
-    def is_chosen(self, survivor: SurvivingStore) -> bool:
+    def is_chosen(self, store: SurvivingStore) -> bool:
         """Return whether this is the store whose log continues."""
-        return (survivor.peer, survivor.store) == (self.peer, self.store)
+        return (store.peer, store.store) == (self.peer, self.store)
 
 
 def plan_to_bytes(plan: RecoveryPlan) -> bytes:
@@ -120,15 +120,12 @@ def plan_from_bytes(text: bytes) -> RecoveryPlan:
     return plan
 
 
-# -- planning ---------------------------------------------------------------------------------------
-
-
 def make_plan(
     urls: Sequence[str],
     choose: Callable[[list[bytes]], list[bytes]] = list,
     report: ProgressCallback = ignore_progress,
     *,
-    restored: bool = False,
+    rolled_back: bool = False,
 ) -> RecoveryPlan:
     """Read all surviving stores and choose the log that continues. No log is changed.
 
@@ -144,122 +141,122 @@ def make_plan(
         StorageLocked: A node is running on one of the stores.
         StorageUnavailable: A store does not exist or cannot be read.
     """
-    found = mark_stale([survey_store(url, choose, report) for url in urls])
-    _require_one_history(found)
-    _require_no_way_back(found, restored=restored)
-    good = [each for each in found if not each.survivor.problem]
-    _require_nothing_to_mend(found, good)
-    if not good:
+    logs = mark_stale([survey_store(url, choose, report) for url in urls])
+    _require_one_cluster(logs)
+    _require_quorum_lost(logs, rolled_back=rolled_back)
+    eligible = [each for each in logs if not each.record.problem]
+    _require_nothing_to_repair(logs, eligible)
+    if not eligible:
         raise ConfigError(
             "none of these logs can be recovered: "
-            + "; ".join(f"{each.survivor.url}: {each.survivor.problem}" for each in found)
+            + "; ".join(f"{each.record.url}: {each.record.problem}" for each in logs)
             + (
                 ". See `mosaik log verify` for details. If you have a backup, use `mosaik "
                 "log restore --new-cluster`; `mosaik log backup --salvage` makes one from "
                 "the entries before the corruption"
             )
         )
-    best = max(good, key=lambda each: (each.survivor.last_term, each.survivor.last_index))
-    here = {each.survivor.id: each for each in good}
-    counted = {
-        id_ for id_, each in here.items() if not (each.survivor.suspect or each.survivor.stale)
+    best = max(eligible, key=lambda each: (each.record.last_term, each.record.last_index))
+    present = {each.record.id: each for each in eligible}
+    reliable = {
+        id_ for id_, each in present.items() if not (each.record.suspect or each.record.stale)
     }
-    complete = not any(each.hidden or each.survivor.no_watermark for each in good)
+    complete = not any(each.has_lost_config or each.record.no_watermark for each in eligible)
     voters: set[ReplicaId] = set()
     lost: set[ReplicaId] = set()
-    heirs: set[ReplicaId] = set()
+    learners: set[ReplicaId] = set()
     for configuration in best.configurations:
-        these = replica_ids(configuration.voters)
-        left = len(these & counted)
+        members = replica_ids(configuration.voters)
+        surviving = len(members & reliable)
         # An acknowledged entry is on a majority, and so on a survivor unless a majority is missing.
-        complete &= len(these) - left <= len(these) // 2
-        voters |= these
+        complete &= len(members) - surviving <= len(members) // 2
+        voters |= members
         # If a learner was promoted, half of these voters and that learner were a majority.
-        heirs |= replica_ids(
+        learners |= replica_ids(
             each.replica
             for each in configuration.members
             if each.role is Role.LEARNER and not each.observer
         )
-        lost |= these - {*here}
-    heirs -= counted | voters
+        lost |= members - {*present}
+    learners -= reliable | voters
     survivors = [
-        msgspec.structs.replace(each.survivor, voter=each.survivor.id in voters) for each in found
+        msgspec.structs.replace(each.record, voter=each.record.id in voters) for each in logs
     ]
     return RecoveryPlan(
         version=_VERSION,
         group=best.group.hex(),
         cluster_id=best.cluster_id.hex(),
-        peer=best.survivor.peer,
-        store=best.survivor.store,
-        chosen=best.survivor.url,
-        new_store=next_store_id(
-            bytes.fromhex(best.survivor.store), os.urandom(STORE_ID_SIZE)
-        ).hex(),
+        peer=best.record.peer,
+        store=best.record.store,
+        chosen=best.record.url,
+        new_store=next_store_id(bytes.fromhex(best.record.store), os.urandom(STORE_ID_SIZE)).hex(),
         surviving_stores=survivors,
-        lost_voters=_named(lost),
-        possibly_promoted_learners=_named(heirs),
-        complete=complete and not heirs,
+        lost_voters=_abbreviate(lost),
+        possibly_promoted_learners=_abbreviate(learners),
+        complete=complete and not learners,
     )
 
 
-def _require_no_way_back(found: Sequence[SurveyedLog], *, restored: bool) -> None:
+def _require_quorum_lost(logs: Sequence[SurveyedLog], *, rolled_back: bool) -> None:
     """Refuse to discard any log while a quorum survives, even if some of its entries need repair.
 
     Raises:
         ConfigError: A quorum survives, so its nodes only need to be started.
     """
-    able = [each for each in found if each.mendable or not each.survivor.problem]
-    named = [each for each in able if each.configurations]
+    usable = [each for each in logs if each.repairable or not each.record.problem]
+    named = [each for each in usable if each.configurations]
     if not named:
         return
     newest = max(
         named,
-        key=lambda each: (each.survivor.last_term, each.survivor.last_index, each.survivor.suspect),
+        key=lambda each: (each.record.last_term, each.record.last_index, each.record.suspect),
     )
     voters = replica_ids(newest.configurations[-1].voters)
     # A suspect tail may exist on no other replica. Corrupt entries before it were acknowledged, so
     # they can be repaired.
-    whole = {
-        each.survivor.id: each.survivor
-        for each in able
-        if (each.mendable or not each.survivor.suspect)
-        and not each.survivor.stale
-        and not (restored and each.survivor.no_watermark)
+    counting = {
+        each.record.id: each.store
+        for each in usable
+        if (each.repairable or not each.record.suspect)
+        and not each.record.stale
+        and not (rolled_back and each.record.no_watermark)
     }
-    left = [whole[each] for each in voters if each in whole]
-    if len(left) <= len(voters) // 2:
+    surviving = [counting[each] for each in voters if each in counting]
+    if len(surviving) <= len(voters) // 2:
         return
-    further = ""
-    if any(each.mendable for each in able):
-        further = (
+    advice = ""
+    if any(each.repairable for each in usable):
+        advice = (
             ". The nodes repair each other's corrupt entries, and so does `mosaik "
             "recover repair` while they are stopped; only if both fail, make the plan "
             "without the corrupt stores"
         )
-    if any(each.no_watermark for each in left):
-        further += (
+    if any(each.no_watermark for each in surviving):
+        advice += (
             ". But if the nodes report that their stores were rolled back or lack "
             "acknowledged data, the server was restored from a backup: stop them all "
             "again, and make the plan with --rolled-back"
         )
-    elif restored:
-        further += ". A node whose store was rolled back rejoins after `mosaik log reset`"
+    elif rolled_back:
+        advice += ". A node whose store was rolled back rejoins after `mosaik log reset`"
     raise ConfigError(
-        f"{len(left)} of {len(voters)} voters are left, which is a majority: start their "
-        f"nodes, and the group continues without data loss{further}"
+        f"{len(surviving)} of {len(voters)} voters are left, which is a majority: start their "
+        f"nodes, and the group continues without data loss{advice}"
     )
 
 
-def _require_nothing_to_mend(found: Sequence[SurveyedLog], good: Sequence[SurveyedLog]) -> None:
+def _require_nothing_to_repair(
+    logs: Sequence[SurveyedLog], eligible: Sequence[SurveyedLog]
+) -> None:
     """Refuse to discard a log that `mosaik.admin.repair` might make the best candidate.
 
     Raises:
         ConfigError: A repairable log is more up to date than every intact one.
     """
-    furthest = max((each.reach for each in good), default=Cursor())
-    mendable = [each for each in found if each.mendable and each.reach > furthest]
-    if mendable and len(found) > 1:
-        named = ", ".join(each.survivor.url for each in mendable)
+    furthest = max((each.held_until for each in eligible), default=Cursor())
+    repairable = [each for each in logs if each.repairable and each.held_until > furthest]
+    if repairable and len(logs) > 1:
+        named = ", ".join(each.record.url for each in repairable)
         raise ConfigError(
             f"{named} holds more than the others, but some of its entries are corrupt; "
             "run `mosaik recover repair` on these stores. If no other store has those "
@@ -267,19 +264,19 @@ def _require_nothing_to_mend(found: Sequence[SurveyedLog], good: Sequence[Survey
         )
 
 
-def _named(replicas: set[ReplicaId]) -> list[str]:
+def _abbreviate(replicas: set[ReplicaId]) -> list[str]:
     return sorted({f"{peer[:10]}/{store[:6]}" for peer, store, _ in replicas})
 
 
-def _require_one_history(found: Sequence[SurveyedLog]) -> None:
-    groups = {each.group for each in found if each.group}
-    histories = {each.cluster_id for each in found if each.cluster_id}
-    replicas = [(each.survivor.peer, each.survivor.store) for each in found if each.survivor.store]
-    if not found or len(groups) > 1:
+def _require_one_cluster(logs: Sequence[SurveyedLog]) -> None:
+    groups = {each.group for each in logs if each.group}
+    clusters = {each.cluster_id for each in logs if each.cluster_id}
+    replicas = [(each.record.peer, each.record.store) for each in logs if each.record.store]
+    if not logs or len(groups) > 1:
         raise ConfigError(f"these are logs of {len(groups)} groups; name the stores of one")
-    if len(histories) > 1:
+    if len(clusters) > 1:
         raise ConfigError(
-            f"these are logs of {len(histories)} clusters, which hold different commands; "
+            f"these are logs of {len(clusters)} clusters, which hold different commands; "
             "name the stores of the one to keep, and run `mosaik log reset` on the others"
         )
     if len({*replicas}) < len(replicas):

@@ -89,7 +89,7 @@ class SurveyedLog(NamedTuple):
     """What the survey learned about the group's log in one store.
 
     Attributes:
-        store: The plan's record of the store.
+        record: The plan's record of the store.
         group: The group id; empty if it cannot be read.
         cluster_id: The cluster id; empty if it cannot be read.
         configurations: The latest two, since the newer one may be uncommitted. Empty if the log is
@@ -101,13 +101,13 @@ class SurveyedLog(NamedTuple):
         acked_positions: The highest position that this replica saw each other replica acknowledge.
     """
 
-    survivor: SurvivingStore
+    record: SurvivingStore
     group: bytes = b""
     cluster_id: bytes = b""
     configurations: Sequence[Configuration] = ()
-    hidden: bool = False
-    mendable: bool = False
-    reach: Cursor = Cursor()
+    has_lost_config: bool = False
+    repairable: bool = False
+    held_until: Cursor = Cursor()
     acked_positions: Sequence[tuple[Replica, Cursor]] = ()
 
 
@@ -115,110 +115,114 @@ def survey_store(
     url: str, choose: Callable[[list[bytes]], list[bytes]], report: ProgressCallback
 ) -> SurveyedLog:
     """Read and verify the group's log in one store. See `make_plan` for the arguments."""
-    shown = StorageURL.parse(url).text()
+    display_url = StorageURL.parse(url).text()
     try:
         with open_offline(url) as store:
             engine = as_engine_store(store)
             groups = choose([group for group, _ in survey_logs(engine)])
             if len(groups) != 1:
-                raise ConfigError(f"{shown} holds {len(groups)} logs; select one with --group")
-            return _read(shown, engine, groups[0], report)
+                raise ConfigError(
+                    f"{display_url} holds {len(groups)} logs; select one with --group"
+                )
+            return _read(display_url, engine, groups[0], report)
     except CorruptEntry as error:
         return SurveyedLog(
-            SurvivingStore(url=shown, problem=f"it cannot be opened: {error.reason}")
+            SurvivingStore(url=display_url, problem=f"it cannot be opened: {error.reason}")
         )
 
 
-def _read(shown: str, engine: EngineStore, group: bytes, report: ProgressCallback) -> SurveyedLog:
+def _read(
+    display_url: str, engine: EngineStore, group: bytes, report: ProgressCallback
+) -> SurveyedLog:
     configurations: Sequence[Configuration] = ()
     try:
-        look = inspect_log(engine, group)
+        inspected = inspect_log(engine, group)
     except CorruptEntry as error:
-        peer, trouble = engine.record.peer.hex(), f"corrupt: {error.reason}"
-        return SurveyedLog(SurvivingStore(url=shown, peer=peer, problem=trouble), group)
-    hard, tail = look.log.hard_state, look.log.last_id
-    damage = find_corruption(look, report)
-    trouble = find_problem(look)
+        peer, problem = engine.record.peer.hex(), f"corrupt: {error.reason}"
+        return SurveyedLog(SurvivingStore(url=display_url, peer=peer, problem=problem), group)
+    hard_state, last_id = inspected.log.hard_state, inspected.log.last_id
+    corruption = find_corruption(inspected, report)
+    problem = find_problem(inspected)
     # A log that awaits repair by a leader still has its later entries, and may be the longest.
-    mendable = bool(damage) and not (trouble or (look.loss and not look.repair_end))
-    if not trouble:
-        trouble = damage
+    repairable = bool(corruption) and not (problem or (inspected.loss and not inspected.repair_end))
+    if not problem:
+        problem = corruption
         with suppress(CorruptEntry):  # `corruption` already reports this
-            found = [look.log.get(index) for index in good_configs(look)]
-            configurations = [configuration_codec.decode(each.payload) for each in found if each]
-            if len(configurations) < len(found):
-                trouble = "a configuration entry that its hard state refers to is missing"
-    survivor = SurvivingStore(
-        url=shown,
-        peer=bytes(look.log.identity.peer).hex(),
-        store=hard.store.hex(),
-        incarnation=hard.incarnation,
-        term=hard.term,
-        last_term=tail.term,
-        last_index=tail.index,
-        checksum=f"{tail.checksum:08x}",
-        suspect=look.log.suspect.end if look.log.suspect is not None else 0,
+            entries = [inspected.log.get(index) for index in _intact_configs(inspected)]
+            configurations = [configuration_codec.decode(each.payload) for each in entries if each]
+            if len(configurations) < len(entries):
+                problem = "a configuration entry that its hard state refers to is missing"
+    record = SurvivingStore(
+        url=display_url,
+        peer=bytes(inspected.log.identity.peer).hex(),
+        store=hard_state.store.hex(),
+        incarnation=hard_state.incarnation,
+        term=hard_state.term,
+        last_term=last_id.term,
+        last_index=last_id.index,
+        checksum=f"{last_id.checksum:08x}",
+        suspect=inspected.log.suspect.end if inspected.log.suspect is not None else 0,
         no_watermark=engine.header is None,
-        problem=trouble,
+        problem=problem,
     )
-    hidden = len(good_configs(look)) < len(hard.configs)
-    reach = max(tail.cursor, look.mark.cursor)
-    if look.repair_end:
-        reach = max(reach, Cursor(look.log.suspect_term, look.repair_end))
+    has_lost_config = len(_intact_configs(inspected)) < len(hard_state.configs)
+    held_until = max(last_id.cursor, inspected.mark.cursor)
+    if inspected.repair_end:
+        held_until = max(held_until, Cursor(inspected.log.suspect_term, inspected.repair_end))
     return SurveyedLog(
-        survivor,
+        record,
         group,
-        hard.cluster_id,
+        hard_state.cluster_id,
         configurations,
-        hidden,
-        mendable,
-        reach,
-        hard.acked_positions,
+        has_lost_config,
+        repairable,
+        held_until,
+        hard_state.acked_positions,
     )
 
 
-def good_configs(look: InspectedLog) -> tuple[int, ...]:
+def _intact_configs(inspected: InspectedLog) -> tuple[int, ...]:
     """Return the indexes of the latest configuration entries, except those in a suspect tail."""
-    suspect = look.log.suspect
-    return tuple(i for i in look.log.hard_state.configs if suspect is None or i not in suspect)
+    suspect = inspected.log.suspect
+    return tuple(i for i in inspected.log.hard_state.configs if suspect is None or i not in suspect)
 
 
-def find_corruption(look: InspectedLog, report: ProgressCallback) -> str:
+def find_corruption(inspected: InspectedLog, report: ProgressCallback) -> str:
     """Read the whole log and describe its first corruption outside a suspect tail, or return ""."""
-    for damage in scan_inspected_log(look, index_reporter(look.log.last_pruned.index, report)):
-        if not damage.suspect:
-            return f"corrupt: {damage}"
+    for corruption in scan_inspected_log(
+        inspected, index_reporter(inspected.log.last_pruned.index, report)
+    ):
+        if not corruption.suspect:
+            return f"corrupt: {corruption}"
     return ""
 
 
-def find_problem(look: InspectedLog) -> str:
+def find_problem(inspected: InspectedLog) -> str:
     """Explain why the log cannot start a new cluster even if it is intact, or return ""."""
-    log, hard = look.log, look.log.hard_state
-    if hard.quarantine:
+    log, hard_state = inspected.log, inspected.log.hard_state
+    if hard_state.quarantine:
         return "it is quarantined: it is an unfinished copy, or its disk was rolled back"
-    if hard.abandon:
+    if hard_state.abandon:
         return "its cluster was being abandoned in favor of another"
-    return (
-        ""
-        if is_bootstrapped(intact_header(log.identity, log))
-        else "its cluster was never bootstrapped"
-    )
+    if not is_bootstrapped(intact_header(log.identity, log)):
+        return "its cluster was never bootstrapped"
+    return ""
 
 
-def mark_stale(found: Sequence[SurveyedLog]) -> list[SurveyedLog]:
+def mark_stale(logs: Sequence[SurveyedLog]) -> list[SurveyedLog]:
     """Mark each store that is behind a position that another store saw it acknowledge."""
-    seen = [(each.survivor, floor) for each in found for floor in each.acked_positions]
+    observations = [(each.record, acked) for each in logs for acked in each.acked_positions]
 
-    def older(one: SurvivingStore) -> str:
-        here = Cursor(one.term, max(one.last_index, one.suspect))
-        for other, (replica, floor) in seen:
-            if replica_ids([replica]) == {one.id} and here.is_behind(floor):
-                return f"{other.url} saw it at {floor}, and it is at {here}"
+    def evidence(store: SurvivingStore) -> str:
+        position = Cursor(store.term, max(store.last_index, store.suspect))
+        for other, (replica, acked) in observations:
+            if replica_ids([replica]) == {store.id} and position.is_behind(acked):
+                return f"{other.url} saw it at {acked}, and it is at {position}"
         return ""
 
     return [
-        each._replace(survivor=msgspec.structs.replace(each.survivor, stale=older(each.survivor)))
-        for each in found
+        each._replace(record=msgspec.structs.replace(each.record, stale=evidence(each.record)))
+        for each in logs
     ]
 
 

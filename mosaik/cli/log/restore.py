@@ -63,7 +63,7 @@ def restore(
     require_file_owner(url, data_dir=data_dir)  # fail before reading the backup and prompting
     with progress_bar("checking the backup", None) as advance:
         contents = check_backup(file, advance)
-    original_peer = contents.head.peer
+    original_peer = contents.header.peer
     if groups and not new_cluster:
         raise ConfigError("--group requires --new-cluster")
     new_clusters = select_new_clusters(contents, groups) if new_cluster else []

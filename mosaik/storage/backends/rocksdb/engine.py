@@ -431,8 +431,7 @@ def _connect(location: Location, options: RocksdbOptions) -> RocksdbEngine:
         # for them.
         raise StorageUnavailable(
             "RocksDB cannot be used in a process that was forked from one that used it; "
-            "start the process with exec, for example with multiprocessing's 'spawn' "
-            "method",
+            "with multiprocessing, use the start method 'spawn'",
             url=location.url.text(),
         )
     _opener_pids.add(os.getpid())

@@ -64,7 +64,7 @@ class Rows(MemoryEngine):
         twin = Rows(self._url)
         twin._metas, twin._logs, twin._whole = dict(self._metas), {}, dict(self._whole)
         for key, log in self._logs.items():
-            for first in log.firsts:
+            for first in log.first_indexes:
                 twin._logs.setdefault(key, type(log)()).put(first, log.blobs[first])
         return twin
 
@@ -80,7 +80,7 @@ class Rows(MemoryEngine):
     def firsts(self, log: bytes) -> list[int]:
         """Where the rows of a log begin."""
         held = self._logs.get(log)
-        return list(held.firsts) if held is not None else []
+        return list(held.first_indexes) if held is not None else []
 
 
 class Image(NamedTuple):
