@@ -123,7 +123,7 @@ def test_a_copy_is_the_same_replica(source: Store, durable_backend: str, tmp_pat
         assert copy.hard_state == log.hard_state
         assert copy.snapshot == log.snapshot
         assert copy.term_starts == ((3, 2),)
-        with pytest.raises(StorageMismatch, match="holds logs already"):
+        with pytest.raises(StorageMismatch, match="already has logs"):
             require_empty(destination)
         destination.close()
 
@@ -230,7 +230,7 @@ async def test_no_flipped_bit_goes_unnoticed(source: Store, tmp_path: Path) -> N
         with pytest.raises(StorageError):
             check_backup(changed)
     changed.write_bytes(good + b"\0")
-    with pytest.raises(CorruptEntry, match="follows its end"):
+    with pytest.raises(CorruptEntry, match="data after the trailer"):
         check_backup(changed)
 
 
@@ -255,7 +255,7 @@ async def test_nothing_is_written_over_and_nothing_left_behind(
     log = bootstrapped(source)
     path = tmp_path / "log.backup"
     path.write_text("precious")
-    with pytest.raises(StorageUnavailable, match="is there already"):
+    with pytest.raises(StorageUnavailable, match="exists already"):
         await make_backup(source, path)
     path.unlink()
     (tmp_path / "log.backup.part").write_text("of somebody else")
@@ -295,7 +295,7 @@ async def test_what_appears_in_its_place_meanwhile_is_not_written_over(
     async def alone() -> AsyncIterator[bytes]:
         yield b"in time"
 
-    with pytest.raises(StorageUnavailable, match=r"log\.backup is there already"):
+    with pytest.raises(StorageUnavailable, match=r"log\.backup exists already"):
         await write_backup(path, slow())
     assert [each.read_text() for each in tmp_path.iterdir()] == ["precious"]
     path.unlink()
@@ -364,7 +364,7 @@ async def test_what_was_never_founded_comes_back_empty(source: Store, tmp_path: 
         store=restored.hard_state.store, abandoned=((b"d" * 32, b""),)
     )
     empty = open_storage("memory", peer=PEER)
-    with pytest.raises(ConfigError, match="never founded"):
+    with pytest.raises(ConfigError, match="never bootstrapped"):
         restore_log(empty, tmp_path / "backup", head, PEER, new_cluster=True)
     assert not empty.logs()
 
@@ -392,5 +392,5 @@ async def test_a_log_that_was_being_dissolved_begins_nothing(source: Store, tmp_
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, abandon=1000)))
     head = await make_backup(source, tmp_path / "backup")
     store = open_storage("memory", peer=PEER)
-    with pytest.raises(ConfigError, match="being dissolved"):
+    with pytest.raises(ConfigError, match="being abandoned"):
         restore_log(store, tmp_path / "backup", head, PEER, new_cluster=True)

@@ -215,7 +215,7 @@ def _require_quorum_lost(logs: Sequence[SurveyedLog], *, rolled_back: bool) -> N
     # A suspect tail may exist on no other replica. Corrupt entries before it were acknowledged, so
     # they can be repaired.
     counting = {
-        each.record.id: each.store
+        each.record.id: each.record
         for each in usable
         if (each.repairable or not each.record.suspect)
         and not each.record.stale

@@ -221,11 +221,11 @@ def test_nothing_is_written_over(tmp_path: Path, capsys: Capsys) -> None:
     url, file = backed_up(tmp_path, capsys)
     before = file.read_bytes()
     assert main(["log", "backup", url, str(file)]) == 1
-    assert "is there already" in capsys.readouterr().err
+    assert "exists already" in capsys.readouterr().err
     assert file.read_bytes() == before
     assert main(["log", "restore", str(file), url]) == 1
     message = capsys.readouterr().err
-    assert "holds logs already" in message
+    assert "already has logs" in message
     assert "is incomplete" not in message
 
 
@@ -245,7 +245,7 @@ def test_a_full_disk_leaves_no_backup_behind(tmp_path: Path, capsys: Capsys) -> 
     place.mkdir()
     with largest_file(100_000):
         assert main(["log", "backup", url, str(place / "file")]) == 1
-    assert "there is no room for the backup" in capsys.readouterr().err
+    assert "there is no space for the backup" in capsys.readouterr().err
     assert not list(place.iterdir())
 
 
@@ -267,7 +267,7 @@ def test_a_backup_that_was_cut_short_makes_nothing(
     file.write_bytes(file.read_bytes()[:kept])
     assert main(["log", "restore", str(file), url_of("lmdb", tmp_path)]) == 1
     message = capsys.readouterr().err
-    assert ("is cut short" if kept not in {0, 4} else "not a backup") in message
+    assert ("is truncated" if kept not in {0, 4} else "not a backup") in message
     assert not (tmp_path / "lmdb").exists()
 
 

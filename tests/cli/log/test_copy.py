@@ -115,7 +115,7 @@ def refused(capsys: Capsys, source: str, target: str) -> str:
 def test_nothing_is_written_over_a_log(tmp_path: Path, capsys: Capsys) -> None:
     source, target = made("sqlite", tmp_path / "a"), made("lmdb", tmp_path / "b")
     before = content(target)
-    assert "holds logs already" in refused(capsys, source, target)
+    assert "already has logs" in refused(capsys, source, target)
     assert content(target) == before
     assert "is the source itself" in refused(capsys, source, source)
 

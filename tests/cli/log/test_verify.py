@@ -221,4 +221,4 @@ def test_an_unfinished_copy_is_not_called_good(tmp_path: Path, capsys: Capsys) -
         assert "quarantine" in capsys.readouterr().out
     for command in ("copy", "backup"):
         assert main(["log", command, target, str(tmp_path / "next")]) == 1
-        assert "did not come to its end" in capsys.readouterr().err
+        assert "`restore` was interrupted" in capsys.readouterr().err

@@ -102,7 +102,7 @@ def test_a_log_that_others_can_mend_is_not_given_up_for_a_shorter_one(tmp_path: 
         survivor(tmp_path, 2, voters=voters, count=500),
     )
     damage(tmp_path / "2.db", 8)
-    with pytest.raises(ConfigError, match="`mosaik recover repair` with these stores"):
+    with pytest.raises(ConfigError, match="`mosaik recover repair` on these stores"):
         make_plan([short, long])
     assert make_plan([short]).chosen == short, "without the other one it is not waited for"
 

@@ -136,8 +136,8 @@ def test_a_majority_needs_no_recovery(tmp_path: Path) -> None:
     ("changes", "trouble"),
     [
         ({"quarantine": True}, "it is quarantined"),
-        ({"bootstrapped": 0}, "was never founded"),
-        ({"abandon": 2}, "was being dissolved"),
+        ({"bootstrapped": 0}, "was never bootstrapped"),
+        ({"abandon": 2}, "was being abandoned"),
     ],
 )
 def test_one_that_cannot_answer_for_itself_is_not_chosen_and_does_not_count(
@@ -147,7 +147,7 @@ def test_one_that_cannot_answer_for_itself_is_not_chosen_and_does_not_count(
     plan = make_plan(urls)
     assert plan.chosen == urls[0]
     assert trouble in plan.surviving_stores[1].problem
-    with pytest.raises(ConfigError, match=f"none of these logs can go on.*{trouble}"):
+    with pytest.raises(ConfigError, match=f"none of these logs can be recovered.*{trouble}"):
         make_plan(urls[1:])
 
 
@@ -181,7 +181,7 @@ def test_a_majority_that_can_mend_its_logs_is_not_given_up(
     assert main([*plan, *urls]) == 1
     said = capsys.readouterr().err
     assert f"{left} of 3 voters are left, which is a majority: start their nodes" in said
-    assert "make the plan without these stores" in said
+    assert "make the plan without the corrupt stores" in said
     if left == 3:
         assert main([*plan, urls[2]]) == 0
 
@@ -257,7 +257,7 @@ def test_stores_that_do_not_belong_together_are_refused(tmp_path: Path) -> None:
     other = survivor(tmp_path, 2, cluster_id=b"o" * 32)
     with pytest.raises(ConfigError, match="logs of 2 histories"):
         make_plan([one, other])
-    with pytest.raises(ConfigError, match="two of these are one replica"):
+    with pytest.raises(ConfigError, match="two of these stores are the same replica"):
         make_plan([one, one])
 
 
@@ -318,10 +318,10 @@ def test_a_store_that_went_on_since_is_left_alone(tmp_path: Path) -> None:
         log = store.log(identity(peer=replica(1).peer))
         log.append(entries(1, after=log.last_id, term=2, time_ms=9))
     before = contents(chosen, 1)
-    with pytest.raises(StorageMismatch, match="a node ran on it since"):
+    with pytest.raises(StorageMismatch, match="node has run on it"):
         apply_plan(plan, chosen)
     assert contents(chosen, 1) == before
-    with pytest.raises(ConfigError, match=r"does not speak of.*node 0202020202"):
+    with pytest.raises(ConfigError, match=r"does not include.*node 0202020202"):
         apply_plan(plan, survivor(tmp_path, 2))
 
 
@@ -465,7 +465,7 @@ def test_a_newer_plan_is_refused(tmp_path: Path) -> None:
     plan = json.loads(plan_to_bytes(make_plan([survivor(tmp_path, 1)])))
     assert plan_from_bytes(json.dumps(plan).encode()).version == 2
     plan["version"] = 3
-    with pytest.raises(ConfigError, match="a plan of version 3"):
+    with pytest.raises(ConfigError, match="the plan has version 3"):
         plan_from_bytes(json.dumps(plan).encode())
 
 

@@ -33,7 +33,7 @@ def test_a_damaged_page_is_named(tmp_path: Path) -> None:
     for page in range(2 * 4096, len(content), 4096):
         content[page + 8 : page + 16] = bytes(8)
     data.write_bytes(content)
-    with pytest.raises(CorruptEntry, match=r"LMDB's pages are damaged: .*page \d+"):
+    with pytest.raises(CorruptEntry, match=r"LMDB's pages are corrupt: .*page \d+"):
         examine_storage(url)
 
 

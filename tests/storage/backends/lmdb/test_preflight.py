@@ -83,7 +83,7 @@ def test_an_earlier_state_is_not_taken_for_the_newest(data: Path) -> None:
     for page in (0, 1):
         for damaged in flips(content, page, TRANSACTION, PAGE_SIZE):
             data.write_bytes(damaged)
-            with pytest.raises(CorruptEntry, match="meta pages are damaged"):
+            with pytest.raises(CorruptEntry, match="meta pages are corrupt"):
                 opens(data)
             assert data.read_bytes() == damaged
 

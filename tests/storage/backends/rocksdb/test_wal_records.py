@@ -143,7 +143,7 @@ def test_nor_is_it_at_the_end_of_a_log_that_another_one_follows(tmp_path: Path) 
     (tmp_path / "000003.log").write_bytes(batch_of(6))
     assert check_records(tmp_path, "rocksdb:")
     (tmp_path / "000003.log").write_bytes(batch_of(7))
-    with pytest.raises(CorruptEntry, match=r"000002\.log does not end where it seems to"):
+    with pytest.raises(CorruptEntry, match=r"000002\.log appears truncated, but the next log"):
         check_records(tmp_path, "rocksdb:")
     # The disk may have forgotten that a log was removed, of which nothing is needed any more.
     needs = b"\1\2\3"
@@ -277,7 +277,7 @@ def test_a_rocksdb_store_without_its_first_file_is_not_taken_for_an_empty_one(
     content = current.read_bytes()
     current.unlink()
     for _ in range(3):
-        with pytest.raises(CorruptEntry, match="CURRENT is gone"):
+        with pytest.raises(CorruptEntry, match="CURRENT is missing"):
             open_storage(url, peer=PEER)
     current.write_bytes(content)
     with closing(open_storage(url, peer=PEER)) as store:

@@ -61,7 +61,7 @@ def test_whoever_was_superseded_writes_nothing(subject: ServerSubject, url: str)
     log.append(entries(3))
     subject.say("UPDATE mosaik_stores SET epoch = epoch + 1")
     with pytest.raises(
-        StorageLocked, match=r"somebody else has opened store .* nothing was written"
+        StorageLocked, match=r"another process has opened store .* nothing was written"
     ):
         log.append(entries(1, log.last_id))
     with pytest.raises(StoragePoisoned):
@@ -121,7 +121,7 @@ def test_the_nodes_of_a_group_share_one_url(subject: ServerSubject) -> None:
 def test_tools_have_to_name_the_store(subject: ServerSubject, url: str) -> None:
     open_storage(url, peer=PEER).close()
     open_existing(url).close()
-    with pytest.raises(ConfigError, match="say which one"):
+    with pytest.raises(ConfigError, match="name one with"):
         open_existing(subject.base)
     with pytest.raises(StorageUnavailable, match="there is no store"):
         open_existing(f"{subject.base}&store=nobody-s")
@@ -326,7 +326,7 @@ def test_whoever_looks_learns_that_the_store_is_somebody_elses(
     assert isinstance(store, EngineStore)
     store.check()
     subject.say("UPDATE mosaik_stores SET epoch = epoch + 1")
-    with pytest.raises(StorageLocked, match="somebody else has opened"):
+    with pytest.raises(StorageLocked, match="another process has opened"):
         store.check()
     assert store.poisoned
     handle.close()

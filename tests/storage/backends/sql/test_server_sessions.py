@@ -34,7 +34,7 @@ def test_a_store_is_the_same_however_its_url_is_spelt(
     with monkeypatch.context() as patch:
         patch.setattr(pool, "_table", {})  # as in another process
         with pytest.raises(
-            StorageLocked, match=r"has store .* open.*end its session at the server"
+            StorageLocked, match=r"has store .* open.*end its session on the server"
         ):
             open_storage(
                 url.replace("?", "/?").replace("lock_timeout=1s", "lock_timeout=0s"), peer=PEER
@@ -139,5 +139,5 @@ def test_the_stores_of_one_database_do_not_wait_for_each_other(subject: ServerSu
 @pytest.mark.parametrize("option", ["timeout=0", "timeout=120min", "lock_timeout=7200"])
 @pytest.mark.parametrize("scheme", ["postgresql", "mariadb"])
 def test_times_that_nobody_can_mean_are_refused(scheme: str, option: str) -> None:
-    with pytest.raises(ConfigError, match="timeout lies between"):
+    with pytest.raises(ConfigError, match="timeout must be between"):
         open_storage(f"{scheme}://host/database?{option}", peer=PEER)

@@ -94,7 +94,7 @@ def test_one_session_at_a_time_makes_the_tables(
 
     monkeypatch.setattr(PostgresDialect, "try_lock", somebody_makes_them)
     monkeypatch.setattr(MariaDBDialect, "try_lock", somebody_makes_them)
-    with pytest.raises(StorageLocked, match="is making or migrating the tables"):
+    with pytest.raises(StorageLocked, match="is creating or migrating the tables"):
         open_storage(f"{fresh.base}&timeout=1s&store=mine", peer=PEER)
     tables = "SELECT count(*) FROM information_schema.tables WHERE table_schema = :space"
     assert fresh.say(tables, space=fresh.space) == [(0,)]
@@ -118,5 +118,5 @@ def test_a_table_without_transactions_is_refused(fresh: ServerSubject, tmp_path:
 def test_a_schema_that_is_not_there_is_named(subject: ServerSubject) -> None:
     if subject.kind.name != "postgres":
         pytest.skip("MariaDB calls a database a schema")
-    with pytest.raises(StorageUnavailable, match="no such schema; make it with CREATE SCHEMA"):
+    with pytest.raises(StorageUnavailable, match="no such schema; create it with CREATE SCHEMA"):
         open_storage(subject.origin + "?schema=nobody_s", peer=PEER)
