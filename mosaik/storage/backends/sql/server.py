@@ -72,7 +72,7 @@ _CONNECT_ATTEMPTS: Final = 8
 _MAX_TIMEOUT: Final = 3600
 #: The URL options that identify a store. The others only affect the connection.
 _ADDRESS_OPTIONS: Final = ("schema", "store", "socket", "defaults_file")
-#: How PostgreSQL, PgBouncer and MariaDBDialect refuse a connection to a dropped database. libpq gives no error code.
+#: How PostgreSQL, PgBouncer and MariaDB report a missing database. libpq has no error code for it.
 _NO_DATABASE: Final = re.compile(r'database ".*" does not exist|no such database|Unknown database')
 
 
