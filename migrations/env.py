@@ -1,4 +1,4 @@
-"""Runs the migrations on the connection that mosaik hands over; it never opens one itself."""
+"""Run the migrations on the connection that mosaik passes in. This script never opens one itself."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rows of entries and one record per log.
+"""Create the tables for segments and for each log's metadata.
 
 Revision: 0001, the first.
 """

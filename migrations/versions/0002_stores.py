@@ -1,4 +1,4 @@
-"""Several stores in one database, each with the epoch of whoever has it open.
+"""Create the table of stores, so that one database can hold several, each with a fencing epoch.
 
 Revision: 0002, after 0001.
 """
@@ -26,6 +26,6 @@ def upgrade() -> None:
         sa.Column("number", sa.Integer, primary_key=True, autoincrement=True),
         sa.Column("name", NAME, nullable=False, unique=True),
         sa.Column("epoch", sa.BigInteger, nullable=False),
-        # MariaDB commits each table by itself: a migration that was killed has made it already.
+        # MariaDB commits DDL immediately, so an interrupted migration may have created the table.
         if_not_exists=True,
     )

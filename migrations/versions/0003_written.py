@@ -1,4 +1,4 @@
-"""Which opening of a store was the last to write.
+"""Record the epoch of each store's last write.
 
 Revision: 0003, after 0002.
 """
@@ -15,7 +15,7 @@ depends_on = None
 
 
 def upgrade() -> None:
-    # MariaDB commits the column by itself: a migration that was killed has added it already.
+    # MariaDB commits DDL immediately, so an interrupted migration may have added the column.
     if not any(
         column["name"] == "written"
         for column in sa.inspect(op.get_bind()).get_columns("mosaik_stores")
@@ -24,5 +24,5 @@ def upgrade() -> None:
             "mosaik_stores",
             sa.Column("written", sa.BigInteger, nullable=False, server_default="0"),
         )
-    # Nodes remember the epoch of their last opening; any opening may have written.
+    # Existing watermarks hold the epoch of the node's last open, so assume that this open wrote.
     op.execute("UPDATE mosaik_stores SET written = epoch WHERE written = 0")

@@ -1,8 +1,9 @@
-"""A store of a million entries on each durable backend: opened, verified, and copied around in a ring.
+"""A store with a million entries on each durable backend: opened, verified, and copied in a ring.
 
-Database servers take part where ``MOSAIK_TEST_POSTGRES_URL`` and ``MOSAIK_TEST_MARIADB_URL`` name them.
+Database servers are included if ``MOSAIK_TEST_POSTGRES_URL`` and ``MOSAIK_TEST_MARIADB_URL`` name
+them.
 
-``python -m tests.admin.million DIRECTORY`` does it once, with another length if one follows.
+``python -m tests.admin.million DIRECTORY [LENGTH]`` runs it once.
 """
 
 from __future__ import annotations
@@ -36,26 +37,28 @@ from tests.storage.stores import ROOT
 __all__ = ["FILES", "LENGTH", "around", "open_once"]
 
 LENGTH: Final = 1_000_000
-#: The backends with files; the ring ends where it began, with a store that has to be equal to the first.
+#: The file backends. The ring ends on the first one again, with a store that must equal the
+#: original.
 FILES: Final = ("sqlite", "lmdb", "rocksdb", "file")
-#: Milliseconds in which a store opens, however long it is.
+#: Milliseconds within which a store must open, regardless of its size.
 BOUND: Final = 100.0
-#: A busy machine takes long to open an empty store, too: so many times that is allowed. Reading all is more.
+#: On a busy machine, this multiple of an empty store's open time is allowed. A full scan takes
+#: longer.
 _BUSY: Final = 3
-#: Whoever reads all of it says so.
+#: Backends that are documented to read the whole store when they open.
 READS_ALL: Final = frozenset({"file"})
 _BATCH: Final = 1024
 _TIMES: Final = 5
-#: Of each entry, as in the benchmark.
+#: The payload size in bytes, as in the benchmark.
 _SIZE: Final = 128
 
 
 def around(directory: Path, length: int = LENGTH) -> Mapping[str, int]:
-    """Makes a long log, and copies it from backend to backend until it is back; answers counts.
+    """Write a long log, copy it through every backend and back to the first, and return counts.
 
     Raises:
-        AssertionError: verifying does not come to its end, or a store opens too slowly.
-        StorageError: a copy is not what was copied.
+        AssertionError: Verification stops early, or a store opens too slowly.
+        StorageError: A copy differs from its source.
     """
     shutil.rmtree(directory, ignore_errors=True)
     with example_plugin.installed(), _subjects() as subjects:
@@ -74,14 +77,14 @@ def around(directory: Path, length: int = LENGTH) -> Mapping[str, int]:
         for one, other in [*pairwise(urls), (urls[0], urls[-1])]:
             _compare(one, other)
     _say("ring", "every copy is equal to its source, and the last to the first")
-    assert not late, f"too long to open: {', '.join(late)}"
+    assert not late, f"too slow to open: {', '.join(late)}"
     shutil.rmtree(directory)
     return {"entries": length * len(ring)}
 
 
 @contextmanager
 def _subjects() -> Generator[Mapping[str, BackendUnderTest]]:
-    """Every backend that stores can be made on here, by its name."""
+    """Yield the backends that are available here, by name."""
     with ExitStack() as opened:
         servers: dict[str, BackendUnderTest] = {}
         for name in ("postgres", "mariadb"):
@@ -125,20 +128,21 @@ def _verify(name: str, url: str, length: int) -> None:
     with closing(open_storage(url, peer=PEER)) as environment:
         log = environment.log(make_identity())
         took = _seconds(environment.verify, log, seen.append)
-    assert seen == sorted(set(seen)), "progress went back"
-    assert seen[-1] == length, "it stopped before the end"
+    assert seen == sorted(set(seen)), "the reported progress decreased"
+    assert seen[-1] == length, "verification stopped before the end"
     _say(name, f"verified in {took:.1f} s, with {len(seen)} reports of progress")
 
 
-# -- how long an opening takes -------------------------------------------------------------------------
+# -- open time
+# --------------------------------------------------------------------------------------
 
 
 def _opens_late(name: str, url: str, empty: str, length: int) -> bool:
-    """Whether an opening takes too long, by the median; measured beside an empty store of the same kind."""
+    """Return whether the median open time is too long, compared with an empty store of the same backend."""
     _open_in_process(empty, "close", 0)
     floor = _median(lambda: _open_in_process(empty, "close", 0))
     closed = _median(lambda: _open_in_process(url, "close", length))
-    _open_in_process(url, "kill", length)  # each opening from here on is the first after a SIGKILL
+    _open_in_process(url, "kill", length)  # every later open follows a SIGKILL
     killed = _median(lambda: _open_in_process(url, "kill", length))
     _open_in_process(url, "close", length)
     bound = max(BOUND, _BUSY * floor)
@@ -156,7 +160,7 @@ def _median(measure: Callable[[], float]) -> float:
 
 
 def _open_in_process(url: str, end: str, length: int) -> float:
-    """Milliseconds; the process begins anew, but what it imports is not counted."""
+    """Return the open time in a new process, in milliseconds and without the imports."""
     command = [sys.executable, "-m", "tests.admin.million", end, url, str(length)]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
     done = subprocess.run(
@@ -167,8 +171,11 @@ def _open_in_process(url: str, end: str, length: int) -> float:
 
 
 def open_once(end: str, url: str, length: int) -> None:
-    """Opens a store, prints how long that took, and ends as it is told; a ``kill`` comes in the middle of
-    commits that change nothing."""
+    """Open a store and print how long that took.
+
+    Then close it, or, if ``end`` is ``kill``, die by SIGKILL after commits that cancel each other
+    out.
+    """
     warm = open_storage(f"{url}-warm", peer=PEER)  # so that every module is loaded
     warm.log(make_identity())
     warm.close()
@@ -183,7 +190,7 @@ def open_once(end: str, url: str, length: int) -> None:
     if end == "close":
         environment.close()
         return
-    for _ in range(64):  # entries that stand in the engine's own log, and are taken back
+    for _ in range(64):  # fill the engine's write-ahead log with entries that are then truncated
         log.append(make_entries(_BATCH, log.last_id, term=log.last_id.term, size=_SIZE))
     log.truncate(length + 1)
     os.kill(os.getpid(), signal.SIGKILL)

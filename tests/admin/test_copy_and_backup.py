@@ -1,4 +1,4 @@
-"""Logs in other stores: copies that are the same replica, restored backups that are another."""
+"""Copies, which keep the replica id, and backups, which are restored as a new replica."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ HEAD = BackupHeader(1_790_000_000_000, "0.1.0", "memory", PEER, hot=False)
 
 
 def bootstrapped(store: Store, count: int = 1000) -> GroupLog[Any]:
-    """A log of a founded history, pruned at its beginning, with everything set that can be."""
+    """Create the log of a bootstrapped cluster, with a snapshot and a fully populated hard state."""
     log = store.log(IDENTITY)
     members = Configuration(tuple(Member(each, Role.VOTER) for each in sorted((ME, *OTHERS))))
     parts = [(EntryKind.CONFIG, configuration_codec.encode(members)), (EntryKind.BOOTSTRAPPED, b"")]
@@ -103,7 +103,9 @@ def source() -> Store:
 # -- copies -----------------------------------------------------------------------------------------
 
 
-def test_a_copy_is_the_same_replica(source: Store, durable_backend: str, tmp_path: Path) -> None:
+def test_copy_keeps_replica_id_and_is_quarantined_until_activated(
+    source: Store, durable_backend: str, tmp_path: Path
+) -> None:
     log = bootstrapped(source)
     log.prune_prefix(2)
     for attempt in ("there", "reopened"):
@@ -115,7 +117,7 @@ def test_a_copy_is_the_same_replica(source: Store, durable_backend: str, tmp_pat
             assert sum(done) == 998
             require_equal(source, destination, IDENTITY)
             assert destination.log(IDENTITY).hard_state.quarantine, (
-                "it was read back before it is live"
+                "a copy is compared before it is activated"
             )
             activate_logs(destination, [head])
         require_equal(source, destination, IDENTITY)
@@ -128,7 +130,7 @@ def test_a_copy_is_the_same_replica(source: Store, durable_backend: str, tmp_pat
         destination.close()
 
 
-def test_an_interrupted_copy_takes_no_part(source: Store) -> None:
+def test_interrupted_copy_stays_quarantined(source: Store) -> None:
     head = read_header(IDENTITY, bootstrapped(source))
     destination = open_storage("memory", peer=PEER)
     log = begin_log(destination, head)
@@ -140,7 +142,7 @@ def test_an_interrupted_copy_takes_no_part(source: Store) -> None:
 
 
 @pytest.mark.parametrize("difference", ["entry", "hard state", "length", "parts"])
-def test_a_difference_is_found(source: Store, difference: str) -> None:
+def test_require_equal_detects_difference(source: Store, difference: str) -> None:
     bootstrapped(source)
     destination = open_storage("memory", peer=PEER)
     copy_log(source, destination, IDENTITY)
@@ -173,7 +175,7 @@ async def make_backup(source: Store, path: Path) -> LogHeader:
     return head
 
 
-async def test_a_backup_holds_everything(source: Store, tmp_path: Path) -> None:
+async def test_backup_contains_header_and_all_entries(source: Store, tmp_path: Path) -> None:
     log = bootstrapped(source)
     path = tmp_path / "log.backup"
     head = await make_backup(source, path)
@@ -186,7 +188,7 @@ async def test_a_backup_holds_everything(source: Store, tmp_path: Path) -> None:
     assert [entry for run in runs for entry in run] == log.get_range(0, 9999)
 
 
-async def test_two_logs_share_a_backup(source: Store, tmp_path: Path) -> None:
+async def test_backup_holds_and_restores_two_logs(source: Store, tmp_path: Path) -> None:
     first, second = bootstrapped(source), source.log(identity("other"))
     second.append(entries(5))
     heads = [
@@ -202,7 +204,9 @@ async def test_two_logs_share_a_backup(source: Store, tmp_path: Path) -> None:
     assert destination.log(IDENTITY).get_range(0, 9999) == first.get_range(0, 9999)
 
 
-async def test_it_ends_where_it_was_cut(source: Store, tmp_path: Path) -> None:
+async def test_backup_with_truncated_header_ends_at_that_entry(
+    source: Store, tmp_path: Path
+) -> None:
     log = bootstrapped(source)
     whole = read_header(IDENTITY, log)
     entry = log.get(500)
@@ -216,7 +220,9 @@ async def test_it_ends_where_it_was_cut(source: Store, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_no_flipped_bit_goes_unnoticed(source: Store, tmp_path: Path) -> None:
+async def test_check_backup_detects_every_flipped_bit_and_truncation(
+    source: Store, tmp_path: Path
+) -> None:
     bootstrapped(source, 4)
     path, changed = tmp_path / "log.backup", tmp_path / "changed"
     await make_backup(source, path)
@@ -234,7 +240,9 @@ async def test_no_flipped_bit_goes_unnoticed(source: Store, tmp_path: Path) -> N
         check_backup(changed)
 
 
-async def test_a_newer_format_is_named(source: Store, tmp_path: Path) -> None:
+async def test_check_backup_refuses_newer_format_and_other_files(
+    source: Store, tmp_path: Path
+) -> None:
     bootstrapped(source, 12)
     path = tmp_path / "log.backup"
     await make_backup(source, path)
@@ -249,7 +257,7 @@ async def test_a_newer_format_is_named(source: Store, tmp_path: Path) -> None:
     assert not is_backup(tmp_path / "nowhere")
 
 
-async def test_nothing_is_written_over_and_nothing_left_behind(
+async def test_failed_backup_overwrites_nothing_and_leaves_no_file(
     source: Store, tmp_path: Path
 ) -> None:
     log = bootstrapped(source)
@@ -258,7 +266,7 @@ async def test_nothing_is_written_over_and_nothing_left_behind(
     with pytest.raises(StorageUnavailable, match="exists already"):
         await make_backup(source, path)
     path.unlink()
-    (tmp_path / "log.backup.part").write_text("of somebody else")
+    (tmp_path / "log.backup.part").write_text("another backup")
     with pytest.raises(StorageUnavailable, match="another backup"):
         await make_backup(source, path)
     (tmp_path / "log.backup.part").unlink()
@@ -276,10 +284,10 @@ async def test_nothing_is_written_over_and_nothing_left_behind(
 
 
 @pytest.mark.parametrize("links", [True, False])
-async def test_what_appears_in_its_place_meanwhile_is_not_written_over(
+async def test_backup_does_not_overwrite_file_created_while_writing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, links: bool
 ) -> None:
-    """Some file systems, such as FAT, give no file a second name."""
+    """Some file systems, such as FAT, have no hard links."""
 
     def refuses(*_: object) -> None:
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
@@ -303,17 +311,18 @@ async def test_what_appears_in_its_place_meanwhile_is_not_written_over(
     assert [each.read_text() for each in tmp_path.iterdir()] == ["in time"]
 
 
-def test_a_directory_gets_a_file_with_a_name_of_its_own(tmp_path: Path) -> None:
+def test_backup_path_generates_a_name_in_a_directory(tmp_path: Path) -> None:
     assert backup_path(tmp_path / "file", PEER) == tmp_path / "file"
     named = backup_path(tmp_path, PEER)
     assert named.parent == tmp_path
     assert named.name.startswith("mosaik-7070707070-")
 
 
-# -- restored ---------------------------------------------------------------------------------------
+# -- restore
+# ----------------------------------------------------------------------------------------
 
 
-async def test_a_restored_log_is_another_replica(
+async def test_restored_log_gets_new_store_id_and_no_vote(
     source: Store, durable_backend: str, tmp_path: Path
 ) -> None:
     log = bootstrapped(source)
@@ -342,7 +351,7 @@ async def test_a_restored_log_is_another_replica(
         store.close()
 
 
-async def test_it_may_become_another_node_s(source: Store, tmp_path: Path) -> None:
+async def test_restore_can_assign_the_log_to_another_peer(source: Store, tmp_path: Path) -> None:
     bootstrapped(source)
     head = await make_backup(source, tmp_path / "backup")
     store = open_storage("memory", peer=OTHER)
@@ -351,7 +360,9 @@ async def test_it_may_become_another_node_s(source: Store, tmp_path: Path) -> No
     assert made.identity.peer == OTHER
 
 
-async def test_what_was_never_founded_comes_back_empty(source: Store, tmp_path: Path) -> None:
+async def test_log_that_was_never_bootstrapped_is_restored_empty(
+    source: Store, tmp_path: Path
+) -> None:
     log = bootstrapped(source)
     log.truncate(2)
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, bootstrapped=0)))
@@ -369,7 +380,9 @@ async def test_what_was_never_founded_comes_back_empty(source: Store, tmp_path: 
     assert not empty.logs()
 
 
-async def test_a_new_history_has_one_voter(source: Store, tmp_path: Path) -> None:
+async def test_restore_as_new_cluster_makes_the_replica_the_only_voter(
+    source: Store, tmp_path: Path
+) -> None:
     log = bootstrapped(source)
     head = await make_backup(source, tmp_path / "backup")
     store = open_storage("memory", peer=PEER)
@@ -387,7 +400,9 @@ async def test_a_new_history_has_one_voter(source: Store, tmp_path: Path) -> Non
     store.verify(restored)
 
 
-async def test_a_log_that_was_being_dissolved_begins_nothing(source: Store, tmp_path: Path) -> None:
+async def test_restore_as_new_cluster_refuses_abandoned_cluster(
+    source: Store, tmp_path: Path
+) -> None:
     log = bootstrapped(source)
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, abandon=1000)))
     head = await make_backup(source, tmp_path / "backup")

@@ -1,4 +1,4 @@
-"""A log under another identity, and a crash at every step on the way."""
+"""`rebind` moves a log to a new identity, and survives a crash at every step."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def check(handle: Store, store: bytes) -> None:
         handle.log(OLD)
 
 
-def test_the_log_is_found_under_the_new_identity(durable_backend: str, tmp_path: Path) -> None:
+def test_rebind_moves_the_log_to_the_new_identity(durable_backend: str, tmp_path: Path) -> None:
     store = fill(open_storage(durable_backend, peer=PEER, data_dir=tmp_path))
     handle = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
     with pytest.raises(StorageMismatch, match="mosaik log rebind"):
@@ -71,7 +71,7 @@ def test_the_log_is_found_under_the_new_identity(durable_backend: str, tmp_path:
 
 
 class _Dies(DiskEngine):
-    """Dies at the commit that ``left`` counts down to."""
+    """An engine that fails at the commit that ``left`` counts down to."""
 
     left = 0
 
@@ -82,7 +82,7 @@ class _Dies(DiskEngine):
         super().commit(changes)
 
 
-def test_it_may_be_interrupted_anywhere(tmp_path: Path) -> None:
+def test_interrupted_rebind_leaves_the_log_under_its_old_identity(tmp_path: Path) -> None:
     disk = Disk()
     store = fill(open_disk(disk, tmp_path))
     steps = 0
@@ -102,14 +102,14 @@ def test_it_may_be_interrupted_anywhere(tmp_path: Path) -> None:
             abandon(handle)
             break
     assert steps > 3
-    # The watermark went with it.
+    # The watermark moved with the log.
     disk.cache = {key: blob for key, blob in disk.cache.items() if key[1] < 2_900}
     with pytest.raises(CorruptEntry, match="2989 entries were acknowledged"):
         open_disk(disk, tmp_path).log(NEW)
 
 
-def test_for_want_of_room_the_log_keeps_what_is_known_of_it(tmp_path: Path) -> None:
-    """The disk is full when only the old log is left to be removed."""
+def test_rebind_on_full_disk_keeps_the_old_watermark(tmp_path: Path) -> None:
+    """The disk fills up at the last step, which deletes the old log."""
     disk = Disk()
 
     class Full(DiskEngine):
@@ -130,7 +130,7 @@ def test_for_want_of_room_the_log_keeps_what_is_known_of_it(tmp_path: Path) -> N
     store.close()
 
 
-def test_what_it_cannot_do_is_said(opened: OpenBackend) -> None:
+def test_rebind_refuses_missing_open_or_foreign_log(opened: OpenBackend) -> None:
     store = opened()
     with pytest.raises(ConfigError, match="no log under this group key"):
         rebind(store, NEW)
@@ -144,8 +144,8 @@ def test_what_it_cannot_do_is_said(opened: OpenBackend) -> None:
     assert log.last_id == end_of(RUN[:1])
 
 
-def test_every_row_is_found_behind_a_large_one_and_a_gap(tmp_path: Path) -> None:
-    """As `mosaik log rebind` reads a log before it gives up the old one."""
+def test_all_segments_continues_after_large_segment_and_gap(tmp_path: Path) -> None:
+    """`mosaik log rebind` reads a log this way before it deletes the old one."""
     disk = Disk()
     store = open_disk(disk, tmp_path)
     log = store.log(identity())
@@ -161,8 +161,8 @@ def test_every_row_is_found_behind_a_large_one_and_a_gap(tmp_path: Path) -> None
     store.close()
 
 
-def test_a_log_that_lacks_what_was_acknowledged_is_not_moved(tmp_path: Path) -> None:
-    """Cut short, that would lose the mark that tells of it."""
+def test_rebind_refuses_log_that_lost_an_acknowledged_vote(tmp_path: Path) -> None:
+    """An interrupted move would lose the watermark that reveals the loss."""
     disk = Disk()
     store = open_disk(disk, tmp_path)
     log = store.log(OLD)
@@ -178,7 +178,7 @@ def test_a_log_that_lacks_what_was_acknowledged_is_not_moved(tmp_path: Path) -> 
     assert disk.cache == before
 
 
-def test_what_a_killed_move_left_is_not_in_the_way_of_a_new_group(tmp_path: Path) -> None:
+def test_leftovers_of_interrupted_rebind_do_not_appear_in_a_new_log(tmp_path: Path) -> None:
     disk = Disk()
     fill(open_disk(disk, tmp_path))
     store = open_disk(disk, tmp_path, engine=_Dies)

@@ -1,4 +1,4 @@
-"""The store, tried by mosaik's conformance kit: one test for every rule."""
+"""Run mosaik's conformance kit on this backend: one test for every rule."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from mosaik.testing.storage import BackendUnderTest, StorageConformance
 
 
 class TestFile(StorageConformance):
-    """As it comes."""
+    """With the default options."""
 
     backend = BackendUnderTest("file://{dir}/store.log")
 
 
 class TestCompacting(StorageConformance):
-    """The same, with a new file for every commit."""
+    """With a compaction before every commit."""
 
     backend = BackendUnderTest("file://{dir}/store.log?compact_at=1&compact_above=0")

@@ -1,4 +1,4 @@
-"""What only this store does: frames that are torn, damaged, or written anew."""
+"""Behavior that is specific to this engine: torn frames, corrupt frames, and compaction."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def held(engine: FileEngine) -> list[tuple[int, bytes]]:
     return engine.segments(LOG, 0, 1 << 62, 1 << 62)
 
 
-def test_what_was_committed_is_found_again(open_: Open) -> None:
+def test_committed_changes_survive_reopening(open_: Open) -> None:
     engine = open_()
     put(engine, 1, b"one", meta=b"meta")
     put(engine, 5, b"five")
@@ -64,7 +64,7 @@ def test_what_was_committed_is_found_again(open_: Open) -> None:
     assert engine.logs() == [OTHER]
 
 
-def test_rows_begin_with_the_one_that_may_hold_the_first_index(open_: Open) -> None:
+def test_segments_start_with_the_one_that_may_hold_the_first_index(open_: Open) -> None:
     engine = open_()
     for first in (10, 20, 30):
         put(engine, first, b"0123456789")
@@ -75,7 +75,7 @@ def test_rows_begin_with_the_one_that_may_hold_the_first_index(open_: Open) -> N
 
 
 @pytest.mark.parametrize("cut", [1, 10, 24, 30])
-def test_a_torn_last_frame_is_dropped(open_: Open, path: Path, cut: int) -> None:
+def test_open_drops_torn_last_frame(open_: Open, path: Path, cut: int) -> None:
     engine = open_()
     put(engine, 1, b"one")
     whole = path.read_bytes()
@@ -91,7 +91,7 @@ def test_a_torn_last_frame_is_dropped(open_: Open, path: Path, cut: int) -> None
     assert held(open_()) == [(1, b"one"), (2, b"other")]
 
 
-def test_a_torn_last_frame_lies_there_until_something_is_written(open_: Open, path: Path) -> None:
+def test_torn_last_frame_stays_in_the_file_until_the_next_write(open_: Open, path: Path) -> None:
     engine = open_()
     put(engine, 1, b"one")
     put(engine, 2, b"two")
@@ -102,23 +102,25 @@ def test_a_torn_last_frame_lies_there_until_something_is_written(open_: Open, pa
     assert path.read_bytes() == torn
 
 
-def test_any_damage_before_the_last_frame_is_refused(open_: Open, path: Path) -> None:
+def test_open_refuses_any_flipped_bit_before_the_last_frame(open_: Open, path: Path) -> None:
     engine = open_()
     put(engine, 1, b"one")
     put(engine, 2, b"two")
     engine.close()
     content = path.read_bytes()
-    last = content.rindex(content[24:32])  # the mark of the frame that closing wrote
+    last = content.rindex(content[24:32])  # the marker of the frame that close() wrote
     for at in range(last):
         path.write_bytes(content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :])
         with pytest.raises((CorruptEntry, StorageFormatTooNew)):
             open_()
         with pytest.raises((CorruptEntry, StorageFormatTooNew)):
-            open_()  # it was not mended
+            open_()  # the first attempt did not hide the corruption
 
 
-def test_a_frame_in_a_row_is_no_frame(open_: Open, path: Path, tmp_path: Path) -> None:
-    """A torn frame that holds a whole file of another store is still torn."""
+def test_frames_inside_a_segment_are_not_taken_for_real_ones(
+    open_: Open, path: Path, tmp_path: Path
+) -> None:
+    """A torn frame that contains the whole file of another store is still just torn."""
     other = FileEngine(tmp_path / "other.log", FileOptions(), "other")
     for first in range(9):
         put(other, first, b"x")
@@ -132,14 +134,14 @@ def test_a_frame_in_a_row_is_no_frame(open_: Open, path: Path, tmp_path: Path) -
     assert held(open_()) == [(1, b"one")]
 
 
-def test_a_later_format_is_named(open_: Open, path: Path) -> None:
+def test_open_refuses_newer_format(open_: Open, path: Path) -> None:
     open_().close()
     path.write_bytes(path.read_bytes().replace(b"mosaikf1", b"mosaikf2"))
     with pytest.raises(StorageFormatTooNew, match="mosaikf2"):
         open_()
 
 
-def test_what_is_dead_is_left_behind(open_: Open, path: Path) -> None:
+def test_compaction_bounds_the_file_size_and_keeps_live_data(open_: Open, path: Path) -> None:
     engine = open_(FileOptions(compact_above=Size(10_000)))
     engine.commit([Change(log=OTHER, meta=b"other", segments=[(n, b"y") for n in range(40)])])
     for first in range(200):
@@ -153,7 +155,7 @@ def test_what_is_dead_is_left_behind(open_: Open, path: Path) -> None:
     assert engine.segments(OTHER, 0, 99, 999) == [(n, b"y") for n in range(40)]
 
 
-def test_a_write_for_which_there_is_no_space_leaves_nothing(open_: Open, path: Path) -> None:
+def test_commit_on_full_disk_has_no_effect(open_: Open, path: Path) -> None:
     engine = open_()
     put(engine, 1, b"one")
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
@@ -161,7 +163,7 @@ def test_a_write_for_which_there_is_no_space_leaves_nothing(open_: Open, path: P
     try:
         with pytest.raises(StorageFull):
             put(engine, 2, b"x" * 1000)
-        put(engine, 2, b"2")  # there is room for a little
+        put(engine, 2, b"2")  # a small write still fits
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
     put(engine, 3, b"x" * 1000)
@@ -170,7 +172,7 @@ def test_a_write_for_which_there_is_no_space_leaves_nothing(open_: Open, path: P
 
 
 @pytest.mark.parametrize("error", [errno.ENOSPC, errno.EIO])
-def test_a_new_file_that_cannot_be_written_harms_nothing(
+def test_failed_compaction_keeps_the_old_file(
     open_: Open, path: Path, monkeypatch: pytest.MonkeyPatch, error: int
 ) -> None:
     engine = open_(ALWAYS)
@@ -184,7 +186,8 @@ def test_a_new_file_that_cannot_be_written_harms_nothing(
         if error == errno.ENOSPC:
             put(engine, 2, b"two")
         else:
-            with pytest.raises(OSError, match="Input/output"):  # it poisons the store
+            # the framework would poison the store
+            with pytest.raises(OSError, match="Input/output"):
                 put(engine, 2, b"two")
     assert not path.with_name("store.log.new").exists()
     engine.close()

@@ -1,4 +1,4 @@
-"""The three durable engines, opened without the framework."""
+"""The three durable engines, opened directly, without the store framework."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ ENGINES: Final[dict[str, OpenEngine]] = {"sqlite": _sqlite, "lmdb": _lmdb, "rock
 
 @contextmanager
 def opened(name: str, path: Path, sync: SyncMode = SyncMode.FULL) -> Generator[Engine]:
-    """An engine, settled as the framework does it."""
+    """Open an engine and sync it, as the framework does."""
     engine = ENGINES[name](path, sync)
     try:
         engine.sync()

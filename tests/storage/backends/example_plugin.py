@@ -1,4 +1,4 @@
-"""The example of a foreign backend, installed as a stranger's package would be."""
+"""Install the example backend in ``examples/mosaik-storage-file`` as a third-party package."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ __all__ = ["ALWAYS_COMPACTING", "PACKAGE", "URL", "install", "installed"]
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = ROOT / "examples" / "mosaik-storage-file"
 URL = "file://{dir}/store.log"
-#: The same, with a new file for every commit.
+#: A URL whose store compacts its file before every commit.
 ALWAYS_COMPACTING = f"{URL}?compact_at=1&compact_above=0"
 
 
 def install(site: Path) -> None:
-    """Installs the package, with its metadata, into a directory; needs no network."""
+    """Install the package and its metadata into a directory, without network access."""
     command = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--no-index"]
     command += ["--no-build-isolation", "--disable-pip-version-check", "--target", str(site)]
     subprocess.run([*command, str(PACKAGE)], check=True, capture_output=True, text=True)
@@ -28,7 +28,7 @@ def install(site: Path) -> None:
 
 @contextmanager
 def installed() -> Generator[None]:
-    """The package can be imported, here and in the processes that the kit starts."""
+    """Make the package importable here and in the processes that the conformance kit starts."""
     with tempfile.TemporaryDirectory() as site:
         install(Path(site))
         sys.path.insert(0, site)

@@ -1,4 +1,4 @@
-"""The benchmark of stores runs, whatever is registered here."""
+"""The storage benchmark runs with the registered backends."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from bench import storage
 from mosaik.storage import list_backends
 
 
-def test_every_backend_is_a_row_and_wrappers_are_none(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_benchmark_has_a_row_for_each_local_backend_and_none_for_wrappers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(storage, "SIZES", {1: 2})
     rows = [line.split("|")[1].strip() for line in storage.run(runs=1).splitlines()[2:]]
     assert rows[0] == storage.FLOOR

@@ -1,6 +1,7 @@
-"""What every durable engine is: a table, changed as the seam says, whatever is asked of it.
+"""Every durable engine behaves like a model of the `Engine` contract, for random sequences of commits.
 
-The planted bugs amend what an engine is told; each is seen to fail the same check.
+The planted bugs alter the changes that an engine receives, to show that the comparison catches
+them.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from mosaik.storage import Capability, Change, Description, SyncMode
 from mosaik.storage.engine import Engine
 from tests.storage.backends.engines import ENGINES, LOG, OTHER_LOG, opened
 
-# A history that fails is shown whole, rows of kilobytes included.
+# Hypothesis prints a failing example in full, with segments of several kilobytes.
 pytestmark = pytest.mark.filterwarnings("ignore:Generating overly large repr")
 
 
 class Model:
-    """What an engine is: a table, changed as its contract says."""
+    """The reference implementation of the `Engine` contract, on dictionaries."""
 
     def __init__(self) -> None:
         self.tables: dict[bytes, dict[int, bytes]] = {}
@@ -58,10 +59,10 @@ class Model:
 
 
 class Table(Model):
-    """A model with the looks of an engine; it outlives its closing."""
+    """The model with the full `Engine` interface. It keeps its data when it is closed."""
 
     def sync(self) -> None:
-        """There is nothing to settle."""
+        """Do nothing."""
 
     def logs(self) -> list[bytes]:
         return list(self.metas)
@@ -78,7 +79,7 @@ class Table(Model):
         )
 
     def close(self) -> None:
-        """It stays."""
+        """Keep the data."""
 
 
 indices = st.integers(1, 12) | st.sampled_from([255, 256, 65_536, (1 << 63) - 2])
@@ -143,7 +144,9 @@ run_of = settings(
 @pytest.mark.slow
 @run_of
 @given(cluster_id=histories, asked=questions)
-def test_it_equals_a_table(durable_backend: str, cluster_id: list[Any], asked: list[Any]) -> None:
+def test_engine_matches_the_model_for_random_commits(
+    durable_backend: str, cluster_id: list[Any], asked: list[Any]
+) -> None:
     with tempfile.TemporaryDirectory() as directory:
         equals_the_model(
             lambda: ENGINES[durable_backend](Path(directory), SyncMode.OS), cluster_id, asked
@@ -151,17 +154,17 @@ def test_it_equals_a_table(durable_backend: str, cluster_id: list[Any], asked: l
 
 
 def forgets_to_prune(change: Change) -> Change:
-    """Planted bug: rows below a bound stay."""
+    """Planted bug: ``delete_below`` is ignored."""
     return replace(change, delete_below=None)
 
 
 def forgets_the_meta(change: Change) -> Change:
-    """Planted bug: a meta that is to be removed stays."""
+    """Planted bug: metadata is never deleted."""
     return replace(change, meta=change.meta or None)
 
 
 def cuts_one_too_few(change: Change) -> Change:
-    """Planted bug: the row at the cut stays."""
+    """Planted bug: ``delete_from`` keeps the segment at the boundary."""
     if change.delete_from is None:
         return change
     return replace(change, delete_from=change.delete_from + 1)
@@ -169,10 +172,10 @@ def cuts_one_too_few(change: Change) -> Change:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("plant", [forgets_to_prune, forgets_the_meta, cuts_one_too_few])
-def test_a_planted_difference_is_seen(plant: Plant) -> None:
-    """On a table in memory, which does in a second what the engines do in a minute."""
+def test_model_comparison_catches_planted_bug(plant: Plant) -> None:
+    """Uses the in-memory `ModelEngine`, which is much faster than the real engines."""
 
-    # That there is one is enough; making it small takes a hundred times as long.
+    # Skip shrinking, which takes a hundred times as long as finding a failure.
     @settings(run_of, max_examples=300, phases=[Phase.generate], report_multiple_bugs=False)
     @given(cluster_id=histories, asked=questions)
     def check(cluster_id: list[Any], asked: list[Any]) -> None:
@@ -186,11 +189,15 @@ def test_a_planted_difference_is_seen(plant: Plant) -> None:
         check()
 
 
-def test_it_says_what_it_gives(durable_backend: str, tmp_path: Path) -> None:
+def test_describe_reports_the_sync_mode_and_matching_capabilities(
+    durable_backend: str, tmp_path: Path
+) -> None:
     for sync in (SyncMode.FULL, SyncMode.OS):
         with opened(durable_backend, tmp_path, sync) as engine:
             description = engine.describe()
         assert description.sync is sync
         assert (Capability.POWER_SAFE in description.capabilities) is (sync is SyncMode.FULL)
         assert description.settings
-        assert any(character.isdigit() for character in description.engine), "a version"
+        assert any(character.isdigit() for character in description.engine), (
+            "the engine's name includes its version"
+        )

@@ -1,4 +1,4 @@
-"""A closed store is looked at without the engine that damage would make end the process."""
+"""`examine_storage` checks a closed LMDB store without LMDB, which corrupt pages could crash."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ def made(path: Path) -> str:
     return url
 
 
-def test_a_sound_store_passes(tmp_path: Path) -> None:
+def test_examine_accepts_intact_store(tmp_path: Path) -> None:
     examine_storage(made(tmp_path))
 
 
-def test_a_damaged_page_is_named(tmp_path: Path) -> None:
+def test_examine_names_corrupt_page(tmp_path: Path) -> None:
     url = made(tmp_path)
     data = tmp_path / "store" / "data.mdb"
     content = bytearray(data.read_bytes())
@@ -37,14 +37,14 @@ def test_a_damaged_page_is_named(tmp_path: Path) -> None:
         examine_storage(url)
 
 
-def test_what_is_no_store_is_damage_too(tmp_path: Path) -> None:
+def test_examine_reports_overwritten_data_file_as_corrupt(tmp_path: Path) -> None:
     url = made(tmp_path)
     (tmp_path / "store" / "data.mdb").write_bytes(b"rot" * 5000)
     with pytest.raises(CorruptEntry, match="not an LMDB data file"):
         examine_storage(url)
 
 
-def test_an_open_store_is_locked(tmp_path: Path) -> None:
+def test_examine_refuses_open_store(tmp_path: Path) -> None:
     url = made(tmp_path)
     store = open_storage(url, peer=PEER)
     with pytest.raises(StorageLocked):
@@ -52,24 +52,24 @@ def test_an_open_store_is_locked(tmp_path: Path) -> None:
     store.close()
 
 
-def test_there_may_be_nothing_to_look_at(tmp_path: Path) -> None:
+def test_examine_ignores_missing_store_and_creates_nothing(tmp_path: Path) -> None:
     examine_storage("memory")
     examine_storage(f"lmdb://{tmp_path}/none")
     assert not list(tmp_path.iterdir())
 
 
-def test_a_file_that_was_never_finished_is_made_anew(tmp_path: Path) -> None:
-    """The power failed while LMDB wrote its first two pages."""
+def test_open_replaces_data_file_whose_creation_was_interrupted(tmp_path: Path) -> None:
+    """The power failed while LMDB was writing its first two pages."""
     data = tmp_path / "store" / "data.mdb"
     data.parent.mkdir()
     data.write_bytes(bytes(512))
-    (data.parent / "mosaik.lock").touch()  # whose it is, is there before that
+    (data.parent / "mosaik.lock").touch()  # the lock file is created before the data file
     store = open_storage(made(tmp_path), peer=PEER)
     assert store.log(make_identity()).last_id.index == 20
     store.close()
 
 
-def test_a_store_that_was_cut_that_short_is_not(tmp_path: Path) -> None:
+def test_open_refuses_used_data_file_truncated_to_its_first_page(tmp_path: Path) -> None:
     url = made(tmp_path)
     data = tmp_path / "store" / "data.mdb"
     left = data.read_bytes()[:512]

@@ -1,4 +1,4 @@
-"""A backend that is really foreign: a distribution of its own, installed, and held to every rule there is."""
+"""The example backend, installed as a separate distribution, passes every conformance rule."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from tests.storage.backends import example_plugin
 from tests.storage.support import PEER, entries, identity
 
 RULES = rules()
-#: What a new file for every commit makes harder.
+#: The rules that compacting before every commit puts under stress.
 HARDER = rules(Guarantee.POWER_SAFE)
-#: One for all rules, since each subject has a process started that forks for it.
+#: Shared by all rules, because each backend under test starts a fork server.
 STORE, ANEW = (
     BackendUnderTest(example_plugin.URL),
     BackendUnderTest(example_plugin.ALWAYS_COMPACTING),
@@ -33,7 +33,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     site = tmp_path_factory.mktemp("site")
     example_plugin.install(site)
     with pytest.MonkeyPatch.context() as patch:
-        # pytest leaves this one's parameter untyped.
+        # pytest does not annotate this parameter.
         patch.syspath_prepend(str(site))  # pyright: ignore[reportUnknownMemberType]
         paths = [str(site), *filter(None, [os.environ.get("PYTHONPATH")])]
         patch.setenv("PYTHONPATH", os.pathsep.join(paths))  # for the processes that the kit starts
@@ -50,28 +50,28 @@ def require_kept(rule: Rule, subject: BackendUnderTest) -> None:
 
 
 @pytest.mark.parametrize("rule", RULES, ids=[rule.id for rule in RULES])
-def test_every_rule_is_kept(rule: Rule) -> None:
+def test_example_backend_passes_rule(rule: Rule) -> None:
     require_kept(rule, STORE)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", HARDER, ids=[rule.id for rule in HARDER])
-def test_a_new_file_for_every_commit_breaks_no_rule(rule: Rule) -> None:
+def test_example_backend_passes_rule_when_compacting_on_every_commit(rule: Rule) -> None:
     require_kept(rule, ANEW)
 
 
-def test_it_claims_all_four_marks(tmp_path: Path) -> None:
+def test_example_backend_declares_all_capabilities(tmp_path: Path) -> None:
     store = open_storage(f"file://{tmp_path}/store.log", peer=PEER)
     assert store.describe().capabilities == frozenset(Capability)
     store.close()
 
 
-def test_it_is_listed_with_the_package_that_it_comes_from() -> None:
+def test_example_backend_is_listed_with_its_distribution() -> None:
     (found,) = [each for each in list_backends() if each.scheme == "file"]
     assert (found.distribution, found.importable) == ("mosaik-storage-file", True)
 
 
-def test_it_is_its_owner_s_alone(tmp_path: Path) -> None:
+def test_example_store_file_is_private_to_its_owner(tmp_path: Path) -> None:
     path = tmp_path / "store.log"
     store = open_storage(f"file://{path}", peer=PEER)
     store.log(identity()).append(entries(3))
@@ -79,7 +79,7 @@ def test_it_is_its_owner_s_alone(tmp_path: Path) -> None:
     assert path.stat().st_mode & 0o077 == 0
 
 
-async def test_a_group_keeps_its_log_in_it(tmp_path: Path) -> None:
+async def test_group_on_example_backend_keeps_its_log_across_restarts(tmp_path: Path) -> None:
     for start in range(3):
         async with Network("test", data_dir=tmp_path) as network, join(network, "file") as group:
             await group.when().online()
@@ -89,7 +89,7 @@ async def test_a_group_keeps_its_log_in_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_its_own_tests_pass() -> None:
+def test_example_package_passes_its_own_tests() -> None:
     command = [
         sys.executable,
         "-m",
@@ -105,7 +105,7 @@ def test_its_own_tests_pass() -> None:
     assert done.returncode == 0, done.stdout
 
 
-def test_it_needs_nothing_but_mosaik_and_the_standard_library(installed: Path) -> None:
+def test_example_package_depends_only_on_mosaik(installed: Path) -> None:
     (metadata,) = installed.glob("mosaik_storage_file-*.dist-info/METADATA")
     required = [
         line for line in metadata.read_text().splitlines() if line.startswith("Requires-Dist")

@@ -1,6 +1,6 @@
-"""Rule 5 with real engines: the logs that they replay, cut and changed in the ways that crashes and disks do.
+"""SQLite and RocksDB never lose acknowledged data silently when their write-ahead log is corrupt.
 
-The kit's rules damage whatever files there are.
+These tests target the write-ahead log specifically. The conformance kit corrupts arbitrary files.
 """
 
 from __future__ import annotations
@@ -31,8 +31,7 @@ IMPORTS = "from mosaik.storage import open_storage; from tests.storage.support i
 
 @pytest.fixture(scope="module", params=["sqlite", "rocksdb"])
 def killed(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A store that was killed, in a directory of its backend's name; `COUNT` entries were acknowledged, as
-    its watermark knows."""
+    """The directory, named after its backend, of a killed store whose watermark covers `COUNT` entries."""
     backend: str = request.param
     require(backend)
     directory = tmp_path_factory.mktemp("killed") / backend
@@ -48,7 +47,7 @@ def open_and_close(url: str) -> None:
 
 
 def log_of(killed: Path, directory: Path) -> Path:
-    """The log of a copy of that store."""
+    """Copy the killed store into ``directory`` and return the copy's write-ahead log."""
     shutil.copytree(killed, directory, dirs_exist_ok=True)
     place = place_of(killed.name, directory)
     sqlite = killed.name == "sqlite"
@@ -99,23 +98,25 @@ def a_damaged_log_is_refused(killed: Path, directory: Path, damage: Corruption) 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_a_damaged_log_is_refused(killed: Path, damage: Corruption, tmp_path: Path) -> None:
+def test_open_refuses_corrupt_wal(killed: Path, damage: Corruption, tmp_path: Path) -> None:
     a_damaged_log_is_refused(killed, tmp_path, damage)
 
 
-def test_without_the_watermark_a_shorter_log_is_believed(
+def test_planted_bug_without_watermark_check_accepts_truncated_wal(
     killed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def believes(*_: object) -> None:
-        """Planted bug: the log is as long as the engine says."""
+        """Planted bug: the log's end is not compared with the watermark."""
 
     monkeypatch.setattr(crash_recovery, "_check_end", believes)
     with pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
         a_damaged_log_is_refused(killed, tmp_path, cut_a_little)
 
 
-def test_what_was_torn_and_not_acknowledged_is_no_damage(killed: Path, tmp_path: Path) -> None:
-    """Beyond what was acknowledged a log may end as it likes: that is what a crash leaves."""
+def test_open_accepts_torn_write_after_last_acknowledged_entry(
+    killed: Path, tmp_path: Path
+) -> None:
+    """A crash can leave any bytes after the last acknowledged write."""
     log = log_of(killed, tmp_path)
     whole = log.read_bytes()
     log.write_bytes(whole + whole[:20])
@@ -124,12 +125,14 @@ def test_what_was_torn_and_not_acknowledged_is_no_damage(killed: Path, tmp_path:
 
 
 @pytest.mark.parametrize("write_on", [False, True])
-def test_what_lies_behind_damage_is_kept(killed: Path, tmp_path: Path, *, write_on: bool) -> None:
-    """A refused opening drops nothing: where the engine would, its log is put back, or kept aside once the
-    store was written to."""
+def test_refused_open_preserves_corrupt_wal(
+    killed: Path, tmp_path: Path, *, write_on: bool
+) -> None:
+    """A write-ahead log that the engine would drop is restored, or archived once the store was written."""
     log = log_of(killed, tmp_path)
     whole = log.read_bytes()
-    # In the middle of SQLite's the store would not open, and could not be written to.
+    # With corruption in the middle, SQLite's store would not open at all, so it could not be
+    # written.
     damaged = (changed_at_the_end if killed.name == "sqlite" else changed_in_the_middle)(whole)
     log.write_bytes(damaged)
     url = url_of(killed.name, tmp_path)
@@ -147,9 +150,9 @@ def test_what_lies_behind_damage_is_kept(killed: Path, tmp_path: Path, *, write_
         assert store.log(identity()).get_range(0, COUNT + 1) == entries(COUNT)
 
 
-def test_what_was_set_aside_outlives_a_kill(killed: Path, tmp_path: Path) -> None:
+def test_saved_sqlite_wal_is_restored_after_a_kill(killed: Path, tmp_path: Path) -> None:
     if killed.name != "sqlite":
-        pytest.skip("only SQLite's log is set aside")
+        pytest.skip("tests SQLite's saved copy")
     log = log_of(killed, tmp_path)
     whole = log.read_bytes()
     log.write_bytes(changed_at_the_end(whole))
@@ -164,7 +167,7 @@ def test_what_was_set_aside_outlives_a_kill(killed: Path, tmp_path: Path) -> Non
         assert store.log(identity()).last_id.index == COUNT
 
 
-def test_asking_for_the_format_drops_nothing(killed: Path, tmp_path: Path) -> None:
+def test_reading_the_format_preserves_corrupt_wal(killed: Path, tmp_path: Path) -> None:
     log = log_of(killed, tmp_path)
     damaged = changed_in_the_middle(log.read_bytes())
     log.write_bytes(damaged)
@@ -173,17 +176,17 @@ def test_asking_for_the_format_drops_nothing(killed: Path, tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("look", [open_and_close, storage_format])
-@pytest.mark.parametrize("ended_by", [OSError(errno.ENOSPC, "no room"), KeyboardInterrupt()])
-def test_a_log_that_could_not_be_set_aside_is_there(
+@pytest.mark.parametrize("ended_by", [OSError(errno.ENOSPC, "disk full"), KeyboardInterrupt()])
+def test_sqlite_wal_survives_failure_to_copy_it(
     killed: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     look: Callable[[str], object],
     ended_by: BaseException,
 ) -> None:
-    """SQLite removes it when the database is closed, and the next opening would miss nothing."""
+    """SQLite deletes the WAL on close, after which the next open could not detect the loss."""
     if killed.name != "sqlite":
-        pytest.skip("only SQLite's log is set aside")
+        pytest.skip("tests SQLite's saved copy")
 
     def fails(*_: object) -> None:
         raise ended_by
@@ -203,12 +206,12 @@ def test_a_log_that_could_not_be_set_aside_is_there(
 
 
 @pytest.mark.parametrize("look", [open_and_close, storage_format])
-def test_a_log_whose_database_is_gone_is_there(
+def test_sqlite_wal_without_database_is_refused_and_preserved(
     killed: Path, tmp_path: Path, look: Callable[[str], object]
 ) -> None:
-    """SQLite makes a new database, and removes the log of the old one."""
+    """SQLite would create a new database and delete the old one's WAL."""
     if killed.name != "sqlite":
-        pytest.skip("only SQLite's log lies beside its database")
+        pytest.skip("only SQLite has a separate database file")
     log, url = log_of(killed, tmp_path), url_of("sqlite", tmp_path)
     database, whole = place_of("sqlite", tmp_path), log.read_bytes()
     content = database.read_bytes()
@@ -222,9 +225,11 @@ def test_a_log_whose_database_is_gone_is_there(
 
 
 @pytest.mark.parametrize("at", [8, 30])
-def test_of_a_damaged_header_the_log_is_kept(killed: Path, tmp_path: Path, at: int) -> None:
+def test_sqlite_wal_with_corrupt_header_is_refused_and_preserved(
+    killed: Path, tmp_path: Path, at: int
+) -> None:
     if killed.name != "sqlite":
-        pytest.skip("only SQLite's log has such a header")
+        pytest.skip("only SQLite's WAL has a file header")
     log = log_of(killed, tmp_path)
     whole = log.read_bytes()
     damaged = bytes([*whole[:at], whole[at] ^ 1, *whole[at + 1 :]])
@@ -234,9 +239,11 @@ def test_of_a_damaged_header_the_log_is_kept(killed: Path, tmp_path: Path, at: i
     assert log.read_bytes() == damaged
 
 
-def test_what_never_counted_is_not_kept(killed: Path, tmp_path: Path) -> None:
+def test_saved_sqlite_wal_is_discarded_if_dropped_frames_were_uncommitted(
+    killed: Path, tmp_path: Path
+) -> None:
     if killed.name != "sqlite":
-        pytest.skip("RocksDB takes what is whole and repeated for damage")
+        pytest.skip("RocksDB treats repeated intact records as corruption")
     log = log_of(killed, tmp_path)
     whole = log.read_bytes()
     log.write_bytes(whole + whole[-(24 + 8192) * 3 : -(24 + 8192)])
@@ -245,12 +252,12 @@ def test_what_never_counted_is_not_kept(killed: Path, tmp_path: Path) -> None:
         assert not list(tmp_path.glob("*.damaged*"))
 
 
-def test_a_copy_that_came_back_does_not_replace_what_was_written_since(
+def test_reappearing_saved_sqlite_wal_does_not_replace_newer_writes(
     killed: Path, tmp_path: Path
 ) -> None:
-    """A power failure may undo its removal, and nothing else."""
+    """A power failure may undo the deletion of the copy while later writes survive."""
     if killed.name != "sqlite":
-        pytest.skip("only SQLite's log is set aside")
+        pytest.skip("tests SQLite's saved copy")
     log, url = log_of(killed, tmp_path), url_of("sqlite", tmp_path)
     whole = log.read_bytes()
     torn = whole + whole[-(24 + 8192) * 3 : -(24 + 8192)]
@@ -270,10 +277,13 @@ def test_a_copy_that_came_back_does_not_replace_what_was_written_since(
 def a_vote_that_the_watermark_does_not_know_is_missed(
     directory: Path, header: int | None = None
 ) -> None:
-    """It was damaged in SQLite's log. What lies behind it was written only after it had been synced.
+    """Corrupt a vote in SQLite's WAL that the watermark does not cover, and expect the open to fail.
+
+    The later transaction proves that the vote had been synced.
 
     Args:
-        header: a byte of the log's header that is damaged instead, of which all depends.
+        header: The offset of a byte in the WAL's header to corrupt instead, which invalidates every
+            frame.
     """
     require("sqlite")
     url = url_of("sqlite", directory)
@@ -284,7 +294,7 @@ def a_vote_that_the_watermark_does_not_know_is_missed(
     log.write(WriteBatch(hard_state=replace(log.hard_state, term=7)))
     log.append(entries(1, log.last_id))
     place = place_of("sqlite", directory)
-    # As a kill leaves them.
+    # Capture the files as a kill would leave them.
     left = {each: each.read_bytes() for each in directory.iterdir() if each.suffix != ".lock"}
     store.close()
     wal = place.with_name(f"{place.name}-wal")
@@ -305,17 +315,17 @@ def a_vote_that_the_watermark_does_not_know_is_missed(
 
 
 @pytest.mark.parametrize("header", [None, 3, 9, 16, 20, 24])
-def test_a_vote_that_the_watermark_does_not_know_is_missed(
+def test_open_detects_lost_vote_that_the_watermark_does_not_cover(
     tmp_path: Path, header: int | None
 ) -> None:
     a_vote_that_the_watermark_does_not_know_is_missed(tmp_path, header)
 
 
-def test_by_the_watermark_alone_it_would_not_be(
+def test_planted_bug_without_wal_scan_misses_lost_vote(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def believes(*_: object) -> bool:
-        """Planted bug: what lies behind the damage is not looked at."""
+        """Planted bug: the frames after the corruption are not examined."""
         return False
 
     monkeypatch.setattr(SavedWal, "proves_loss", believes)

@@ -11,11 +11,11 @@ __all__ = ["FileEngine", "FileOptions", "plugin"]
 
 
 def _connect(place: Location, options: FileOptions) -> FileEngine:
-    assert place.path is not None, "a store of this layout has one"
+    assert place.path is not None, "Layout.FILE always provides a path"
     return FileEngine(place.path, options, place.url.text())
 
 
-#: What the entry point ``file`` in the group ``mosaik.storage`` names.
+#: The target of the ``file`` entry point in the ``mosaik.storage`` group.
 plugin: Final = EnginePlugin(
     "file",
     FileOptions,

@@ -1,17 +1,19 @@
-"""Logs of mosaik in one append-only file.
+"""A storage engine for mosaik in one append-only file.
 
-A commit is one *frame*: all its changes, truncating and pruning among them, under a checksum and a number
-that counts up. It is written behind the last one and synced. Opening reads the file once and keeps, of every
-row, where it lies. What was removed stays in the file, dead, until most of it is dead; then what lives is
-written into a new file, which takes the old one's place.
+Each commit is one *frame*, which holds all its changes, including truncation and pruning, with a
+checksum and a sequence number. The frame is appended and synced. Opening reads the file once and
+builds an index of where each segment is. Deleted data stays in the file until it makes up most of
+it. Compaction then writes the live data to a new file, which replaces the old one.
 
-A frame is written only after the one before it was synced. So when the machine stops, the last one alone can
-be torn, and nothing whole lies behind it: it is dropped. A bad frame with a whole one behind it is damage.
-Every frame begins with a mark that was drawn for this file, so that nothing in a row passes for one.
+A frame is written only after the previous one was synced. So a crash can tear only the last frame,
+which is dropped. A bad frame that is followed by an intact one is corruption. Every frame starts
+with a random marker that is unique to the file, so that data inside a segment cannot be mistaken
+for a frame.
 
-By the same order the last frame alone can be visible and yet not on the disk: where its sync failed, the
-kernel holds it for written, and no later sync writes it. `settle` writes its bytes anew, and puts an empty
-frame behind it, which says from then on that it was whole; so does a clean close.
+For the same reason, only the last frame can be readable without being on disk: after a failed sync
+the kernel considers its pages clean, and no later sync writes them. `sync` therefore rewrites that
+frame. It then appends an empty frame, so that later corruption of the frame is not mistaken for a
+torn write. A clean close appends one too.
 """
 
 from __future__ import annotations
@@ -34,10 +36,11 @@ from mosaik.storage import Capability, Change, Description, Size, SyncMode
 
 __all__ = ["FileEngine", "FileOptions"]
 
-#: The file begins with a frame that has this for its mark, and the file's own mark for its body.
+#: The first frame has this in place of the marker, and the file's marker as its body.
 _NAME: Final = b"mosaikf1"
-_FRAME: Final = struct.Struct(">8sIQQ")  # mark, checksum, number, length of the body
-#: A frame's word for a `Change`: its fields, but of rows the sizes only. Behind all that stand the rows.
+_FRAME: Final = struct.Struct(">8sIQQ")  # marker, checksum, sequence number, body length
+#: A `Change` as a frame encodes it, with the segments' sizes in place of their data. The data of
+#: all segments follows the list of changes.
 _Told = tuple[bytes, bool, int | None, int | None, bytes | None, list[tuple[int, int]]]
 _HEADER_SIZE: Final = _FRAME.size + 8
 _NO_SPACE: Final = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
@@ -47,8 +50,8 @@ class FileOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Options of a ``file://`` URL.
 
     Attributes:
-        compact_at: the file is written anew once it is so many times as long as what lives in it …
-        compact_above: … and longer than this.
+        compact_at: Compact the file when it is this many times the size of its live data.
+        compact_above: Do not compact a file of at most this many bytes.
     """
 
     compact_at: float = 2.0
@@ -56,7 +59,7 @@ class FileOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _Log:
-    """One log: its meta, and where its rows lie, by first index."""
+    """The index of one log: its metadata, and the offset and size of each segment by first index."""
 
     def __init__(self) -> None:
         self.meta = b""
@@ -75,7 +78,7 @@ class _Log:
 
 
 class FileEngine:
-    """Implements `mosaik.storage.Engine`."""
+    """An implementation of `mosaik.storage.Engine` on the file ``path``."""
 
     def __init__(self, path: Path, options: FileOptions, url: str) -> None:
         self._path = path
@@ -86,21 +89,21 @@ class FileEngine:
         self._file = -1
         self._mark = b""
         self._number = self._last = self._end = self._limit = 0
-        self._sound = False  # the last frame is known to be whole and synced
-        self._torn = False  # behind it lies what is left of one that was not acknowledged
+        self._sound = False  # the last frame is known to be complete and synced
+        self._torn = False  # the remains of an unacknowledged frame follow it
         try:
             if not path.exists():
                 self._write_anew()
             self._load()
-        except BaseException:  # whatever ends the opening, the file is closed
+        except BaseException:  # close the file on any failure
             self._release()
             raise
 
     def sync(self) -> None:
-        _sync_directory(self._path.parent)  # whoever renamed the file may have died before this
+        _sync_directory(self._path.parent)  # a process may have died between rename and sync
         self._write(os.pread(self._file, self._end - self._last, self._last), self._last)
         os.fdatasync(self._file)
-        with suppress(StorageFull):  # a full store can be read
+        with suppress(StorageFull):  # a full store can still be read
             self._append(_encode(()))
 
     def logs(self) -> list[bytes]:
@@ -144,7 +147,7 @@ class FileEngine:
 
     def close(self) -> None:
         if self._sound:
-            with suppress(OSError, StorageFull):  # nothing depends on this frame
+            with suppress(OSError, StorageFull):  # this frame is optional
                 self._append(_encode(()))
         self._release()
 
@@ -154,8 +157,11 @@ class FileEngine:
             os.close(file)
 
     def _append(self, body: bytes) -> int:
-        """Writes a frame and syncs it; answers where its body begins. `StorageFull` leaves the file as it
-        was; after any other error nobody knows how it is, and the framework poisons the store."""
+        """Append a frame, sync it, and return the offset of its body.
+
+        After `StorageFull` the file is unchanged. After any other error its state is unknown, and
+        the framework poisons the store.
+        """
         self._sound = False
         try:
             if self._torn:
@@ -174,7 +180,7 @@ class FileEngine:
 
     def _write(self, data: bytes, at: int) -> None:
         if os.pwrite(self._file, data, at) < len(data):
-            raise OSError(errno.ENOSPC, "only a part was written")
+            raise OSError(errno.ENOSPC, "short write")
 
     def _advance(self, body: bytes) -> int:
         self._number += 1
@@ -182,7 +188,7 @@ class FileEngine:
         return self._end - len(body)
 
     def _load(self) -> None:
-        """Opens the file and learns what is in it."""
+        """Open the file and build the index."""
         self._file = os.open(self._path, os.O_RDWR)
         self._sound = False
         self._number, self._last, self._end = 0, _HEADER_SIZE, _HEADER_SIZE
@@ -190,19 +196,21 @@ class FileEngine:
         header = os.pread(self._file, _HEADER_SIZE, 0)
         self._mark = header[_FRAME.size :]
         if header[8:] != _frame(_NAME, 0, self._mark)[8:]:
-            raise CorruptEntry(0, "the header of the file is damaged", url=self._url)
+            raise CorruptEntry(0, "the header of the file is corrupt", url=self._url)
         if not header.startswith(_NAME):
-            raise StorageFormatTooNew(f"{self._path} is of format {header[:8]!r}", url=self._url)
+            raise StorageFormatTooNew(
+                f"{self._path} has the unsupported format {header[:8]!r}", url=self._url
+            )
         while (frame := self._frame_at(self._end)) and frame[0] == self._number + 1:
             self._apply(self._advance(frame[1]), frame[1])
         if self._is_frame_beyond():
-            reason = f"byte {self._end} of the file is damaged, with whole frames behind it"
+            reason = f"the file is corrupt at byte {self._end}, and intact frames follow"
             raise CorruptEntry(0, reason, url=self._url)
         self._torn = os.fstat(self._file).st_size > self._end
         self._limit = self._most()
 
     def _frame_at(self, at: int) -> tuple[int, bytes] | None:
-        """The number and the body of the frame that begins here, if a whole one does."""
+        """Return the sequence number and body of the frame at this offset, or None if it is not intact."""
         head = os.pread(self._file, _FRAME.size, at)
         if len(head) < _FRAME.size or not head.startswith(self._mark):
             return None
@@ -213,14 +221,14 @@ class FileEngine:
         return (number, body) if _frame(self._mark, number, body).startswith(head) else None
 
     def _is_frame_beyond(self) -> bool:
-        """Whether what cannot be read is followed by a frame that can."""
+        """Return whether an intact frame follows the unreadable part of the file."""
         rest = os.pread(self._file, os.fstat(self._file).st_size - self._end, self._end)
         starts = (found.start() for found in re.finditer(re.escape(self._mark), rest))
         frames = (self._frame_at(self._end + start) for start in starts)
         return any(frame is not None and frame[0] > self._number for frame in frames)
 
     def _apply(self, start: int, body: bytes) -> None:
-        """Learns what a frame says whose body begins at ``start`` in the file."""
+        """Update the index from a frame whose body is at offset ``start``."""
         size = int.from_bytes(body[:4])
         at = start + 4 + size
         told = msgspec.msgpack.decode(body[4 : 4 + size], type=list[_Told])
@@ -240,13 +248,13 @@ class FileEngine:
                 del self._logs[key]
 
     def _most(self) -> int:
-        """How long the file may become before anybody asks how much of it is dead."""
+        """Return the file size above which the file should be compacted."""
         logs = self._logs.values()
         live = sum(len(log.meta) + sum(size for _, size in log.places.values()) for log in logs)
         return max(self._options.compact_above, int(self._options.compact_at * live))
 
     def _compact(self) -> None:
-        """Leaves behind what is dead. It comes before a commit, and fails none for want of space."""
+        """Compact the file if needed. This runs before a commit, and is postponed if the disk is full."""
         self._limit = self._most()
         if self._end <= self._limit:
             return
@@ -263,7 +271,7 @@ class FileEngine:
             self._load()
 
     def _write_anew(self) -> None:
-        """Writes what lives into a new file, whole and synced, which then takes the old one's place."""
+        """Write the live data to a new file, sync it, and rename it over the old one."""
         mark = os.urandom(8)
         descriptor = os.open(self._new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
         with open(descriptor, "wb") as file:

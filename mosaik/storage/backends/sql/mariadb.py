@@ -162,7 +162,7 @@ class MariaDBDialect:
         _require_innodb(connection, url)
         version = connection.execute(text("SELECT version()")).scalar()
         return ServerSettings(
-            engine=f"MariaDBDialect {version}",
+            engine=f"MariaDB {version}",
             values=values,
             kill_safe=values["innodb_flush_log_at_trx_commit"] != "0",
             power_safe=_is_power_safe(values),

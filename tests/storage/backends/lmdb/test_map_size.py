@@ -1,4 +1,4 @@
-"""LMDB's map: it grows while the store is open, and is full only at the size that it was given."""
+"""LMDB's memory map grows while the store is open, up to ``max_map_size``."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def growing(tmp_path: Path) -> Generator[Store]:
 
 
 def map_size(store: Store) -> int:
-    """As the engine says it now."""
+    """Return the current map size that the engine reports."""
     assert isinstance(store, SharedStore)
     assert isinstance(store.shared, EngineStore)
     engine = store.shared._engine
@@ -45,7 +45,7 @@ def map_size(store: Store) -> int:
 
 
 def it_grows(store: Store) -> None:
-    """Two logs become much larger than the map was, and all of them is read back after each growth."""
+    """Grow two logs far beyond the initial map size, and read them back after every append."""
     a, b = store.log(identity("a")), store.log(identity("b"))
     sizes = {map_size(store)}
     for _ in range(12):
@@ -57,22 +57,22 @@ def it_grows(store: Store) -> None:
     assert max(sizes) >= 12 * 2 * 50 * 4_000
 
 
-def test_it_grows_while_it_is_open(growing: Store) -> None:
+def test_map_grows_while_store_is_open(growing: Store) -> None:
     it_grows(growing)
 
 
-def test_a_map_that_does_not_grow_is_caught(
+def test_planted_bug_that_never_grows_the_map_is_caught(
     growing: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuses(_: LmdbEngine) -> None:
-        raise StorageFull("planted bug: the map stays as it is")
+        raise StorageFull("planted bug: the map does not grow")
 
     monkeypatch.setattr(LmdbEngine, "_grow", refuses)
     with pytest.raises(StorageFull):
         it_grows(growing)
 
 
-def test_one_commit_may_take_several_growths(growing: Store) -> None:
+def test_large_commit_grows_the_map_several_times(growing: Store) -> None:
     log = growing.log(identity())
     huge = entries(1, size=5 << 20)
     log.append(huge)
@@ -80,7 +80,7 @@ def test_one_commit_may_take_several_growths(growing: Store) -> None:
     assert map_size(growing) > 5 << 20
 
 
-def test_a_grown_map_opens_with_a_smaller_size(tmp_path: Path) -> None:
+def test_grown_store_reopens_with_smaller_map_size(tmp_path: Path) -> None:
     query = f"map_size={SMALL}"
     with closing(open_map(tmp_path, query)) as store:
         store.log(identity()).append(entries(300, size=4_000))
@@ -96,7 +96,7 @@ def fill(log: GroupLog[Any]) -> None:
         log.append(entries(10, log.last_id, size=4_000))
 
 
-def test_a_full_map_is_refused_and_a_larger_one_goes_on(tmp_path: Path) -> None:
+def test_full_map_refuses_writes_until_max_map_size_is_raised(tmp_path: Path) -> None:
     with closing(open_map(tmp_path, f"map_size={SMALL}&max_map_size={4 * SMALL}")) as store:
         log = store.log(identity())
         with pytest.raises(StorageFull, match="raise max_map_size"):
@@ -104,7 +104,7 @@ def test_a_full_map_is_refused_and_a_larger_one_goes_on(tmp_path: Path) -> None:
         written = entries(log.last_id.index, size=4_000)
         assert len(written) > 100
         assert store.poisoned is None
-        # The last state stands, is served, and can be made smaller to go on.
+        # The last committed state is still readable, and pruning makes room for more writes.
         assert log.get_range(0, 999) == written
         log.prune_prefix(50)
         log.append(entries(1, log.last_id))

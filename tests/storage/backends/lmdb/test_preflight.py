@@ -1,4 +1,4 @@
-"""What LMDB trusts is looked at before it may write: a refused opening changes nothing."""
+"""Corrupt LMDB metadata is refused before LMDB can write, so a refused open changes nothing."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from tests.storage.support import PEER, entries, identity
 
 COUNT = 400
 PAGE = 4096
-#: Where these lie in a meta page, and how many bytes each has.
+#: The offset and length of fields in a meta page.
 PAGE_SIZE, ROOT, LAST_PAGE, TRANSACTION = (40, 4), (128, 8), (136, 8), (144, 8)
 
 
 @pytest.fixture
 def data(tmp_path: Path) -> Path:
-    """The file of a store of `COUNT` entries that was closed."""
+    """The data file of a closed store with `COUNT` entries."""
     require("lmdb")
     with closing(open_storage(url_of("lmdb", tmp_path), peer=PEER)) as store:
         log = store.log(identity())
@@ -41,7 +41,7 @@ def field(content: bytes, page: int, place: tuple[int, int]) -> int:
 
 
 def newest(content: bytes) -> int:
-    """The meta page that counts."""
+    """Return the number of the meta page that LMDB uses."""
     return max((0, 1), key=lambda page: field(content, page, TRANSACTION))
 
 
@@ -50,19 +50,19 @@ def flipped(content: bytes, at: int, bit: int) -> bytes:
 
 
 def flips(content: bytes, page: int, *places: tuple[int, int]) -> Iterator[bytes]:
-    """The file with each bit of these changed, one at a time."""
+    """Yield the file's content once for each bit of these fields, with that bit flipped."""
     for at, size in places:
         for bit in range(8 * size):
             yield flipped(content, PAGE * page + at + bit // 8, bit % 8)
 
 
-def test_opening_changes_nothing(data: Path) -> None:
+def test_open_does_not_modify_the_data_file(data: Path) -> None:
     content = data.read_bytes()
     assert opens(data) == COUNT
     assert data.read_bytes() == content
 
 
-def test_a_database_whose_name_is_damaged_is_not_made_anew(data: Path) -> None:
+def test_open_refuses_corrupt_database_name_without_recreating_it(data: Path) -> None:
     content = data.read_bytes()
     root = field(content, newest(content), ROOT) * PAGE
     for name in (b"rows", b"meta"):
@@ -77,8 +77,8 @@ def test_a_database_whose_name_is_damaged_is_not_made_anew(data: Path) -> None:
 
 
 @pytest.mark.slow
-def test_an_earlier_state_is_not_taken_for_the_newest(data: Path) -> None:
-    """LMDB would write over the real one with its next transaction."""
+def test_open_refuses_corrupt_transaction_id_or_page_size(data: Path) -> None:
+    """LMDB would use an older state, and overwrite the real one with its next transaction."""
     content = data.read_bytes()
     for page in (0, 1):
         for damaged in flips(content, page, TRANSACTION, PAGE_SIZE):
@@ -88,7 +88,7 @@ def test_an_earlier_state_is_not_taken_for_the_newest(data: Path) -> None:
             assert data.read_bytes() == damaged
 
 
-def test_a_file_is_not_made_longer_than_it_can_have_been(data: Path) -> None:
+def test_corrupt_last_page_number_does_not_inflate_the_file(data: Path) -> None:
     content = data.read_bytes()
     for damaged in flips(content, newest(content), LAST_PAGE):
         data.write_bytes(damaged)

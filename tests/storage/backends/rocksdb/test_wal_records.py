@@ -1,4 +1,4 @@
-"""A flipped bit in RocksDB's own records must not make an opening hang."""
+"""Corruption in RocksDB's own files must not hang an open, crash it, or lose data silently."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def killed(place: Path, batches: int = 1, *, marked: bool = True) -> Path:
-    """A store whose process was killed: its write-ahead log holds all.
+    """Create a store whose process was killed, so that all entries are in its write-ahead log.
 
     Args:
-        marked: the watermark knows how much that is.
+        marked: Whether the watermark covers the entries.
     """
     script = (
         "import os, sys\n"
@@ -57,7 +57,7 @@ def manifest_of(place: Path) -> Path:
 
 
 def types_in(content: bytes) -> list[int]:
-    """Where the types of the records lie."""
+    """Return the offset of each record's type byte."""
     found: list[int] = []
     at = 0
     while at + 7 <= len(content):
@@ -71,15 +71,15 @@ def types_in(content: bytes) -> list[int]:
     return found
 
 
-def test_a_sound_one_passes(made: Path) -> None:
+def test_check_records_accepts_intact_store(made: Path) -> None:
     check_records(made, "rocksdb:")
     examine_storage(f"rocksdb://{made}")
 
 
-def test_a_record_of_a_recycled_file_is_refused_before_rocksdb_sees_it(
+def test_manifest_record_of_recycled_type_is_refused_before_rocksdb_opens(
     made: Path, tmp_path: Path
 ) -> None:
-    """RocksDB itself would wait for ever: a whole record's type, 1, is one bit from 5."""
+    """RocksDB would hang. The type FULL, 1, is one bit away from the recycled type 5."""
     content = manifest_of(made).read_bytes()
     types = types_in(content)
     assert len(types) > 1
@@ -94,13 +94,13 @@ def test_a_record_of_a_recycled_file_is_refused_before_rocksdb_sees_it(
             examine_storage(url)
 
 
-def test_so_is_one_in_the_write_ahead_log(tmp_path: Path) -> None:
+def test_wal_record_of_recycled_type_is_refused_before_rocksdb_opens(tmp_path: Path) -> None:
     place = killed(tmp_path / "store")
     [path] = [log for log in place.glob("*.log") if log.stat().st_size]
     content = path.read_bytes()
     types = types_in(content)
     assert len(content) > 3 * BLOCK
-    assert {content[at] for at in types} >= {2, 3, 4}, "a batch of several parts"
+    assert {content[at] for at in types} >= {2, 3, 4}, "a batch spans several records"
     for at in types:
         path.write_bytes(content[:at] + bytes([content[at] + 4]) + content[at + 1 :])
         with pytest.raises(CorruptEntry, match=f"unknown type at byte {at - 6}"):
@@ -111,8 +111,8 @@ def test_so_is_one_in_the_write_ahead_log(tmp_path: Path) -> None:
     sound.close()
 
 
-def test_a_damaged_length_is_not_taken_for_the_end(tmp_path: Path) -> None:
-    """RocksDB would drop all that was written behind it, and remove it. No mark knows of that yet."""
+def test_corrupt_record_length_before_later_batches_is_refused(tmp_path: Path) -> None:
+    """RocksDB would drop all later batches, and the watermark does not cover them yet."""
     place = killed(tmp_path / "store", 10, marked=False)
     [path] = [log for log in place.glob("*.log") if log.stat().st_size]
     content = path.read_bytes()
@@ -128,13 +128,13 @@ def test_a_damaged_length_is_not_taken_for_the_end(tmp_path: Path) -> None:
 
 
 def batch_of(number: int) -> bytes:
-    """A batch as it lies in a log."""
+    """Return a batch with this sequence number, encoded as one record."""
     body = b"\1" + struct.pack("<QI", number, 1) + b"." * 100
     return struct.pack("<IH", masked_crc32c(body), len(body) - 1) + body
 
 
-def test_nor_is_it_at_the_end_of_a_log_that_another_one_follows(tmp_path: Path) -> None:
-    """RocksDB would leave out a batch in the middle. After an interrupted write its number is used again."""
+def test_corrupt_length_at_end_of_log_is_refused_if_next_log_continues(tmp_path: Path) -> None:
+    """RocksDB would skip a batch. After a truly interrupted write, its sequence number is reused."""
     (tmp_path / "CURRENT").write_text("MANIFEST-000001")
     damaged = bytearray(batch_of(5) + batch_of(6))
     damaged[len(batch_of(5)) + 5] ^= 0x80
@@ -145,7 +145,7 @@ def test_nor_is_it_at_the_end_of_a_log_that_another_one_follows(tmp_path: Path) 
     (tmp_path / "000003.log").write_bytes(batch_of(7))
     with pytest.raises(CorruptEntry, match=r"000002\.log appears truncated, but the next log"):
         check_records(tmp_path, "rocksdb:")
-    # The disk may have forgotten that a log was removed, of which nothing is needed any more.
+    # An obsolete log can reappear if its deletion was not synced. It proves nothing.
     needs = b"\1\2\3"
     (tmp_path / "MANIFEST-000001").write_bytes(struct.pack("<IH", masked_crc32c(needs), 2) + needs)
     assert check_records(tmp_path, "rocksdb:")
@@ -153,8 +153,8 @@ def test_nor_is_it_at_the_end_of_a_log_that_another_one_follows(tmp_path: Path) 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("of", ["log", "MANIFEST"])
-def test_a_refused_opening_leaves_what_is_behind_a_damaged_length(tmp_path: Path, of: str) -> None:
-    """Of the last record only the watermark can tell that it was no interrupted write."""
+def test_refused_open_preserves_data_after_corrupt_length(tmp_path: Path, of: str) -> None:
+    """For the last record, only the watermark can tell corruption from an interrupted write."""
     place = killed(tmp_path / "store", 10)
     [log] = [log for log in place.glob("*.log") if log.stat().st_size]
     path = log if of == "log" else manifest_of(place)
@@ -168,7 +168,7 @@ def test_a_refused_opening_leaves_what_is_behind_a_damaged_length(tmp_path: Path
                 closing(open_storage(f"rocksdb://{place}", peer=PEER)) as store,
             ):
                 assert store.log(make_identity()).last().index == 200
-                return  # nothing depended on it
+                return  # the corrupt record was not needed
             assert path.read_bytes() == damaged
     path.write_bytes(content)
     with closing(open_storage(f"rocksdb://{place}", peer=PEER)) as sound:
@@ -177,8 +177,8 @@ def test_a_refused_opening_leaves_what_is_behind_a_damaged_length(tmp_path: Path
 
 @pytest.mark.slow
 @pytest.mark.parametrize("written", [False, True])
-def test_what_an_opening_dropped_outlives_a_kill(tmp_path: Path, written: bool) -> None:
-    """It comes back, or is kept for people once the store was written to."""
+def test_saved_copy_survives_a_kill(tmp_path: Path, written: bool) -> None:
+    """The copy is restored, or archived if the store was written in the meantime."""
     place = killed(tmp_path / "store", 10)
     [path] = [log for log in place.glob("*.log") if log.stat().st_size]
     content = path.read_bytes()
@@ -205,10 +205,10 @@ def test_what_an_opening_dropped_outlives_a_kill(tmp_path: Path, written: bool) 
         assert sound.log(make_identity()).last().index == 200
 
 
-def test_a_tail_whose_sectors_did_not_all_reach_the_disk_is_rocksdbs_to_judge(
+def test_check_records_ignores_partly_unwritten_last_header(
     tmp_path: Path,
 ) -> None:
-    """A header may lie across two sectors, of which only the second was written."""
+    """A header may span two sectors, of which only the second was written."""
     place = killed(tmp_path / "store")
     [path] = [log for log in place.glob("*.log") if log.stat().st_size]
     content = path.read_bytes()
@@ -218,7 +218,7 @@ def test_a_tail_whose_sectors_did_not_all_reach_the_disk_is_rocksdbs_to_judge(
         check_records(place, "rocksdb:")
 
 
-def test_what_rocksdb_can_tell_is_left_to_it(made: Path, tmp_path: Path) -> None:
+def test_check_records_ignores_missing_or_truncated_manifest(made: Path, tmp_path: Path) -> None:
     check_records(tmp_path / "nothing", "rocksdb:")
     place = tmp_path / "cut"
     shutil.copytree(made, place)
@@ -230,8 +230,10 @@ def test_what_rocksdb_can_tell_is_left_to_it(made: Path, tmp_path: Path) -> None
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("remedy", [True, False])
-def test_a_damaged_file_of_settings_does_not_end_the_process(tmp_path: Path, remedy: bool) -> None:
-    """RocksDB's driver reads it although it is given others; one bit in it may be a SIGSEGV."""
+def test_corrupt_options_file_crashes_the_process_unless_removed(
+    tmp_path: Path, remedy: bool
+) -> None:
+    """rocksdict reads the file even when given options, and one flipped bit can cause a SIGSEGV."""
     place = killed(tmp_path / "store")
     (settings,) = place.glob("OPTIONS-*")
     content = settings.read_bytes()
@@ -253,7 +255,7 @@ def test_a_damaged_file_of_settings_does_not_end_the_process(tmp_path: Path, rem
     assert (done.returncode == 0) is remedy, done.stderr
 
 
-def test_a_database_of_somebody_else_is_refused_as_it_is(tmp_path: Path) -> None:
+def test_open_refuses_foreign_database_without_modifying_it(tmp_path: Path) -> None:
     import rocksdict
 
     place = tmp_path / "theirs"
@@ -266,10 +268,10 @@ def test_a_database_of_somebody_else_is_refused_as_it_is(tmp_path: Path) -> None
     assert {path.name: path.read_bytes() for path in place.iterdir()} == before
 
 
-def test_a_rocksdb_store_without_its_first_file_is_not_taken_for_an_empty_one(
+def test_open_refuses_used_store_without_current_file(
     tmp_path: Path,
 ) -> None:
-    """RocksDB makes a new database there, and at the opening after that removes what was in the old one."""
+    """RocksDB would create a new database, and delete the old one's files on the next open."""
     url = f"rocksdb://{tmp_path / 'store'}"
     with closing(open_storage(url, peer=PEER)) as store:
         store.log(make_identity()).append(make_entries(100))
@@ -284,14 +286,14 @@ def test_a_rocksdb_store_without_its_first_file_is_not_taken_for_an_empty_one(
         assert store.log(make_identity()).last_id.index == 100
 
 
-def test_what_a_command_holds_is_no_batch(tmp_path: Path) -> None:
-    """A chunk of a log, say; and the write of that command did not reach its end."""
+def test_batch_embedded_in_a_command_is_not_proof_of_corruption(tmp_path: Path) -> None:
+    """The command contains a piece of a RocksDB log, and its own write was interrupted."""
     (tmp_path / "CURRENT").write_text("MANIFEST-000001")
     held = batch_of(70) + batch_of(71) + b"." * 100
     body = b"\1" + struct.pack("<QI", 6, 1) + held + b"." * 1000
     long = struct.pack("<IH", masked_crc32c(body), len(body) - 1) + body
     (tmp_path / "000002.log").write_bytes(batch_of(5) + long[: len(held) + 50])
-    assert check_records(tmp_path, "rocksdb:"), "its end may be dropped"
+    assert check_records(tmp_path, "rocksdb:"), "the torn end may be dropped"
     damaged = bytearray(batch_of(5) + long + batch_of(7))
     damaged[len(batch_of(5)) + 5] ^= 0x80
     (tmp_path / "000002.log").write_bytes(damaged)

@@ -1,4 +1,4 @@
-"""What a loss of power leaves of RocksDB's last write keeps no store from opening; rot does."""
+"""A RocksDB store opens after a power failure tore its last write, but not after real corruption."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.storage.stores import ROOT
 pytestmark = pytest.mark.skipif(not find_spec("rocksdict"), reason="rocksdict is not installed")
 
 PAGE = 4096
-#: Acknowledges 30 entries, and dies in the middle of one more write, which is some pages or blocks long.
+#: Acknowledges 30 entries, then writes the given number of entries and exits without closing.
 PROGRAM = """
 import os, sys
 from mosaik.storage import open_storage
@@ -39,8 +39,11 @@ os._exit(0)
 
 
 def died(place: Path, writing: int) -> tuple[Path, int]:
-    """A store whose machine lost power while it wrote so many entries; its newest log, and that one's length
-    before."""
+    """Create a store whose last write has ``writing`` entries.
+
+    Returns:
+        Its newest write-ahead log, and the length of that log before the last write.
+    """
 
     def newest(writing: int) -> Path:
         shutil.rmtree(place, ignore_errors=True)
@@ -53,7 +56,7 @@ def died(place: Path, writing: int) -> tuple[Path, int]:
 
 
 def erase(log: Path, first: int, last: int) -> None:
-    """These bytes never reached the disk."""
+    """Zero a range of bytes, as if they had never reached the disk."""
     with log.open("r+b") as file:
         file.seek(first)
         file.write(bytes(last - first))
@@ -62,7 +65,9 @@ def erase(log: Path, first: int, last: int) -> None:
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("writing", [5, 200])
 @pytest.mark.parametrize("missing", ["the first", "one inside", "all but the first", "all"])
-def test_a_last_write_with_gaps_is_cut_off(tmp_path: Path, writing: int, missing: str) -> None:
+def test_open_truncates_last_write_with_missing_pages(
+    tmp_path: Path, writing: int, missing: str
+) -> None:
     log, before = died(tmp_path / "store", writing)
     size = log.stat().st_size
     border = before - before % PAGE + PAGE
@@ -78,11 +83,11 @@ def test_a_last_write_with_gaps_is_cut_off(tmp_path: Path, writing: int, missing
         held = store.log(make_identity())
         assert (held.last_id.index, held.suspect) == (30, None)
         store.close()
-    assert not list((tmp_path / "store").glob("set-aside*")), "all that was acknowledged is there"
+    assert not list((tmp_path / "store").glob("set-aside*")), "the saved copy was discarded"
 
 
-def test_an_empty_log_behind_the_torn_one_hides_nothing(tmp_path: Path) -> None:
-    """The power failed once more, in the middle of the next opening."""
+def test_open_finds_torn_write_despite_newer_empty_log(tmp_path: Path) -> None:
+    """The power failed a second time, during the next open."""
     log, before = died(tmp_path / "store", 5)
     erase(log, before, log.stat().st_size)
     log.with_name(f"{int(log.stem) + 4:06}.log").touch()
@@ -92,14 +97,14 @@ def test_an_empty_log_behind_the_torn_one_hides_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("beyond", [1, 10])
-def test_a_last_page_that_holds_a_few_bytes_may_be_missing(beyond: int) -> None:
+def test_find_torn_batch_detects_missing_last_page_of_few_bytes(beyond: int) -> None:
     payload = bytes([7]) * (PAGE - 7 + beyond)
     whole = struct.pack("<IHB", masked_crc32c(b"\1" + payload), len(payload), 1) + payload
     assert find_torn_batch(whole) is None
     assert find_torn_batch(whole[:PAGE] + bytes(beyond)) == 0
 
 
-def test_rot_is_not_taken_for_a_gap(tmp_path: Path) -> None:
+def test_open_refuses_flipped_bit_instead_of_truncating(tmp_path: Path) -> None:
     log, _ = died(tmp_path / "store", 0)
     content = log.read_bytes()
     for at in (len(content) // 2, len(content) - 50):
@@ -109,8 +114,8 @@ def test_rot_is_not_taken_for_a_gap(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_gap_that_was_written_behind_had_been_synced(tmp_path: Path) -> None:
-    """A disk that forgets a page of an acknowledged write, which the next one proves."""
+def test_open_refuses_missing_page_before_later_batches(tmp_path: Path) -> None:
+    """The disk lost a page of an acknowledged write. The later batches prove that it had been synced."""
     log, before = died(tmp_path / "store", 200)
     erase(log, PAGE, 2 * PAGE)
     assert before > 2 * PAGE
@@ -119,8 +124,8 @@ def test_a_gap_that_was_written_behind_had_been_synced(tmp_path: Path) -> None:
         open_storage(f"rocksdb://{tmp_path / 'store'}", peer=PEER)
 
 
-def test_a_child_of_a_process_that_used_it_is_told(tmp_path: Path) -> None:
-    """It would wait for threads that no fork copies."""
+def test_open_fails_in_child_forked_from_process_that_used_rocksdb(tmp_path: Path) -> None:
+    """RocksDB would wait forever for background threads that do not survive a fork."""
     script = (
         "import os, sys\n"
         "from mosaik.errors import StorageUnavailable\n"

@@ -1,6 +1,6 @@
-"""Database servers to test with: one that the environment names, else one of our own, else a container.
+"""Database servers for tests: one that the environment names, else a private one, else a container.
 
-A server that merely answers on its usual port is somebody's; no test touches it.
+A server that merely listens on the default port may be in real use, so the tests never touch it.
 """
 
 from __future__ import annotations
@@ -49,16 +49,17 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 class NoServer(Exception):
-    """There is none to test with; the message says why."""
+    """No server is available. The message gives the reason."""
 
 
 class Kind(ABC):
-    """A kind of server: how it is named, found, made and started.
+    """A kind of database server, and how to initialize and start one.
 
     Attributes:
-        name: as ``MOSAIK_REQUIRE`` has it.
-        scheme: of our URLs.
-        driver: of SQLAlchemy's.
+        name: Its name in ``MOSAIK_REQUIRE``.
+        scheme: Its scheme in mosaik's URLs.
+        driver: Its scheme in SQLAlchemy's URLs.
+        ready: What it logs when it accepts connections.
     """
 
     name: str
@@ -73,19 +74,19 @@ class Kind(ABC):
 
     @abstractmethod
     def make(self, directory: Path, user: str | None) -> None:
-        """Makes an empty database directory."""
+        """Initialize an empty data directory."""
 
     @abstractmethod
     def command(self, directory: Path, port: int, settings: Sequence[str]) -> list[str]:
-        """Starts the server in the foreground."""
+        """Return the command that runs the server in the foreground."""
 
     @abstractmethod
     def url(self, port: int) -> str:
-        """Where our own server is."""
+        """Return the URL of a private server on this port."""
 
     @abstractmethod
     def container(self) -> str:
-        """Starts a container, and answers its URL."""
+        """Start a container and return its URL."""
 
 
 def _program(name: str, *directories: Path) -> str:
@@ -141,7 +142,8 @@ class _MariaDB(Kind):
     ready = b"ready for connections"
 
     def make(self, directory: Path, user: str | None) -> None:
-        # Its temporary tables have the names of another installation's, made at the same time.
+        # Concurrent installations use the same names for temporary tables, so each needs its own
+        # directory.
         scratch = directory / "tmp"
         scratch.mkdir()
         if user is not None:
@@ -181,12 +183,12 @@ def _run(command: Sequence[str], user: str | None) -> None:
 def _contained(make: Callable[[], Any]) -> str:
     container, why = None, ""
     with warnings.catch_warnings():
-        # Docker's client leaves the sockets of a vain attempt to the collector.
+        # After a failed attempt, Docker's client leaves its sockets to the garbage collector.
         warnings.simplefilter("ignore", ResourceWarning)
         try:
-            container = make()  # which asks the engine already
+            container = make()  # this already contacts the Docker engine
             container.start()
-        except Exception as error:  # Docker's client raises many things where no engine answers
+        except Exception as error:  # Docker's client raises many types if no engine is running
             container, why = None, str(error)
         gc.collect()
     if container is None:
@@ -197,22 +199,22 @@ def _contained(make: Callable[[], Any]) -> str:
 
 
 def _die_with_parent() -> None:
-    """The kernel ends the server should these tests be killed; see prctl(2)."""
+    """Have the kernel kill the server if the test process dies; see prctl(2)."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def _drain(pipe: IO[bytes]) -> None:
-    """Reads on, since a server whose pipe is full waits."""
+    """Keep reading, because a server blocks when its pipe is full."""
     with pipe:
         for _ in pipe:
             pass
 
 
 class Own:
-    """A server of our own, in a temporary directory, on a port that was free.
+    """A server that the tests start themselves, in a temporary directory and on a free port.
 
     Args:
-        settings: what it is started with, besides.
+        settings: Additional server settings.
     """
 
     def __init__(self, kind: Kind, settings: Sequence[str] = ()) -> None:
@@ -230,23 +232,23 @@ class Own:
             with socket.create_server(("127.0.0.1", 0)) as free:
                 self.port: int = free.getsockname()[1]
             self.start()
-        except BaseException:  # an interrupted test, too, leaves no server behind
+        except BaseException:  # stop the server on an interrupt too
             self.stop()
             raise
 
     @property
     def url(self) -> str:
-        """Where it is."""
+        """The server's URL."""
         return self.kind.url(self.port)
 
     @property
     def pid(self) -> int:
-        """The process that listens."""
+        """The id of the listening process."""
         assert self._process is not None
         return self._process.pid
 
     def start(self) -> None:
-        """Starts it, and waits until it says that it is ready."""
+        """Start the server and wait until it logs that it is ready."""
         command = self.kind.command(self.directory, self.port, self.settings)
         self._process = subprocess.Popen(
             command,
@@ -267,7 +269,7 @@ class Own:
         raise NoServer(f"{command[0]} ended: {b''.join(said[-5:]).decode(errors='replace')}")
 
     def kill(self) -> None:
-        """SIGKILL, to the server and to all that it has started."""
+        """Send SIGKILL to the server and its child processes."""
         assert self._process is not None
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children")
         pids = [self._process.pid, *map(int, children.read_text().split())]
@@ -279,7 +281,7 @@ class Own:
             self._reader.join()
 
     def stop(self) -> None:
-        """Ends it and removes what it wrote."""
+        """Kill the server and delete its data."""
         if self._process is not None:
             with suppress(FileNotFoundError):
                 self.kill()
@@ -287,10 +289,10 @@ class Own:
 
 
 def start_own(kind: Kind, settings: Sequence[str] = ()) -> Own:
-    """A server of our own.
+    """Start a private server.
 
     Raises:
-        NoServer: its programs are not installed, or do not run here.
+        NoServer: The server's programs are not installed or do not run here.
     """
     try:
         return Own(kind, settings)
@@ -299,10 +301,10 @@ def start_own(kind: Kind, settings: Sequence[str] = ()) -> Own:
 
 
 def find(kind: Kind) -> tuple[str, Own | None]:
-    """The URL of a server to test with, and the server if it is our own.
+    """Return the URL of a server to test with, and the server itself if it is a private one.
 
     Raises:
-        NoServer: there is none.
+        NoServer: No server is available.
     """
     if url := os.environ.get(kind.variable):
         return url, None
@@ -318,7 +320,9 @@ def find(kind: Kind) -> tuple[str, Own | None]:
 
 
 def find_or_skip(kind: Kind) -> tuple[str, Own | None]:
-    """See `find`; a test without a server is skipped, or fails where ``MOSAIK_REQUIRE`` has the kind."""
+    """Like `find`, but skip the test if there is no server, or fail it if ``MOSAIK_REQUIRE`` names the
+    kind.
+    """
     try:
         return find(kind)
     except NoServer as why:
@@ -328,16 +332,16 @@ def find_or_skip(kind: Kind) -> tuple[str, Own | None]:
 
 
 def as_engine_store(store: Any) -> Any:
-    """The engine of an opened store."""
+    """Return the engine of an open store."""
     return store.shared._engine
 
 
 class ServerSubject(BackendUnderTest):
-    """Stores on a server, in a schema or database of this subject's own.
+    """A server backend under test, whose stores are in a schema or database of their own.
 
     Args:
-        url: of the server's database.
-        own: the server, if it is ours to kill.
+        url: The URL of the server's database.
+        own: The server, if it is a private one that may be killed.
     """
 
     def __init__(self, kind: Kind, url: str, own: Own | None = None) -> None:
@@ -358,7 +362,7 @@ class ServerSubject(BackendUnderTest):
         super().__init__(self.base + "&store={name}")
 
     def say(self, statement: str, **values: object) -> Sequence[Any]:
-        """What the server answers whoever looks over our shoulder."""
+        """Run a statement on a separate connection and return its rows."""
         with self._outer.connect() as connection:
             if self.kind.name == "postgres":
                 connection.execute(sa.text(f"SET search_path = {self.space}"))
@@ -368,7 +372,7 @@ class ServerSubject(BackendUnderTest):
             return found.all() if found.returns_rows else ()
 
     def number_of(self, place: Path) -> int:
-        """The number of a place's store."""
+        """Return the number of the store that is named after this directory."""
         name = self.url(place).rpartition("store=")[2]
         [(number,)] = self.say("SELECT number FROM mosaik_stores WHERE name = :name", name=name)
         return int(number)
@@ -400,12 +404,12 @@ class ServerSubject(BackendUnderTest):
         return True
 
     def drop(self) -> None:
-        """Removes what was made on the server."""
+        """Drop the schema or database."""
         with suppress(SQLAlchemyError):
             self.say(self._drop)
 
     def close(self) -> None:
-        """Removes all of it, and the server, if it is our own."""
+        """Drop the schema or database, and stop the server if it is a private one."""
         self.drop()
         if self.own is not None:
             self.own.stop()

@@ -1,4 +1,4 @@
-"""PostgreSQL behind PgBouncer: session pooling works, and the other modes are refused by name."""
+"""PostgreSQL behind PgBouncer: session pooling works, and the other pool modes are refused."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def pooled(url: str, *settings: str) -> Generator[str]:
     """Run PgBouncer in front of a store's server; yield the store's URL through it."""
     direct, port = StorageURL.parse(url), free_ports(1)[0]
     password = direct.password or "hunter2"
-    # Unless the store sets it itself, sessions do not flush their commits.
+    # Sessions do not flush their commits unless the store overrides this setting.
     target = (
         f"host={direct.host} port={direct.port or 5432} connect_query='SET synchronous_commit=off'"
     )
@@ -72,7 +72,7 @@ def pooled(url: str, *settings: str) -> Generator[str]:
 
 
 def client(url: str) -> psycopg.Connection[Any]:
-    """Another application's connection, inside a transaction, so that it holds a session."""
+    """Connect as another application, inside a transaction so that the connection holds a session."""
     connection = psycopg.connect(url.partition("?")[0])
     connection.execute("SELECT 1")
     return connection

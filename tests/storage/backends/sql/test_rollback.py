@@ -1,4 +1,4 @@
-"""What a node remembers of a store on a server, so that it sees when the server has forgotten."""
+"""The watermark in a node's data directory detects a rollback of its store on a database server."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ pytest.importorskip("sqlalchemy")
 
 from tests.storage.backends.sql.servers import ServerSubject
 
-#: Of the stores, in the order in which they are put back.
+#: The tables of a store, in the order in which they are restored.
 TABLES = ("rows", "meta", "stores")
 
 
 class Node:
-    """A node that keeps its store on a server.
+    """A node whose store is on a server.
 
     Args:
-        subject: the server.
-        place: names the store, and is the node's data directory.
+        server: The server.
+        place: The node's data directory, which also names the store.
     """
 
     def __init__(self, subject: ServerSubject, place: Path) -> None:
@@ -49,7 +49,7 @@ class Node:
         return open_storage(self.url, peer=PEER, data_dir=data_dir)
 
     def writes(self, *, remembers: bool = True) -> int:
-        """Appends an entry as large as a row; answers how many there are."""
+        """Append an entry that fills a segment, and return the last index."""
         store = self.open(remembers=remembers)
         log = store.log(identity(peer=PEER))
         log.append(entries(1, log.last_id, size=70_000))
@@ -64,7 +64,7 @@ class Node:
             store.close()
 
     def say(self, statement: str, **values: Any) -> Any:
-        """To the rows of this node's store alone."""
+        """Run a statement with parameters that select this node's rows."""
         number = self.subject.number_of(self.place)
         low = number.to_bytes(4, "big")
         return self.subject.say(
@@ -72,26 +72,26 @@ class Node:
         )
 
     def loses(self, index: int) -> None:
-        """As a standby that lags: it has the opening, and not the last entries."""
+        """Delete the entries from ``index`` on but keep the epoch, like a lagging standby."""
         self.say(
             "DELETE FROM mosaik_rows WHERE log BETWEEN :low AND :high AND first >= :index",
             index=index,
         )
 
     def backs_up(self, name: str = "old") -> None:
-        """The whole store, as the server's own tools would."""
+        """Back up all tables, as the server's own tools would."""
         for table in TABLES:
             self.subject.say(f"CREATE TABLE {name}_{table} AS SELECT * FROM mosaik_{table}")
 
     def restores(self, name: str = "old") -> None:
-        """What was backed up, in the place of what is there."""
+        """Replace the tables' content with a backup."""
         for table in TABLES:
             self.subject.say(f"DELETE FROM mosaik_{table}")
             self.subject.say(f"INSERT INTO mosaik_{table} SELECT * FROM {name}_{table}")
             self.subject.say(f"DROP TABLE {name}_{table}")
 
     def is_called_otherwise(self) -> None:
-        """The URL names the same server in another way."""
+        """Switch to another URL for the same server."""
         scheme, _, rest = self.url.partition("://")
         user, _, rest = rest.rpartition("@")
         place, _, name = rest.partition("/")
@@ -100,7 +100,7 @@ class Node:
         self.url = f"{scheme}://{user}@{other}:{port}/{name}"
 
     def looks(self, *, remembers: bool) -> None:
-        """As a tool, which need not see anything wrong."""
+        """Open the store without writing, as an offline tool does."""
         with open_offline(self.url, data_dir=self.place if remembers else None) as store:
             store.logs()
 
@@ -111,18 +111,18 @@ def node(subject: ServerSubject, tmp_path: Path) -> Node:
 
 
 @pytest.mark.slow_variants
-def test_entries_that_the_server_lost_are_missed_every_time(node: Node) -> None:
+def test_lost_entries_are_refused_on_every_open(node: Node) -> None:
     for _ in range(3):
         node.writes()
     node.loses(3)
     for _ in range(3):
         with pytest.raises(CorruptEntry, match="3 entries were acknowledged"):
             node.last()
-    assert node.last(remembers=False) == 2  # whoever remembers nothing cannot see it
+    assert node.last(remembers=False) == 2  # undetectable without the watermark
 
 
-def test_what_one_opening_acknowledged_is_remembered_by_the_next(node: Node) -> None:
-    """The first opening made the store, so there was nothing to compare with."""
+def test_loss_is_detected_after_the_open_that_created_the_store(node: Node) -> None:
+    """The first open created the store, so it had no watermark to compare with."""
     assert node.writes() == 1
     node.loses(1)
     with pytest.raises(CorruptEntry, match="1 entries were acknowledged"):
@@ -130,8 +130,8 @@ def test_what_one_opening_acknowledged_is_remembered_by_the_next(node: Node) -> 
 
 
 @pytest.mark.slow_variants
-def test_a_server_of_an_earlier_time_is_refused_every_time(node: Node) -> None:
-    """It was opened three times since its backup was made."""
+def test_restored_server_is_refused_on_every_open(node: Node) -> None:
+    """The store was written three times after the backup."""
     node.writes()
     node.backs_up()
     for _ in range(3):
@@ -147,8 +147,10 @@ def test_a_server_of_an_earlier_time_is_refused_every_time(node: Node) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("meanwhile", [0, 1])
-def test_the_newest_server_is_welcome_after_an_older_one(node: Node, meanwhile: int) -> None:
-    """For a moment the URL led to a standby that lagged; and then a tool may have written, too."""
+def test_current_server_is_accepted_after_a_stale_one_was_refused(
+    node: Node, meanwhile: int
+) -> None:
+    """The URL briefly led to a lagging standby. Afterwards a tool may have written to the store too."""
     node.writes()
     node.backs_up()
     node.writes()
@@ -164,8 +166,8 @@ def test_the_newest_server_is_welcome_after_an_older_one(node: Node, meanwhile: 
     assert node.writes() == 4 + meanwhile
 
 
-def test_a_vote_that_the_server_lost_is_missed(node: Node) -> None:
-    """Within one opening, so that neither the last writer tells nor the log's length."""
+def test_lost_vote_is_detected(node: Node) -> None:
+    """The vote is lost within one epoch, so neither the epoch nor the log's length reveals it."""
     node.writes()
     store = node.open()
     log = store.log(identity(peer=PEER))
@@ -178,7 +180,7 @@ def test_a_vote_that_the_server_lost_is_missed(node: Node) -> None:
         node.last()
 
 
-def test_an_emptied_server_is_refused(node: Node) -> None:
+def test_emptied_server_is_refused(node: Node) -> None:
     node.writes()
     node.writes()
     node.say("DELETE FROM mosaik_rows WHERE log BETWEEN :low AND :high")
@@ -188,7 +190,7 @@ def test_an_emptied_server_is_refused(node: Node) -> None:
         node.last()
 
 
-def test_a_store_that_lost_its_own_records_is_refused_every_time(node: Node) -> None:
+def test_store_without_metadata_is_refused_on_every_open(node: Node) -> None:
     node.writes()
     node.say("DELETE FROM mosaik_meta WHERE log BETWEEN :low AND :high")
     for _ in range(3):
@@ -196,8 +198,8 @@ def test_a_store_that_lost_its_own_records_is_refused_every_time(node: Node) -> 
             node.last()
 
 
-def test_whoever_else_opened_it_is_believed(node: Node) -> None:
-    """A tool, or the node itself on another machine: what it left is no loss."""
+def test_truncation_by_another_writer_is_not_reported_as_loss(node: Node) -> None:
+    """The other writer is a tool, or the same node on another machine."""
     for _ in range(3):
         node.writes()
     store = node.open(remembers=False)
@@ -212,7 +214,7 @@ def test_whoever_else_opened_it_is_believed(node: Node) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("remembers", [True, False])
-def test_a_tool_that_looks_makes_nothing_be_forgotten(node: Node, remembers: bool) -> None:
+def test_read_only_open_does_not_hide_lost_entries(node: Node, remembers: bool) -> None:
     for _ in range(3):
         node.writes()
     node.loses(3)
@@ -223,7 +225,7 @@ def test_a_tool_that_looks_makes_nothing_be_forgotten(node: Node, remembers: boo
 
 
 @pytest.mark.slow
-def test_a_tool_that_looks_does_not_make_an_old_backup_new(node: Node) -> None:
+def test_read_only_opens_do_not_make_a_restored_server_look_current(node: Node) -> None:
     node.writes()
     node.backs_up()
     node.writes()
@@ -234,10 +236,10 @@ def test_a_tool_that_looks_does_not_make_an_old_backup_new(node: Node) -> None:
         node.last()
 
 
-def test_an_opening_that_was_interrupted_makes_nothing_be_forgotten(
+def test_interrupted_open_does_not_hide_lost_entries(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It died after the server had counted it, and before anything was compared."""
+    """The open fails after it has incremented the epoch, and before it has compared the watermark."""
     for _ in range(3):
         node.writes()
     node.loses(3)
@@ -254,7 +256,7 @@ def test_an_opening_that_was_interrupted_makes_nothing_be_forgotten(
         node.last()
 
 
-def test_a_node_that_died_before_it_noted_that_it_wrote_remembers_what_it_noted(
+def test_earlier_watermark_still_applies_after_crash_before_flush(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def nothing(_: Watermark) -> None: ...
@@ -270,7 +272,7 @@ def test_a_node_that_died_before_it_noted_that_it_wrote_remembers_what_it_noted(
         node.last()
 
 
-def test_a_truncation_is_no_loss(node: Node) -> None:
+def test_own_truncation_is_not_reported_as_loss(node: Node) -> None:
     for _ in range(3):
         node.writes()
     store = node.open()
@@ -279,13 +281,13 @@ def test_a_truncation_is_no_loss(node: Node) -> None:
     assert node.last() == 1
 
 
-def test_without_a_data_directory_there_is_nothing_to_remember(node: Node) -> None:
+def test_no_watermark_is_written_without_a_data_directory(node: Node) -> None:
     node.writes(remembers=False)
     assert not list(node.place.iterdir())
 
 
-def test_a_server_that_is_called_something_else_is_remembered(node: Node) -> None:
-    """A standby took its place, and lags; or somebody wrote the port into the URL."""
+def test_loss_is_detected_under_another_url_of_the_server(node: Node) -> None:
+    """For example, a lagging standby has taken over, or the port was added to the URL."""
     for _ in range(3):
         node.writes()
     node.loses(3)
@@ -296,9 +298,12 @@ def test_a_server_that_is_called_something_else_is_remembered(node: Node) -> Non
 
 
 @pytest.mark.slow
-def test_a_server_that_was_replaced_is_refused_when_it_comes_back(node: Node) -> None:
-    """The standby went on under its own name, and what is under the old one has not heard of that. Or that
-    was a copy on which somebody tried something: then the marks that are named say nothing."""
+def test_old_primary_is_refused_after_writes_to_its_replacement(node: Node) -> None:
+    """The standby was written under its own URL, and the old primary lacks those writes.
+
+    If the other server was only a test copy, deleting the watermark that the error names is the
+    remedy.
+    """
     for _ in range(3):
         node.writes()
     node.backs_up()
@@ -319,8 +324,8 @@ def test_a_server_that_was_replaced_is_refused_when_it_comes_back(node: Node) ->
 
 
 @pytest.mark.slow
-def test_an_old_store_is_welcome_once_each_of_its_logs_was_begun_anew(node: Node) -> None:
-    """By a tool that does not see what the node remembers. That is kept, for the old store may come back."""
+def test_restored_store_is_accepted_once_all_its_logs_are_reset(node: Node) -> None:
+    """The tool has no access to the watermark, which is kept in case the old store comes back."""
     groups = [identity(name, peer=PEER) for name in ("one", "two")]
     node.writes()
     with closing(node.open()) as store:
@@ -346,8 +351,8 @@ def test_an_old_store_is_welcome_once_each_of_its_logs_was_begun_anew(node: Node
             node.last()
 
 
-def test_a_store_that_was_made_anew_on_an_emptied_server_is_welcome(node: Node) -> None:
-    """As of a backup, by `mosaik log restore`."""
+def test_new_store_on_an_emptied_server_is_accepted(node: Node) -> None:
+    """This is what `mosaik log restore` produces."""
     for _ in range(3):
         node.writes()
     for table in TABLES:
@@ -358,7 +363,7 @@ def test_a_store_that_was_made_anew_on_an_emptied_server_is_welcome(node: Node) 
     assert node.last() == 1
 
 
-def test_damaged_marks_are_not_replaced_by_older_ones(node: Node) -> None:
+def test_corrupt_watermark_is_not_replaced_by_an_older_one(node: Node) -> None:
     node.writes()
     [old] = node.place.glob("*.watermark")
     old.with_name(f"{old.name.partition('-')[0]}-{'5' * 20}.watermark").write_bytes(
@@ -372,10 +377,10 @@ def test_damaged_marks_are_not_replaced_by_older_ones(node: Node) -> None:
 
 
 @pytest.mark.parametrize(("known", "kept"), [(3, 5), (9, 9)])
-def test_of_the_marks_that_are_set_aside_the_newest_stay(
+def test_archiving_a_watermark_keeps_the_one_with_the_highest_epoch(
     tmp_path: Path, known: int, kept: int
 ) -> None:
-    """Two names led to one store, and now both lead to another one."""
+    """Two URLs led to one store, and now both lead to another."""
     header = Header(b"x" * 16, SyncMode.FULL, bytes(16), clean=True, epoch=known)
     place = tmp_path / f"postgresql-{header.store.hex()}.watermark"
     Watermark.create(place, header).close()
@@ -389,8 +394,8 @@ def test_of_the_marks_that_are_set_aside_the_newest_stay(
     assert found.header.epoch == kept
 
 
-def test_marks_are_found_by_their_store_and_not_by_their_name(node: Node) -> None:
-    """Under this store's name lie another one's, as after a tool looked at a copy here; and one is torn."""
+def test_watermark_is_found_by_store_id_rather_than_file_name(node: Node) -> None:
+    """The expected file belongs to another store, as after inspecting a copy, and a third file is torn."""
     for _ in range(3):
         node.writes()
     node.loses(3)
@@ -402,14 +407,14 @@ def test_marks_are_found_by_their_store_and_not_by_their_name(node: Node) -> Non
     for _ in range(2):
         with pytest.raises(CorruptEntry, match="3 entries were acknowledged"):
             node.last()
-    assert moved.read_bytes() == kept, "whoever uses the store under that name needs them still"
+    assert moved.read_bytes() == kept, "the watermark is still needed under its other name"
     stores = [
         Watermark.open(each) for each in node.place.glob("*.watermark") if each.stat().st_size > 9
     ]
     assert b"x" * 16 in [each.header.store for each in stores if each is not None]
 
 
-def test_two_servers_behind_two_sockets_are_two_stores() -> None:
+def test_address_distinguishes_servers_by_socket_and_defaults_file() -> None:
     addresses = {
         mariadb.address(StorageURL.parse(f"mariadb:///app?store=x{more}"))
         for more in ("", "&socket=/run/a.sock", "&socket=/run/b.sock", "&defaults_file=/etc/a.cnf")
@@ -417,7 +422,7 @@ def test_two_servers_behind_two_sockets_are_two_stores() -> None:
     assert len(addresses) == 4
 
 
-def test_two_stores_whose_names_are_not_shown_are_two_stores() -> None:
+def test_address_distinguishes_store_names_that_look_like_credentials() -> None:
     addresses = {
         mariadb.address(StorageURL.parse(f"mariadb://me:s3cret@host/app?store=raft%40{name}"))
         for name in ("one", "two")

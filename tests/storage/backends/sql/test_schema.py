@@ -1,4 +1,4 @@
-"""The SQL store's schema: an older database becomes this one, a newer one is refused."""
+"""The SQL schema on SQLite: an older database is migrated, and a newer one is refused."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.storage.support import PEER, entries, identity
 
 FIRST, OLD, NEW = "0001", "0003", "0004"
 
-#: A revision that is yet to come: a table that did not exist, and a column in one that did.
+#: A future revision that adds a table, and a column to an existing table.
 REVISION = f'''
 import sqlalchemy as sa
 from alembic import op
@@ -45,7 +45,7 @@ def _sqlite() -> None:
 
 @pytest.fixture
 def upgrade(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Upgrade:
-    """Makes this process the mosaik of tomorrow, which knows one revision more."""
+    """Return a function that makes this process a future mosaik with one more revision."""
     from mosaik.storage.backends.sql import schema
 
     def to(script: str = REVISION) -> None:
@@ -85,7 +85,7 @@ def revision(directory: Path) -> list[Any]:
     return query(directory, "SELECT version_num FROM alembic_version")
 
 
-def test_an_older_database_is_upgraded_and_keeps_its_logs(tmp_path: Path, upgrade: Upgrade) -> None:
+def test_open_migrates_older_database_and_keeps_its_logs(tmp_path: Path, upgrade: Upgrade) -> None:
     fill(tmp_path)
     assert revision(tmp_path) == [(OLD,)]
     upgrade()
@@ -93,7 +93,7 @@ def test_an_older_database_is_upgraded_and_keeps_its_logs(tmp_path: Path, upgrad
     assert revision(tmp_path) == [(NEW,)]
     assert query(tmp_path, "SELECT number FROM mosaik_later") == [(7,)]
     assert query(tmp_path, "SELECT DISTINCT note FROM mosaik_meta") == [(None,)]
-    # The second opening has nothing to do: the row would be inserted twice.
+    # A second open must not migrate again, which would insert the row twice.
     holds_what_was_written(tmp_path)
 
 
@@ -102,7 +102,7 @@ def a_newer_database_is_refused(directory: Path) -> None:
         open_here(directory).close()
 
 
-def test_a_newer_database_is_refused_and_left_alone(
+def test_open_refuses_newer_database_without_changing_it(
     tmp_path: Path, upgrade: Upgrade, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     upgrade()
@@ -113,7 +113,7 @@ def test_a_newer_database_is_refused_and_left_alone(
     holds_what_was_written(tmp_path)
 
 
-def test_a_mosaik_that_does_not_look_is_caught(
+def test_planted_bug_that_ignores_the_revision_is_caught(
     tmp_path: Path, upgrade: Upgrade, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from mosaik.storage.backends.sql import schema
@@ -123,7 +123,7 @@ def test_a_mosaik_that_does_not_look_is_caught(
     monkeypatch.undo()
 
     def believes(_: object) -> str:
-        """Planted bug: every database is taken for a current one."""
+        """Planted bug: every database is assumed to be current."""
         return OLD
 
     monkeypatch.setattr(schema, "revision", believes)
@@ -144,22 +144,22 @@ def a_failed_migration_changes_nothing(directory: Path, upgrade: Upgrade, end: s
 FAILS = "    raise RuntimeError('in the middle')\n"
 
 
-def test_a_migration_that_fails_changes_nothing(tmp_path: Path, upgrade: Upgrade) -> None:
+def test_failed_migration_is_rolled_back(tmp_path: Path, upgrade: Upgrade) -> None:
     a_failed_migration_changes_nothing(tmp_path, upgrade, FAILS)
-    # The repaired script finds everything as it was.
+    # The corrected script then succeeds.
     upgrade()
     holds_what_was_written(tmp_path)
     assert revision(tmp_path) == [(NEW,)]
 
 
-def test_a_migration_in_two_transactions_is_caught(tmp_path: Path, upgrade: Upgrade) -> None:
+def test_planted_migration_in_two_transactions_is_caught(tmp_path: Path, upgrade: Upgrade) -> None:
     with pytest.raises(AssertionError, match="mosaik_later"):
         a_failed_migration_changes_nothing(
             tmp_path, upgrade, f"    op.execute('COMMIT')\n    op.execute('BEGIN')\n{FAILS}"
         )
 
 
-def test_a_database_without_a_revision_is_not_guessed_at(tmp_path: Path) -> None:
+def test_open_refuses_tables_without_a_revision(tmp_path: Path) -> None:
     fill(tmp_path)
     with closing(sqlite3.connect(place_of("sqlite", tmp_path))) as connection, connection:
         connection.execute("DROP TABLE alembic_version")
@@ -167,11 +167,12 @@ def test_a_database_without_a_revision_is_not_guessed_at(tmp_path: Path) -> None
         open_here(tmp_path)
 
 
-# -- two ways to one schema ------------------------------------------------------------------------------
+# -- creation and migration give the same schema
+# ----------------------------------------------------
 
 
 def tables(path: Path) -> dict[str, list[Any]]:
-    """Every table of a database, as the database itself describes it."""
+    """Return SQLite's description of every table in a database."""
     with closing(sqlite3.connect(path)) as connection:
         found = connection.execute("SELECT name, sql FROM sqlite_master WHERE type = 'table'")
         return {
@@ -206,25 +207,28 @@ def both_ways_lead_to_one_schema(scratch: Path) -> None:
     assert tables(made) == tables(migrated)
 
 
-def test_making_and_migrating_lead_to_one_schema(tmp_path: Path) -> None:
+def test_created_and_migrated_schemas_are_equal(tmp_path: Path) -> None:
     both_ways_lead_to_one_schema(tmp_path)
 
 
-def test_a_revision_that_the_tables_lack_is_caught(tmp_path: Path, upgrade: Upgrade) -> None:
-    """Planted bug: somebody wrote a migration and forgot to say the same in the tables."""
+def test_planted_migration_without_matching_table_definition_is_caught(
+    tmp_path: Path, upgrade: Upgrade
+) -> None:
+    """Planted bug: a migration was added, but the table definitions were not updated."""
     upgrade()
     with pytest.raises(AssertionError, match="mosaik_later"):
         both_ways_lead_to_one_schema(tmp_path)
 
 
-def test_the_last_revision_is_the_newest_script() -> None:
+def test_revisions_list_matches_the_migration_scripts() -> None:
     from mosaik.storage.backends.sql import schema
 
     scripts = sorted((schema.migrations() / "versions").glob("*.py"))
     assert tuple(path.name.partition("_")[0] for path in scripts) == schema.REVISIONS
 
 
-# -- what a start costs ----------------------------------------------------------------------------------
+# -- import cost
+# ------------------------------------------------------------------------------------
 
 LOADED = """
 import sys
@@ -236,7 +240,7 @@ print(sorted({name.partition(".")[0] for name in sys.modules} & {"alembic", "sql
 
 
 def loaded(directory: Path, before: str = "") -> str:
-    """Which of the heavy modules a process has loaded that opened a store."""
+    """Return which of the slow-to-import modules a process has loaded after opening a store."""
     done = subprocess.run(
         [sys.executable, "-c", before + LOADED, str(directory)],
         cwd=ROOT,
@@ -249,9 +253,9 @@ def loaded(directory: Path, before: str = "") -> str:
 
 
 @pytest.mark.slow
-def test_alembic_is_loaded_for_a_migration_only(tmp_path: Path, upgrade: Upgrade) -> None:
-    assert loaded(tmp_path) == "['sqlalchemy']"  # a new one
-    assert loaded(tmp_path) == "['sqlalchemy']"  # a current one
+def test_alembic_is_imported_only_for_a_migration(tmp_path: Path, upgrade: Upgrade) -> None:
+    assert loaded(tmp_path) == "['sqlalchemy']"  # a new database
+    assert loaded(tmp_path) == "['sqlalchemy']"  # a current database
     upgrade()
     scripts = tmp_path / "migrations"
     tomorrow = (

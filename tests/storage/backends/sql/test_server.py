@@ -1,4 +1,4 @@
-"""Stores on database servers: the kit's rules, and what only servers do."""
+"""Stores on database servers: the conformance rules, fencing, lost connections, and the schema."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from tests.storage.backends.sql.servers import ServerSubject, as_engine_store
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", rules(), ids=[each.id for each in rules()])
-def test_every_rule_is_kept(rule: Rule, subject: ServerSubject) -> None:
+def test_server_backend_passes_rule(rule: Rule, subject: ServerSubject) -> None:
     result = run_rule(rule, subject)
     if result.outcome in {RuleOutcome.NOT_VERIFIED, RuleOutcome.NOT_APPLICABLE}:
         pytest.skip(f"{rule}: {result.outcome}: {result.detail}")
@@ -54,8 +54,10 @@ def test_every_rule_is_kept(rule: Rule, subject: ServerSubject) -> None:
 # -- one writer -----------------------------------------------------------------------------------------
 
 
-def test_whoever_was_superseded_writes_nothing(subject: ServerSubject, url: str) -> None:
-    """As when the server took the session for dead and let somebody else in."""
+def test_write_with_superseded_epoch_fails_and_writes_nothing(
+    subject: ServerSubject, url: str
+) -> None:
+    """As if the server had ended the session and let another process open the store."""
     store = open_storage(url, peer=PEER)
     log = store.log(identity(peer=PEER))
     log.append(entries(3))
@@ -72,7 +74,7 @@ def test_whoever_was_superseded_writes_nothing(subject: ServerSubject, url: str)
     store.close()
 
 
-def test_the_planted_bug_that_does_not_look_at_its_epoch_writes_all_the_same(
+def test_planted_bug_without_epoch_check_writes_despite_superseded_epoch(
     subject: ServerSubject, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_storage(url, peer=PEER)
@@ -89,8 +91,10 @@ def test_the_planted_bug_that_does_not_look_at_its_epoch_writes_all_the_same(
     store.close()
 
 
-def test_without_the_lock_two_would_open_it(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The planted bug; the epoch still keeps the first from writing."""
+def test_epoch_fences_first_writer_even_without_the_lock(
+    url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With the lock disabled, both opens succeed, and only the epoch stops the first from writing."""
 
     def always(*_: object) -> bool:
         return True
@@ -107,7 +111,7 @@ def test_without_the_lock_two_would_open_it(url: str, monkeypatch: pytest.Monkey
     first.close()
 
 
-def test_the_nodes_of_a_group_share_one_url(subject: ServerSubject) -> None:
+def test_nodes_with_the_same_url_get_separate_stores(subject: ServerSubject) -> None:
     mine, theirs = open_storage(subject.base, peer=PEER), open_storage(subject.base, peer=OTHER)
     mine.log(identity(peer=PEER)).append(entries(3))
     log = theirs.log(identity(peer=OTHER))
@@ -118,7 +122,9 @@ def test_the_nodes_of_a_group_share_one_url(subject: ServerSubject) -> None:
     theirs.close()
 
 
-def test_tools_have_to_name_the_store(subject: ServerSubject, url: str) -> None:
+def test_open_existing_requires_the_name_of_an_existing_store(
+    subject: ServerSubject, url: str
+) -> None:
     open_storage(url, peer=PEER).close()
     open_existing(url).close()
     with pytest.raises(ConfigError, match="name one with"):
@@ -128,16 +134,17 @@ def test_tools_have_to_name_the_store(subject: ServerSubject, url: str) -> None:
     assert not subject.say("SELECT 1 FROM mosaik_stores WHERE name = 'nobody-s'")
 
 
-# -- connections that are lost -----------------------------------------------------------------------------
+# -- lost connections
+# -------------------------------------------------------------------------------
 
 
 def session_of(store: Any) -> Any:
-    """The one connection of an opening."""
+    """Return the connection of an open store."""
     return as_engine_store(store)._connection
 
 
 def cut(subject: ServerSubject, store: Any) -> None:
-    """Ends the session of an opening, as a server or a network does."""
+    """End the session of an open store from the server's side."""
     session = session_of(store)
     if subject.kind.name == "postgres":
         pid = session.exec_driver_sql("SELECT pg_backend_pid()").scalar()
@@ -147,7 +154,7 @@ def cut(subject: ServerSubject, store: Any) -> None:
         subject.say(f"KILL {number}")
 
 
-def test_a_session_that_is_gone_poisons_and_nothing_was_written(
+def test_write_after_lost_session_poisons_store_and_writes_nothing(
     subject: ServerSubject, url: str
 ) -> None:
     store = open_storage(url, peer=PEER)
@@ -162,7 +169,7 @@ def test_a_session_that_is_gone_poisons_and_nothing_was_written(
     store.close()
 
 
-def test_an_answer_to_commit_that_is_lost_is_an_unknown_outcome(
+def test_lost_commit_response_poisons_store_although_commit_succeeded(
     subject: ServerSubject, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_storage(url, peer=PEER)
@@ -183,15 +190,15 @@ def test_an_answer_to_commit_that_is_lost_is_an_unknown_outcome(
     with pytest.raises(StoragePoisoned):
         log.append(entries(3))
     again = open_storage(url, peer=PEER)
-    assert again.log(identity(peer=PEER)).last().index == 3  # it was done
+    assert again.log(identity(peer=PEER)).last().index == 3  # the commit succeeded
     again.close()
     store.close()
 
 
-def test_what_is_written_is_not_logged(
+def test_driver_error_does_not_leak_entry_data(
     subject: ServerSubject, url: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A driver's error quotes the statement and its values; here, other people's commands."""
+    """By default a driver's error quotes the statement's values, which are the application's commands."""
     store = open_storage(url, peer=PEER)
     log = store.log(identity(peer=PEER))
     subject.say("ALTER TABLE mosaik_rows RENAME TO mosaik_hidden")
@@ -209,8 +216,8 @@ def test_what_is_written_is_not_logged(
     assert "[parameters:" not in trace
 
 
-@pytest.mark.parametrize("gone", [False, True], ids=["refused", "and the session is gone"])
-def test_a_full_disk_refuses_unless_nobody_can_tell(
+@pytest.mark.parametrize("gone", [False, True], ids=["refused", "session lost"])
+def test_full_disk_is_retryable_unless_the_session_is_lost(
     subject: ServerSubject, url: str, monkeypatch: pytest.MonkeyPatch, gone: bool
 ) -> None:
     store = open_storage(url, peer=PEER)
@@ -228,15 +235,16 @@ def test_a_full_disk_refuses_unless_nobody_can_tell(
         with pytest.raises(StoragePoisoned if gone else StorageFull):
             log.append(entries(1, log.last_id))
     if not gone:
-        log.append(entries(1, log.last_id))  # there is room again
+        log.append(entries(1, log.last_id))  # the disk has space again
         assert log.last().index == 4
     store.close()
 
 
-# -- what is said -----------------------------------------------------------------------------------------
+# -- settings, URLs and schema
+# ----------------------------------------------------------------------
 
 
-def test_the_settings_are_read_back(subject: ServerSubject, url: str) -> None:
+def test_describe_reports_the_server_settings(subject: ServerSubject, url: str) -> None:
     store = open_storage(url, peer=PEER)
     described = store.describe()
     store.close()
@@ -248,7 +256,7 @@ def test_the_settings_are_read_back(subject: ServerSubject, url: str) -> None:
     assert Capability.KILL_SAFE in described.capabilities
 
 
-def test_errors_say_where_and_keep_the_password(subject: ServerSubject) -> None:
+def test_connection_error_names_the_url_without_its_password(subject: ServerSubject) -> None:
     where = StorageURL.parse(subject.base)
     wrong = f"{where.scheme}://stranger:kit-secret@127.0.0.1:1/nowhere?timeout=2s"
     with pytest.raises(StorageUnavailable) as raised:
@@ -258,7 +266,7 @@ def test_errors_say_where_and_keep_the_password(subject: ServerSubject) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["postgresql", "mariadb"])
-def test_a_url_names_a_database(scheme: str) -> None:
+def test_url_without_database_is_refused(scheme: str) -> None:
     with pytest.raises(
         ConfigError, match=f"names no database; write {scheme}://user@host/database"
     ):
@@ -267,7 +275,7 @@ def test_a_url_names_a_database(scheme: str) -> None:
         open_storage(scheme, peer=PEER)
 
 
-def test_a_newer_schema_is_refused_and_left_alone(subject: ServerSubject, url: str) -> None:
+def test_open_refuses_newer_schema(subject: ServerSubject, url: str) -> None:
     open_storage(url, peer=PEER).close()
     [(now,)] = subject.say("SELECT version_num FROM mosaik_version")
     subject.say("UPDATE mosaik_version SET version_num = '9999'")
@@ -279,7 +287,7 @@ def test_a_newer_schema_is_refused_and_left_alone(subject: ServerSubject, url: s
 
 
 @pytest.mark.slow_variants
-def test_an_older_schema_is_migrated(subject: ServerSubject, tmp_path: Path) -> None:
+def test_open_migrates_older_schema(subject: ServerSubject, tmp_path: Path) -> None:
     fresh = ServerSubject(subject.kind, subject.origin)
     try:
         open_storage(fresh.url(tmp_path), peer=PEER).close()
@@ -292,7 +300,7 @@ def test_an_older_schema_is_migrated(subject: ServerSubject, tmp_path: Path) -> 
         fresh.close()
 
 
-def test_a_session_that_is_lost_is_not_replaced_by_one_without_the_lock(
+def test_read_after_lost_session_fails_instead_of_reconnecting(
     subject: ServerSubject, url: str
 ) -> None:
     store = open_storage(url, peer=PEER)
@@ -305,8 +313,10 @@ def test_a_session_that_is_lost_is_not_replaced_by_one_without_the_lock(
     store.close()
 
 
-def test_a_session_that_ended_in_silence_is_not_handed_on(subject: ServerSubject, url: str) -> None:
-    """Another group of the same node asks for the store that an idle one believes to have open."""
+def test_store_with_silently_lost_session_is_reopened_rather_than_shared(
+    subject: ServerSubject, url: str
+) -> None:
+    """Another group of the same node opens the store, which an idle group believes to have open."""
     idle = open_storage(url, peer=PEER)
     idle.log(identity(peer=PEER)).append(entries(3))
     cut(subject, idle)
@@ -318,7 +328,7 @@ def test_a_session_that_ended_in_silence_is_not_handed_on(subject: ServerSubject
     idle.close()
 
 
-def test_whoever_looks_learns_that_the_store_is_somebody_elses(
+def test_check_poisons_store_with_superseded_epoch(
     subject: ServerSubject, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     handle = open_storage(url, peer=PEER)
@@ -332,8 +342,8 @@ def test_whoever_looks_learns_that_the_store_is_somebody_elses(
     handle.close()
 
 
-def test_rows_are_fetched_in_bounded_pages(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A range is never fetched whole: lengths are asked for first."""
+def test_long_range_is_read_in_bounded_pages(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A range is never fetched whole: the segments' lengths are fetched first."""
     monkeypatch.setattr(sql_server, "_MAX_SEGMENTS_PER_READ", 4)
     store = open_storage(url, peer=PEER)
     log = store.log(identity(peer=PEER))
@@ -343,7 +353,7 @@ def test_rows_are_fetched_in_bounded_pages(url: str, monkeypatch: pytest.MonkeyP
     store.close()
 
 
-def test_the_version_of_the_tables_is_told_without_changing_it(
+def test_storage_format_reports_revision_without_migrating(
     subject: ServerSubject, tmp_path: Path
 ) -> None:
     fresh = ServerSubject(subject.kind, subject.origin)
@@ -361,9 +371,11 @@ def test_the_version_of_the_tables_is_told_without_changing_it(
 # -- tools ----------------------------------------------------------------------------------------------
 
 
-def test_a_store_moves_to_a_server_and_back(subject: ServerSubject, tmp_path: Path) -> None:
-    """The server's URL need not name the store: it is found by the node that the source belongs to."""
-    node = b"m" * 32  # whose store no other test has written to
+def test_log_copy_moves_a_store_to_a_server_and_back(
+    subject: ServerSubject, tmp_path: Path
+) -> None:
+    """The server's URL need not name the store, which defaults to the source's peer id."""
+    node = b"m" * 32  # no other test uses this peer's store
     source, target = f"sqlite://{tmp_path}/a.db", f"sqlite://{tmp_path}/b.db"
     store = open_storage(source, peer=node)
     store.log(identity(peer=node)).append(entries(300))
@@ -371,7 +383,9 @@ def test_a_store_moves_to_a_server_and_back(subject: ServerSubject, tmp_path: Pa
     assert main(["log", "copy", source, subject.base]) == 0
     named = f"{subject.base}&store={node[:5].hex()}"
     assert main(["log", "verify", named]) == 0
-    assert main(["log", "copy", named, target]) == 1, "it may be of an earlier time"
+    assert main(["log", "copy", named, target]) == 1, (
+        "a rollback cannot be ruled out without the watermark"
+    )
     assert main(["log", "copy", named, target, "--data-dir", str(tmp_path)]) == 0
     for url in (source, target):
         store = open_storage(url, peer=node)

@@ -1,4 +1,4 @@
-"""Where tests look for a database server, down to the last place."""
+"""What the tests do when no database server can be found."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from tests.storage.backends.sql.servers import KINDS, Kind, find_or_skip
 
 @pytest.fixture(params=sorted(KINDS))
 def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Kind:
-    """Of which there is nothing here: no URL, no programs, and no Docker engine."""
+    """A kind of server that is unavailable: no URL, no programs, and no Docker engine."""
     chosen = KINDS[request.param]
 
     def nothing(*_: object, **__: object) -> None:
-        """No program, whatever its name."""
+        """Find no program."""
 
     def not_started(chosen: Kind, settings: object = ()) -> servers.Own:
         raise servers.NoServer(f"{chosen.name} is not installed")
@@ -32,7 +32,7 @@ def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, tmp_pa
     return chosen
 
 
-def test_without_any_server_a_test_is_skipped_with_the_reason(
+def test_missing_server_skips_the_test_with_the_reason(
     kind: Kind, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("MOSAIK_REQUIRE", raising=False)
@@ -41,7 +41,9 @@ def test_without_any_server_a_test_is_skipped_with_the_reason(
     assert f"{kind.name}: {kind.variable} is not set; {kind.name} is not inst" in str(skipped.value)
 
 
-def test_a_server_that_is_required_is_missed(kind: Kind, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_server_fails_the_test_if_required(
+    kind: Kind, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("MOSAIK_REQUIRE", f"shared-data,{kind.name}")
     with pytest.raises(pytest.fail.Exception, match=f"{kind.name} is required: .*no Docker engine"):
         find_or_skip(kind)

@@ -1,4 +1,4 @@
-"""A log in a database that nodes share is carried over by the URL that they share."""
+"""`mosaik log rebind` works with a database URL that all nodes share."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.cli.log.test_rebind import Node
 from tests.storage.backends.sql.servers import ServerSubject
 
 
-def test_the_settings_need_not_name_the_store(
+def test_rebind_finds_the_store_without_a_store_option(
     subject: ServerSubject, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node = Node(tmp_path, subject.base)

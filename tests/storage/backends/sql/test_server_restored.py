@@ -1,4 +1,4 @@
-"""The way on when the server that holds the stores of a whole group was restored from a backup."""
+"""Recovery after the server that holds all stores of a group was restored from a backup."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Capsys = pytest.CaptureFixture[str]
 
 
 class Voter(Node):
-    """One of three, each with a store and a data directory of its own."""
+    """One of three voters, each with its own store and data directory."""
 
     def __init__(self, subject: ServerSubject, directory: Path, number: int) -> None:
         super().__init__(subject, directory / str(number))
@@ -34,7 +34,7 @@ class Voter(Node):
         survivor(directory, number, url=self.url)
 
     def starts(self, *, appends: int = 0) -> int:
-        """How many entries it starts with."""
+        """Open the log as a starting node does, append to it, and return its length before that."""
         with closing(open_storage(self.url, peer=self.peer, data_dir=self.place)) as store:
             log = store.log(identity(peer=self.peer))
             found = recover(log, self.peer).last_id
@@ -44,7 +44,7 @@ class Voter(Node):
 
 @pytest.fixture
 def voters(subject: ServerSubject, tmp_path: Path) -> list[Voter]:
-    """They hold 110 of the 120 entries that they acknowledged."""
+    """Three voters whose stores were rolled back from 120 acknowledged entries to 110."""
     made = [Voter(subject, tmp_path, number) for number in (1, 2, 3)]
     for each in made:
         each.starts(appends=10)
@@ -56,10 +56,10 @@ def voters(subject: ServerSubject, tmp_path: Path) -> list[Voter]:
 
 
 @pytest.mark.slow
-def test_all_that_is_left_is_served_again(
+def test_recover_plan_with_rolled_back_keeps_the_surviving_entries(
     voters: list[Voter], tmp_path: Path, capsys: Capsys
 ) -> None:
-    """Step by step as the messages say."""
+    """Follows the instructions in the error messages step by step."""
     for each in voters:
         with pytest.raises(
             CorruptEntry, match=r"RESET NOTHING.*`mosaik recover plan --rolled-back"
@@ -83,7 +83,7 @@ def test_all_that_is_left_is_served_again(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("remembers", [True, False])
-def test_a_node_without_which_the_group_goes_on_joins_anew(
+def test_log_reset_turns_a_rolled_back_store_into_a_new_replica(
     voters: list[Voter], capsys: Capsys, remembers: bool
 ) -> None:
     one = voters[0]

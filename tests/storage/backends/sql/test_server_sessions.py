@@ -1,4 +1,4 @@
-"""One writer for a store, and many stores for one database."""
+"""A store has one writer, and the stores in one database do not interfere with each other."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ pytest.importorskip("sqlalchemy")
 from tests.storage.backends.sql.servers import ServerSubject, as_engine_store
 
 
-def test_a_store_is_the_same_however_its_url_is_spelt(
+def test_lock_applies_to_every_spelling_of_the_url(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = open_storage(url, peer=PEER)
@@ -42,7 +42,7 @@ def test_a_store_is_the_same_however_its_url_is_spelt(
     first.close()
 
 
-#: The child says that it is there, and lives until nobody is left who could write to it.
+#: The child reports that it exists, and runs until its standard input is closed.
 FORKS = """
 import os, sys
 from mosaik.storage import open_storage
@@ -61,8 +61,8 @@ os.waitpid(-1, 0)
 
 
 @pytest.mark.slow
-def test_a_child_does_not_keep_the_store_of_a_node_that_was_killed(url: str) -> None:
-    """As a worker of multiprocessing, which has a copy of the session's socket."""
+def test_forked_child_does_not_keep_the_lock_of_a_killed_node(url: str) -> None:
+    """Like a multiprocessing worker, the child inherits the session's socket."""
     process = subprocess.Popen(
         [sys.executable, "-c", FORKS, url],
         cwd=ROOT,
@@ -120,8 +120,8 @@ def test_child_forked_while_connecting_has_no_copy_of_the_session(
             os.waitpid(child, 0)
 
 
-def test_the_stores_of_one_database_do_not_wait_for_each_other(subject: ServerSubject) -> None:
-    """Where one deletes to the end of its log, its neighbour may have to insert."""
+def test_stores_in_one_database_do_not_block_each_other(subject: ServerSubject) -> None:
+    """One store deletes to the end of its log, next to where the other inserts."""
     urls = [f"{subject.base}&timeout=1s&store=neighbour-{n}" for n in range(2)]
     peers = [PEER, OTHER]
     both = [open_storage(url, peer=peer) for url, peer in zip(urls, peers, strict=True)]
@@ -138,6 +138,6 @@ def test_the_stores_of_one_database_do_not_wait_for_each_other(subject: ServerSu
 
 @pytest.mark.parametrize("option", ["timeout=0", "timeout=120min", "lock_timeout=7200"])
 @pytest.mark.parametrize("scheme", ["postgresql", "mariadb"])
-def test_times_that_nobody_can_mean_are_refused(scheme: str, option: str) -> None:
+def test_out_of_range_timeout_is_refused(scheme: str, option: str) -> None:
     with pytest.raises(ConfigError, match="timeout must be between"):
         open_storage(f"{scheme}://host/database?{option}", peer=PEER)

@@ -1,4 +1,4 @@
-"""What servers are set to: what of it matters, what is overruled, and what is believed."""
+"""Server settings: which ones a session overrides, and how the rest affect the reported durability."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from tests.storage.backends.sql.servers import (
     start_own,
 )
 
-#: What an administrator may have set against us.
+#: Server-wide settings that would break a store unless its session overrides them.
 HOSTILE: Mapping[str, list[str]] = {
     "postgres": ["idle_session_timeout=1h", "default_transaction_isolation=serializable"],
     "mariadb": ["default-storage-engine=Aria"],
@@ -41,18 +41,18 @@ HOSTILE: Mapping[str, list[str]] = {
 
 @pytest.fixture(scope="module", params=sorted(KINDS))
 def own(request: pytest.FixtureRequest) -> Iterator[Own]:
-    """A server that may be killed, stopped and set wrong."""
+    """A private server that tests may kill, stop and misconfigure."""
     try:
         server = start_own(KINDS[request.param], HOSTILE[request.param])
     except NoServer as why:
-        pytest.skip(f"only a server of our own may be treated so: {why}")
+        pytest.skip(f"needs a private server: {why}")
     yield server
     server.stop()
 
 
 @pytest.fixture
 def mine(own: Own) -> Iterator[ServerSubject]:
-    """Stores on it."""
+    """Stores on the private server."""
     made = ServerSubject(own.kind, own.url)
     yield made
     made.close()
@@ -60,16 +60,16 @@ def mine(own: Own) -> Iterator[ServerSubject]:
 
 def only(own: Own, name: str) -> None:
     if own.kind.name != name:
-        pytest.skip(f"only {name} has this")
+        pytest.skip(f"applies only to {name}")
 
 
 def ask(store: Any, statement: str) -> Any:
-    """What the store's own session is told."""
+    """Run a query in the store's own session and return its value."""
     return as_engine_store(store)._connection.exec_driver_sql(statement).scalar()
 
 
 @pytest.mark.slow
-def test_what_is_set_for_everybody_is_overruled(mine: ServerSubject, tmp_path: Path) -> None:
+def test_session_overrides_harmful_server_settings(mine: ServerSubject, tmp_path: Path) -> None:
     store = open_storage(mine.url(tmp_path), peer=PEER)
     if mine.kind.name == "postgres":
         assert ask(store, "SHOW idle_session_timeout") == "0"
@@ -85,7 +85,7 @@ def test_what_is_set_for_everybody_is_overruled(mine: ServerSubject, tmp_path: P
 
 
 @pytest.mark.slow
-def test_a_killed_server_has_what_it_acknowledged(own: Own) -> None:
+def test_killed_server_keeps_acknowledged_writes(own: Own) -> None:
     subject = ServerSubject(own.kind, own.url, own)
     try:
         result = run_rule(next(each for each in rules() if each.id == "KILL-04"), subject)
@@ -95,13 +95,13 @@ def test_a_killed_server_has_what_it_acknowledged(own: Own) -> None:
 
 
 def tasks(pid: int) -> Iterator[Path]:
-    """What the kernel says of each thread of a process; see proc(5)."""
+    """Return the stat file of each thread of a process; see proc(5)."""
     return Path(f"/proc/{pid}/task").glob("*/stat")
 
 
 @contextmanager
 def stopped(own: Own, store: Any) -> Generator[None]:
-    """Within it the server takes what it is sent, and does nothing."""
+    """Suspend the server, so that it receives requests but never responds."""
     pid = own.pid
     if own.kind.name == "postgres":
         pid = ask(store, "SELECT pg_backend_pid()")
@@ -116,7 +116,7 @@ def stopped(own: Own, store: Any) -> Generator[None]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(30)
-def test_a_server_that_does_not_answer_is_given_up(
+def test_unresponsive_server_times_out_and_poisons_the_store(
     own: Own, mine: ServerSubject, tmp_path: Path
 ) -> None:
     url = mine.url(tmp_path)
@@ -128,13 +128,14 @@ def test_a_server_that_does_not_answer_is_given_up(
             with pytest.raises(StoragePoisoned):
                 log.append(entries(1, log.last_id))
     store.close()
-    # It has yet to find out that the session is over.
+    # The server needs time to notice that the old session has ended.
     store = open_storage(url.replace("lock_timeout=1s", "lock_timeout=20s"), peer=PEER)
     assert store.log(identity(peer=PEER)).last().index == 3
     store.close()
 
 
-# -- what survives -------------------------------------------------------------------------------------------
+# -- durability
+# -------------------------------------------------------------------------------------
 
 UNSYNCED = [
     ("postgres", "fsync", "off", {Capability.POWER_SAFE}),
@@ -151,7 +152,7 @@ UNSYNCED = [
 
 @contextmanager
 def set_to(mine: ServerSubject, name: str, value: str) -> Generator[None]:
-    """The server's setting is another for a while."""
+    """Change a server-wide setting temporarily."""
     if mine.kind.name == "postgres":
         mine.say(f"ALTER SYSTEM SET {name} = {value}")
         await_setting(mine, name, value)
@@ -166,7 +167,7 @@ def set_to(mine: ServerSubject, name: str, value: str) -> Generator[None]:
 
 
 def await_setting(mine: ServerSubject, name: str, value: str) -> None:
-    """New sessions get it once the server has read its configuration, and it says nothing then."""
+    """Reload the configuration and poll until new sessions see it. The server gives no notification."""
     mine.say("SELECT pg_reload_conf()")
     while mine.say(f"SHOW {name}") != [(value,)]:
         pass
@@ -174,7 +175,7 @@ def await_setting(mine: ServerSubject, name: str, value: str) -> None:
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize(("kind", "name", "value", "lost"), UNSYNCED)
-def test_a_server_that_does_not_sync_is_believed(
+def test_unsafe_server_setting_removes_capabilities_and_warns(
     mine: ServerSubject,
     tmp_path: Path,
     caplog: pytest.LogCaptureFixture,
@@ -184,7 +185,7 @@ def test_a_server_that_does_not_sync_is_believed(
     lost: set[Capability],
 ) -> None:
     if mine.kind.name != kind:
-        pytest.skip(f"a setting of {kind}'s")
+        pytest.skip(f"applies only to {kind}")
     with set_to(mine, name, value), caplog.at_level(logging.WARNING):
         store = open_storage(mine.url(tmp_path), peer=PEER)
         assert store.describe().capabilities == frozenset(Capability) - lost
@@ -193,7 +194,7 @@ def test_a_server_that_does_not_sync_is_believed(
     assert f"{name}={value}" in caplog.text
 
 
-def test_statements_that_are_too_short_for_an_entry_are_refused(
+def test_open_refuses_too_small_max_allowed_packet(
     own: Own, mine: ServerSubject, tmp_path: Path
 ) -> None:
     only(own, "mariadb")
@@ -228,7 +229,7 @@ SAFE = {
         ({"log_bin": "ON", "sync_binlog": "100"}, False),
     ],
 )
-def test_mariadb_is_power_safe_when_all_of_it_is_synced(
+def test_mariadb_is_power_safe_only_if_everything_is_synced(
     changed: dict[str, str], safe: bool
 ) -> None:
     assert mariadb._is_power_safe(SAFE | changed) is safe
@@ -244,11 +245,11 @@ def test_mariadb_is_power_safe_when_all_of_it_is_synced(
         ((), False),
     ],
 )
-def test_mariadb_says_in_several_ways_that_there_is_no_room(error: Any, full: bool) -> None:
+def test_mariadb_dialect_recognizes_disk_full_errors(error: Any, full: bool) -> None:
     assert MariaDBDialect().is_full(Exception(*error)) is full
 
 
-def test_postgres_says_in_one_way_that_there_is_no_room() -> None:
+def test_postgres_dialect_recognizes_disk_full_error() -> None:
     from psycopg import errors
 
     assert PostgresDialect().is_full(errors.DiskFull())

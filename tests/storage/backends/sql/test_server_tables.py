@@ -1,4 +1,4 @@
-"""The tables on a server: made, migrated and read back beside whatever else lives there."""
+"""Creating and migrating the tables on a server, in a database that other applications share."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.storage.backends.sql.servers import ServerSubject
 
 @pytest.fixture
 def fresh(subject: ServerSubject) -> Iterator[ServerSubject]:
-    """A schema or database in which nothing was ever made."""
+    """An empty schema or database."""
     made = ServerSubject(subject.kind, subject.origin)
     yield made
     made.close()
@@ -38,7 +38,7 @@ def survives_an_opening(where: ServerSubject, place: Path) -> None:
     store.close()
 
 
-def test_an_application_that_uses_alembic_keeps_its_table(
+def test_open_leaves_an_application_alembic_table_alone(
     fresh: ServerSubject, tmp_path: Path
 ) -> None:
     fresh.say("CREATE TABLE alembic_version (version_num VARCHAR(32) NOT NULL)")
@@ -52,10 +52,10 @@ TABLES = ["mosaik_rows", "mosaik_meta", "mosaik_stores", "mosaik_version"]
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("made", range(1, 5))
-def test_tables_that_were_being_made_when_the_process_was_killed_are_made(
+def test_open_completes_interrupted_table_creation(
     fresh: ServerSubject, tmp_path: Path, made: int
 ) -> None:
-    """Some servers commit each table by itself; the revision is written last of all."""
+    """Some servers commit each CREATE TABLE separately. The revision is written last."""
     open_storage(fresh.url(tmp_path), peer=PEER).close()
     for name in TABLES[:made]:
         fresh.say(f"DELETE FROM {name}")
@@ -65,7 +65,7 @@ def test_tables_that_were_being_made_when_the_process_was_killed_are_made(
 
 
 @pytest.mark.slow_variants
-def test_tables_with_content_and_without_a_revision_are_left_alone(
+def test_open_refuses_and_keeps_filled_tables_without_a_revision(
     fresh: ServerSubject, tmp_path: Path
 ) -> None:
     survives_an_opening(fresh, tmp_path)
@@ -76,8 +76,8 @@ def test_tables_with_content_and_without_a_revision_are_left_alone(
 
 
 @pytest.mark.slow
-def test_a_migration_that_was_killed_is_done_again(fresh: ServerSubject, tmp_path: Path) -> None:
-    """It had made its table, and not yet said so. Whoever made it once is not in the way."""
+def test_open_repeats_interrupted_migration(fresh: ServerSubject, tmp_path: Path) -> None:
+    """The migration created its table but did not record its revision. The creator is still connected."""
     maker = open_storage(f"{fresh.base}&store=maker", peer=OTHER)
     fresh.say("UPDATE mosaik_version SET version_num = '0001'")
     survives_an_opening(fresh, tmp_path)
@@ -86,7 +86,7 @@ def test_a_migration_that_was_killed_is_done_again(fresh: ServerSubject, tmp_pat
 
 
 @pytest.mark.slow
-def test_one_session_at_a_time_makes_the_tables(
+def test_open_creates_no_tables_while_another_session_holds_the_schema_lock(
     fresh: ServerSubject, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def somebody_makes_them(_: object, connection: object, name: str) -> bool:
@@ -100,23 +100,23 @@ def test_one_session_at_a_time_makes_the_tables(
     assert fresh.say(tables, space=fresh.space) == [(0,)]
 
 
-def test_names_of_stores_are_compared_byte_by_byte(fresh: ServerSubject) -> None:
+def test_store_names_are_compared_byte_by_byte(fresh: ServerSubject) -> None:
     for name, peer in [("Node", PEER), ("node", OTHER), ("node%20", PEER)]:
         open_storage(f"{fresh.base}&store={name}", peer=peer).close()
     assert fresh.say("SELECT count(*) FROM mosaik_stores") == [(3,)]
 
 
-def test_a_table_without_transactions_is_refused(fresh: ServerSubject, tmp_path: Path) -> None:
+def test_open_refuses_table_without_transactions(fresh: ServerSubject, tmp_path: Path) -> None:
     if fresh.kind.name != "mariadb":
-        pytest.skip("PostgreSQL has one kind of table")
+        pytest.skip("PostgreSQL has only transactional tables")
     open_storage(fresh.url(tmp_path), peer=PEER).close()
     fresh.say("ALTER TABLE mosaik_rows ENGINE=Aria")
     with pytest.raises(StorageUnavailable, match="ALTER TABLE mosaik_rows ENGINE=InnoDB"):
         open_storage(fresh.url(tmp_path), peer=PEER)
 
 
-def test_a_schema_that_is_not_there_is_named(subject: ServerSubject) -> None:
+def test_open_explains_missing_postgres_schema(subject: ServerSubject) -> None:
     if subject.kind.name != "postgres":
-        pytest.skip("MariaDB calls a database a schema")
+        pytest.skip("MariaDB has no schemas within a database")
     with pytest.raises(StorageUnavailable, match="no such schema; create it with CREATE SCHEMA"):
         open_storage(subject.origin + "?schema=nobody_s", peer=PEER)

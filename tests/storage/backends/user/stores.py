@@ -10,11 +10,12 @@ from mosaik.storage import Batch, LmdbLogStore
 
 
 class DictStore:
-    """A store without a path, like one on a server. It fails when it is called out of turn.
+    """A store without a path, like one on a server. It fails if it is called while closed or on
+    another thread.
 
     Attributes:
-        calls: the names of the `open` and `close` calls so far.
-        failures: exceptions that the next calls of `write` raise.
+        calls: The names of the `open` and `close` calls so far.
+        failures: Exceptions that the next calls of `write` raise.
     """
 
     durable = True

@@ -439,7 +439,9 @@ def test_list_shows_the_declaration_of_a_class_or_its_problem() -> None:
         ("subprocess:Popen", "lacks the methods"),
     ],
 )
-def test_python_url_refuses_what_is_no_store(name: str, message: str, tmp_path: Path) -> None:
+def test_python_url_refuses_name_that_is_not_a_storage_class(
+    name: str, message: str, tmp_path: Path
+) -> None:
     with pytest.raises((ConfigError, StorageUnavailable), match=message):
         opened(f"python://{tmp_path}/j?class={name}")
 
@@ -463,7 +465,7 @@ QUICK = {"BATCH-01", "GROUP-01", "GROUP-03", "GROUP-04", "LOG-07", "LOG-09", "LO
         for each in rules()
     ],
 )
-def test_documented_store_keeps_the_rule(rule: Rule) -> None:
+def test_documented_store_passes_rule(rule: Rule) -> None:
     result = run_rule(rule, JOURNAL)
     if result.outcome is RuleOutcome.NOT_VERIFIED:
         pytest.skip(result.detail)
