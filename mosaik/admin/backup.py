@@ -40,15 +40,15 @@ from blake3 import blake3
 
 from mosaik._util.fs import sync_directory
 from mosaik._version import __version__
-from mosaik.admin.copy import LogHeader
-from mosaik.admin.copy import ProgressCallback
-from mosaik.admin.copy import intact_header
-from mosaik.admin.copy import read_header
-from mosaik.admin.copy import require_finished
-from mosaik.admin.copy import verify_run
-from mosaik.admin.progress import ProgressTracker
-from mosaik.admin.progress import log_warning
-from mosaik.admin.progress import no_progress
+from mosaik.admin.copy import (
+    LogHeader,
+    ProgressCallback,
+    intact_header,
+    read_header,
+    require_finished,
+    verify_run,
+)
+from mosaik.admin.progress import ProgressTracker, log_warning, no_progress
 from mosaik.errors import (
     CodecError,
     ConfigError,
@@ -590,7 +590,7 @@ def _salvage(
             0, f"cannot tell which entries of this log are valid: {reasons}", url=url
         )
     first_corrupt = next((finding.first for finding in findings if finding.first), 0)
-    end = header.tail
+    end = header.last_id
     if 0 < first_corrupt <= end.index:
         last = log.get(first_corrupt - 1)
         end = (
@@ -603,5 +603,5 @@ def _salvage(
     if first_corrupt:
         if not header.count:
             raise CorruptEntry(first_corrupt, "no intact entry precedes the corruption", url=url)
-        warn(f"group {short(group)}: the backup ends at entry {header.tail.index}")
+        warn(f"group {short(group)}: the backup ends at entry {header.last_id.index}")
     return header, log

@@ -274,7 +274,7 @@ def restore_store(
         StorageError: The store cannot be written, or fails verification.
     """
     require_file_owner(url, data_dir=data_dir)
-    peer = contents.head.peer if data_dir is None else _load_peer_id(data_dir, allow_group_access)
+    peer = contents.header.peer if data_dir is None else _load_peer_id(data_dir, allow_group_access)
     with closing(open_storage(url, peer=peer, data_dir=data_dir)) as store:
         redacted = store.describe().url
         require_durable(store)

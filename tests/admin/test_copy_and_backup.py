@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -96,8 +97,15 @@ def stream(
 
 
 @pytest.fixture
-def source() -> Store:
-    return open_storage("memory", peer=PEER)
+def source() -> Iterator[Store]:
+    with closing(open_storage("memory", peer=PEER)) as store:
+        yield store
+
+
+@pytest.fixture
+def destination() -> Iterator[Store]:
+    with closing(open_storage("memory", peer=PEER)) as store:
+        yield store
 
 
 # -- copies -----------------------------------------------------------------------------------------
@@ -130,9 +138,8 @@ def test_copy_keeps_replica_id_and_is_quarantined_until_activated(
         destination.close()
 
 
-def test_interrupted_copy_stays_quarantined(source: Store) -> None:
+def test_interrupted_copy_stays_quarantined(source: Store, destination: Store) -> None:
     head = read_header(IDENTITY, bootstrapped(source))
-    destination = open_storage("memory", peer=PEER)
     log = begin_log(destination, head)
     run = next(read_entries(source.log(IDENTITY), head))
     log.append(run[:10])
@@ -142,9 +149,10 @@ def test_interrupted_copy_stays_quarantined(source: Store) -> None:
 
 
 @pytest.mark.parametrize("difference", ["entry", "hard state", "length", "parts"])
-def test_require_equal_detects_difference(source: Store, difference: str) -> None:
+def test_require_equal_detects_difference(
+    source: Store, destination: Store, difference: str
+) -> None:
     bootstrapped(source)
-    destination = open_storage("memory", peer=PEER)
     copy_log(source, destination, IDENTITY)
     log = destination.log(IDENTITY)
     if difference == "hard state":
@@ -188,7 +196,9 @@ async def test_backup_contains_header_and_all_entries(source: Store, tmp_path: P
     assert [entry for run in runs for entry in run] == log.get_range(0, 9999)
 
 
-async def test_backup_holds_and_restores_two_logs(source: Store, tmp_path: Path) -> None:
+async def test_backup_holds_and_restores_two_logs(
+    source: Store, destination: Store, tmp_path: Path
+) -> None:
     first, second = bootstrapped(source), source.log(identity("other"))
     second.append(entries(5))
     heads = [
@@ -198,7 +208,6 @@ async def test_backup_holds_and_restores_two_logs(source: Store, tmp_path: Path)
     path = tmp_path / "log.backup"
     await write_backup(path, stream(*heads))
     assert check_backup(path).logs == tuple(head for head, _ in heads)
-    destination = open_storage("memory", peer=PEER)
     for head, _ in heads:
         restore_log(destination, path, head, PEER)
     assert destination.log(IDENTITY).get_range(0, 9999) == first.get_range(0, 9999)
@@ -354,40 +363,38 @@ async def test_restored_log_gets_new_store_id_and_no_vote(
 async def test_restore_can_assign_the_log_to_another_peer(source: Store, tmp_path: Path) -> None:
     bootstrapped(source)
     head = await make_backup(source, tmp_path / "backup")
-    store = open_storage("memory", peer=OTHER)
-    made = restore_log(store, tmp_path / "backup", head, OTHER)
-    assert store.logs() == [made.identity]
-    assert made.identity.peer == OTHER
+    with closing(open_storage("memory", peer=OTHER)) as store:
+        made = restore_log(store, tmp_path / "backup", head, OTHER)
+        assert store.logs() == [made.identity]
+        assert made.identity.peer == OTHER
 
 
 async def test_log_that_was_never_bootstrapped_is_restored_empty(
-    source: Store, tmp_path: Path
+    source: Store, destination: Store, tmp_path: Path
 ) -> None:
     log = bootstrapped(source)
     log.truncate(2)
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, bootstrapped=0)))
     head = await make_backup(source, tmp_path / "backup")
-    store = open_storage("memory", peer=PEER)
-    activate_logs(store, [restore_log(store, tmp_path / "backup", head, PEER)])
-    restored = store.log(IDENTITY)
+    activate_logs(destination, [restore_log(destination, tmp_path / "backup", head, PEER)])
+    restored = destination.log(IDENTITY)
     assert restored.last() == (0, 0)
     assert restored.hard_state == HardState(
         store=restored.hard_state.store, abandoned=((b"d" * 32, b""),)
     )
-    empty = open_storage("memory", peer=PEER)
-    with pytest.raises(ConfigError, match="never bootstrapped"):
-        restore_log(empty, tmp_path / "backup", head, PEER, new_cluster=True)
-    assert not empty.logs()
+    with closing(open_storage("memory", peer=PEER)) as empty:
+        with pytest.raises(ConfigError, match="never bootstrapped"):
+            restore_log(empty, tmp_path / "backup", head, PEER, new_cluster=True)
+        assert not empty.logs()
 
 
 async def test_restore_as_new_cluster_makes_the_replica_the_only_voter(
-    source: Store, tmp_path: Path
+    source: Store, destination: Store, tmp_path: Path
 ) -> None:
     log = bootstrapped(source)
     head = await make_backup(source, tmp_path / "backup")
-    store = open_storage("memory", peer=PEER)
-    restore_log(store, tmp_path / "backup", head, PEER, new_cluster=True)
-    restored = store.log(IDENTITY)
+    restore_log(destination, tmp_path / "backup", head, PEER, new_cluster=True)
+    restored = destination.log(IDENTITY)
     hard_state = restored.hard_state
     assert hard_state.cluster_id not in (b"", HISTORY)
     assert hard_state.configs == (1, 1001)
@@ -397,15 +404,14 @@ async def test_restore_as_new_cluster_makes_the_replica_the_only_voter(
     assert entry is not None
     (voter,) = configuration_codec.decode(entry.payload).voters
     assert voter == Replica(PEER, hard_state.store, 0)
-    store.verify(restored)
+    destination.verify(restored)
 
 
 async def test_restore_as_new_cluster_refuses_abandoned_cluster(
-    source: Store, tmp_path: Path
+    source: Store, destination: Store, tmp_path: Path
 ) -> None:
     log = bootstrapped(source)
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, abandon=1000)))
     head = await make_backup(source, tmp_path / "backup")
-    store = open_storage("memory", peer=PEER)
     with pytest.raises(ConfigError, match="being abandoned"):
-        restore_log(store, tmp_path / "backup", head, PEER, new_cluster=True)
+        restore_log(destination, tmp_path / "backup", head, PEER, new_cluster=True)

@@ -211,7 +211,7 @@ def test_one_that_cannot_be_read_is_listed_with_its_trouble(tmp_path: Path, caps
     assert main(["recover", "plan", *urls, "-o", str(file)]) == 0
     out = capsys.readouterr().out
     assert f"{urls[0]} is unusable: it cannot be opened: " in out
-    assert f"{urls[1]} is unusable: damaged: the record of the log" in out
+    assert f"{urls[1]} is unusable: corrupt: the record of the log" in out
     plan = plan_from_bytes(file.read_bytes())
     assert plan.chosen == urls[2]
     assert apply_plan(plan, urls[2])
@@ -255,7 +255,7 @@ def test_a_learner_s_log_may_go_on(tmp_path: Path) -> None:
 def test_stores_that_do_not_belong_together_are_refused(tmp_path: Path) -> None:
     one = survivor(tmp_path, 1)
     other = survivor(tmp_path, 2, cluster_id=b"o" * 32)
-    with pytest.raises(ConfigError, match="logs of 2 histories"):
+    with pytest.raises(ConfigError, match="logs of 2 clusters"):
         make_plan([one, other])
     with pytest.raises(ConfigError, match="two of these stores are the same replica"):
         make_plan([one, one])

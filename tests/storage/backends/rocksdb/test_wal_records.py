@@ -41,10 +41,10 @@ def killed(place: Path, batches: int = 1, *, marked: bool = True) -> Path:
     script = (
         "import os, sys\n"
         "from mosaik.storage import open_storage\n"
-        "from mosaik.testing.storage import PEER, entries, identity\n"
+        "from mosaik.testing.storage import PEER, make_entries, make_identity\n"
         "store = open_storage(sys.argv[1], peer=PEER)\n"
-        "log = store.log(identity())\n"
-        f"for _ in range({batches}): log.append(entries({200 // batches}, log.last_id, size=500))\n"
+        "log = store.log(make_identity())\n"
+        f"for _ in range({batches}): log.append(make_entries({200 // batches}, log.last_id, size=500))\n"
         f"if {marked}: store.idle()\n"
         "os._exit(0)\n"
     )
@@ -188,9 +188,9 @@ def test_saved_copy_survives_a_kill(tmp_path: Path, written: bool) -> None:
     script = (
         "import os, sys\n"
         "from mosaik.storage import open_storage\n"
-        "from mosaik.testing.storage import PEER, entries, identity\n"
+        "from mosaik.testing.storage import PEER, make_entries, make_identity\n"
         "store = open_storage(sys.argv[1], peer=PEER)\n"
-        f"if {written}: store.log(identity('other')).append(entries(1))\n"
+        f"if {written}: store.log(make_identity('other')).append(make_entries(1))\n"
         "os._exit(0)\n"
     )
     subprocess.run([sys.executable, "-c", script, f"rocksdb://{place}"], check=True, timeout=60)
@@ -244,10 +244,10 @@ def test_corrupt_options_file_crashes_the_process_unless_removed(
         "import sys\n"
         "from mosaik.storage import open_storage\n"
         "from mosaik.storage.backends.rocksdb import engine\n"
-        "from mosaik.testing.storage import PEER, identity\n"
+        "from mosaik.testing.storage import PEER, make_identity\n"
         f"if not {remedy}: engine.remove_options_files = lambda path: None\n"
         "store = open_storage(sys.argv[1], peer=PEER)\n"
-        "assert store.log(identity()).last_id.index == 200\n"
+        "assert store.log(make_identity()).last_id.index == 200\n"
         "store.close()\n"
     )
     command = [sys.executable, "-c", script, f"rocksdb://{place}"]

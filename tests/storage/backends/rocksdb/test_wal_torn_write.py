@@ -25,15 +25,15 @@ PAGE = 4096
 PROGRAM = """
 import os, sys
 from mosaik.storage import open_storage
-from mosaik.testing.storage import PEER, entries, identity
+from mosaik.testing.storage import PEER, make_entries, make_identity
 
 store = open_storage(sys.argv[1], peer=PEER)
-log = store.log(identity())
+log = store.log(make_identity())
 for _ in range(6):
-    log.append(entries(5, log.last_id, size=1000))
+    log.append(make_entries(5, log.last_id, size=1000))
 store.idle()
 if int(sys.argv[2]):
-    log.append(entries(int(sys.argv[2]), log.last_id, size=1000))
+    log.append(make_entries(int(sys.argv[2]), log.last_id, size=1000))
 os._exit(0)
 """
 
