@@ -1,6 +1,7 @@
-"""Directories whose entries survive power loss: a file is only there if the name that leads to it is.
+"""File system helpers for durability.
 
-Bytes that are on the disk for certain, whoever wrote them.
+Syncing a file makes its contents durable, but not its name. A new or renamed file survives a power
+loss only after its directory has been synced too.
 """
 
 from __future__ import annotations
@@ -13,16 +14,16 @@ __all__ = ["make_directory", "sync_directory", "rewrite_and_sync"]
 
 
 def make_directory(path: Path) -> None:
-    """Makes a directory and those above it that are missing, for their owner alone, durably."""
+    """Create a directory and its missing parents durably, accessible only to their owner."""
     missing = [each for each in (path, *path.parents) if not each.exists()]
     for each in reversed(missing):
         each.mkdir(mode=0o700, exist_ok=True)
         sync_directory(each.parent)
-    path.mkdir(exist_ok=True)  # which raises if a file has the name
+    path.mkdir(exist_ok=True)  # Raises if the path exists and is not a directory.
 
 
 def sync_directory(path: Path) -> None:
-    """Makes the names in a directory durable, which syncing the files themselves does not."""
+    """Make the creation, renaming and deletion of a directory's entries durable."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
@@ -31,12 +32,14 @@ def sync_directory(path: Path) -> None:
 
 
 def rewrite_and_sync(path: Path, end: int = sys.maxsize) -> None:
-    """Writes a file's bytes over themselves, and syncs them; nothing if there is no such file.
+    """Overwrite a file with its own contents and sync it. Does nothing if the file does not exist.
 
-    After a sync that failed the kernel takes pages for written that are not, and no sync writes those.
+    After a failed sync, the kernel may mark pages as clean that never reached the disk. A later
+    sync skips them unless they are written again.
 
     Args:
-        end: only those before this one.
+        path: The file.
+        end: Rewrite only the bytes before this offset.
     """
     try:
         descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)

@@ -1,11 +1,19 @@
-"""Where logs are kept: the contract, the framework around engines, and how backends are found.
+"""Log storage: the contract, the built-in backends, and the interfaces for adding a backend.
 
-An application passes a built-in store such as `LmdbLogStore`, or its own `Storage`, to
-``with_log_storage``. `Engine` with `EnginePlugin` is the lower level, on which the built-in backends stand.
-``docs/how-to/write-a-store.md`` shows both, and ``docs/explanation/storage.md`` has the rules.
+To choose a store, pass a built-in one such as `LmdbLogStore`, or a URL, to ``with_log_storage``.
 
-`open_storage` opens a store, `Store.log` opens a group's log in it, and `Writer` makes the
-blocking calls off the event loop.
+To write a store, implement one of three interfaces:
+
+- `Storage` is the simplest: one class with five methods that holds one group's log.
+- `Engine`, registered with `EnginePlugin`, holds the logs of many groups and syncs them together.
+  The built-in backends use it.
+- `Store` and `GroupLog` are the full contract. Implement them directly only to wrap another store.
+
+`open_storage` opens a store, `Store.log` opens a group's log in it, and `Writer` runs the blocking
+calls off the event loop.
+
+``docs/how-to/write-a-store.md`` has examples, and ``docs/explanation/storage.md`` explains the
+guarantees.
 """
 
 from __future__ import annotations

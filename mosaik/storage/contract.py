@@ -1,14 +1,28 @@
-"""The storage contract: what consensus needs of a log, and all that it may rely on.
+"""The storage contract: everything that consensus may assume about a log.
 
 Theory of operation
 -------------------
-A `Store` is one opened store. It holds the logs of any number of groups, has one writer,
-and commits batches of several logs in one transaction with one sync. A `GroupLog` is the log of one
-group in it. Every change goes through one door, `Store.commit`; the rest of the verbs
-are one-line calls of it.
+A `Store` is one open database. It holds the logs of any number of groups, and only one process has
+it open at a time. A `GroupLog` is the log of one group in a store. Every write goes through
+`Store.commit`, which writes the batches of several logs in one transaction with one sync. The write
+methods of `GroupLog` are shorthands for it.
 
-Every method blocks. The framework calls them from the environment's one writer thread, never from an
-event loop. The rules that an implementation keeps are written out, numbered, in ``docs/explanation/storage.md``.
+Every method may block. mosaik calls them on the store's writer thread, never on an event loop.
+
+Terms
+-----
+- An entry is *sealed* when it is encoded together with its checksum and the checksum of its
+  predecessor. Stores keep the sealed bytes unchanged.
+- A batch is *acknowledged* once `Store.commit` has returned.
+- The *watermark* records how far each log was acknowledged. It is kept outside the database, so
+  that a database that silently loses its end is detected. It may lag by about a second.
+- Entries are *suspect* if they are unreadable and may have been acknowledged; see
+  `GroupLog.suspect`.
+- A store is *poisoned* after a write with an unknown outcome. It then refuses all calls until it is
+  reopened.
+
+``docs/explanation/storage.md`` lists the rules that an implementation must follow, and ``mosaik
+storage check`` tests them.
 """
 
 from __future__ import annotations
@@ -38,7 +52,14 @@ T = TypeVar("T")
 
 
 class Capability(StrEnum):
-    """What a backend says it survives; each claim is tested."""
+    """A guarantee that a backend declares. ``mosaik storage check`` tests each one.
+
+    Attributes:
+        KILL_SAFE: Acknowledged batches survive when the process is killed.
+        POWER_SAFE: Acknowledged batches survive a power loss.
+        CORRUPTION_DETECTING: Corrupt data is reported and never returned as valid.
+        SHARED_SYNC: Batches of several logs are committed with one sync.
+    """
 
     KILL_SAFE = "kill-safe"
     POWER_SAFE = "power-safe"
@@ -47,21 +68,26 @@ class Capability(StrEnum):
 
 
 class SyncMode(StrEnum):
-    """What an acknowledged batch survives: power loss (``full``) or the process's death (``os``)."""
+    """The failure that an acknowledged batch survives.
+
+    Attributes:
+        FULL: A power loss. Every commit is synced to stable storage.
+        OS: A killed process. Commits are handed to the operating system without a sync.
+    """
 
     FULL = "full"
     OS = "os"
 
 
 class Description(msgspec.Struct, frozen=True, kw_only=True):
-    """What an opened store really gives, read back from the engine and not from what was asked.
+    """The effective configuration of an open store, as read back from the engine.
 
     Attributes:
-        url: where it is, with any password hidden.
-        engine: the engine's name and version.
-        sync: what an acknowledgement survives.
-        capabilities: what the backend claims under these settings.
-        settings: the engine's own values that this rests on, by name.
+        url: The store's URL, with any password hidden.
+        engine: The engine's name and version.
+        sync: The failure that an acknowledged batch survives.
+        capabilities: The guarantees that the backend declares under these settings.
+        settings: The engine's own settings that these guarantees depend on, by name.
     """
 
     url: str
@@ -72,13 +98,14 @@ class Description(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LogIdentity(msgspec.Struct, frozen=True, kw_only=True):
-    """Whose log it is; stamped on the log when it is made and compared at every opening.
+    """The group and node that a log belongs to. It is stored with the log and checked at every open.
 
     Attributes:
-        group: the group's id, 32 bytes; names the log within the store.
-        peer: the node's id, 32 bytes.
-        key: a fingerprint of the group key, 32 bytes.
-        parts: the named parts that make up the group id, as people would write them.
+        group: The group id, 32 bytes. It identifies the log within the store.
+        peer: The node's id, 32 bytes.
+        key: A fingerprint of the group key, 32 bytes.
+        components: The named values from which the group id is derived, in readable form. They let
+            an error say which one has changed.
     """
 
     group: bytes
@@ -90,10 +117,10 @@ class LogIdentity(msgspec.Struct, frozen=True, kw_only=True):
 
 @runtime_checkable
 class GroupLog(Protocol[C]):
-    """The log of one group on one node.
+    """The Raft log and hard state of one group on one node.
 
-    Reads raise `CorruptEntry` for an entry that was acknowledged and is not what was written,
-    `StoragePoisoned` after a failed write, `StorageClosed` after `close` of the environment.
+    Methods that read entries raise `CorruptEntry` if an acknowledged entry differs from what was
+    written, `StoragePoisoned` after a failed write, and `StorageClosed` after the store is closed.
     """
 
     @property
@@ -103,118 +130,136 @@ class GroupLog(Protocol[C]):
 
     @property
     def identity(self) -> LogIdentity:
-        """Whose log it is."""
+        """The group and node that this log belongs to."""
         ...
 
     @property
     def hard_state(self) -> HardState:
-        """The last written hard state; its ``store`` is set from the first opening on."""
+        """The hard state that was written last. Its ``store`` id is set when the log is created."""
         ...
 
     @property
     def last_pruned(self) -> LogId:
-        """The last pruned (or reset) position; all zero when nothing was ever pruned."""
+        """The id of the last entry removed by pruning or set by a reset. All zero if there is none."""
         ...
 
     @property
     def last_id(self) -> LogId:
-        """The last entry's cursor and checksum; the `anchor` when there is no entry."""
+        """The term, index and checksum of the last entry, or `last_pruned` if the log is empty."""
         ...
 
     @property
     def term_starts(self) -> Sequence[tuple[int, int]]:
-        """``(first index, term)`` of each run of equal terms in the log, ascending; kept, not scanned."""
+        """The ``(first index, term)`` of each run of entries with the same term, ascending.
+
+        The store maintains this list. It must not scan the log to build it.
+        """
         ...
 
     @property
     def snapshot(self) -> SnapshotRef | None:
-        """The newest snapshot recorded."""
+        """The most recently recorded snapshot, or None."""
         ...
 
     @property
     def suspect(self) -> IndexRange | None:
-        """Entries beyond the watermark that are damaged or missing: neither served nor dropped.
+        """The corrupt or missing entries after `last_id` that may have been acknowledged, or None.
 
-        A torn write and rot look alike there. While this is set `last` is the last good entry;
-        a batch that overwrites the range (``truncate_from``, ``reset_to``) ends the suspicion.
+        Beyond the watermark, a torn write cannot be told from later corruption (Alagappan et al.,
+        "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018). The store therefore
+        neither returns these entries nor forgets that they existed. The range shrinks as entries
+        are appended, and is cleared by a batch with ``truncate_from`` or ``reset_to`` that covers
+        it. Both ends are included.
         """
         ...
 
     @property
     def suspect_term(self) -> int:
-        """No acknowledged entry of the suspect range was of a higher term; 0 without one."""
+        """An upper bound on the terms of acknowledged entries in `suspect`, or 0 if there are none."""
         ...
 
     def available(self) -> IndexRange:
-        """``start`` is the last pruned index (itself not readable), ``end`` the last index."""
+        """Return the readable range: the indices after ``start``, up to and including ``end``.
+
+        ``start`` is the last pruned index, and ``end`` is the last index.
+        """
         ...
 
     def last(self) -> Cursor:
-        """The last entry's cursor; the pruned one without entries; (0, 0) when there was never one."""
+        """Return the term and index of `last_id`, which are (0, 0) if the log never had an entry."""
         ...
 
     def term_at(self, index: int) -> int | None:
-        """The term of an entry, of the pruned boundary, or 0 for index 0; else None."""
+        """Return the term of the entry at ``index``.
+
+        Returns:
+            The term of an available entry or of `last_pruned`, 0 for index 0, and otherwise None.
+        """
         ...
 
     def get(self, index: int) -> Entry[C] | None:
-        """One entry; None outside what is available."""
+        """Return the entry at ``index``, or None if it is not available."""
         ...
 
     def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[C]]:
-        """The entries from ``first`` to ``last``, clamped to what is available, ascending.
+        """Return the available entries from ``first`` to ``last``, in ascending order.
 
         Args:
-            limit: stop once this many sealed bytes were collected; at least one entry is returned
-                when there is one.
+            first: The first index, included.
+            last: The last index, included.
+            limit: Stop after this many sealed bytes have been collected. At least one entry is
+                returned if the range has any.
         """
         ...
 
     def write(self, batch: WriteBatch[C]) -> None:
-        """Commits one batch: durable, atomic and readable on return.
+        """Commit one batch atomically. It is durable and readable when this returns.
 
         Raises:
-            InvalidBatch: it does not fit; nothing was written.
-            CorruptEntry: an entry that must be read to cut the log there is damaged; nothing was
+            InvalidBatch: The batch does not fit the log. Nothing was written.
+            CorruptEntry: The entry at a truncation or pruning boundary is corrupt. Nothing was
                 written.
-            StorageFull: refused before anything was written; may be retried.
-            StoragePoisoned: it failed at or after the commit; the outcome is unknown.
+            StorageFull: There is no space. Nothing was written, and the batch may be retried.
+            StoragePoisoned: The commit failed, and its outcome is unknown.
         """
         ...
 
     def append(self, entries: Sequence[Entry[C]]) -> None:
-        """Adds entries at the end."""
+        """Append entries that continue the log. Raises as `write` does."""
         ...
 
     def truncate(self, at: int) -> None:
-        """Removes every entry with an index of ``at`` or more."""
+        """Remove every entry with an index of ``at`` or more. Raises as `write` does."""
         ...
 
     def prune_prefix(self, up_to: int) -> None:
-        """Removes every entry up to and including ``up_to``; the rest keep their indices."""
+        """Remove every entry up to and including ``up_to``. Raises as `write` does."""
         ...
 
     def reset_to(self, last_pruned: LogId) -> None:
-        """Removes everything; the next entry continues after ``anchor``."""
+        """Remove all entries, so that the next one follows ``last_pruned``. Raises as `write` does."""
         ...
 
     def delete(self) -> None:
-        """Forgets this log and its identity for good; a later opening makes a new store id."""
+        """Delete this log, its hard state and its identity permanently.
+
+        Opening the same identity again creates an empty log with a new store id.
+        """
         ...
 
 
 @runtime_checkable
 class Store(Protocol):
-    """One opened store: its logs, its one writer, its one sync."""
+    """An open database that holds the logs of one node's groups."""
 
     @property
     def key(self) -> str:
-        """Equal for two openings of the same store: real path and engine."""
+        """A string that is equal for all handles of the same store, such as the engine and real path."""
         ...
 
     @property
     def poisoned(self) -> BaseException | None:
-        """What poisoned this opening, if anything did."""
+        """The exception that poisoned this store, or None."""
         ...
 
     @overload
@@ -224,100 +269,129 @@ class Store(Protocol):
     def log(
         self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None
     ) -> GroupLog[Any]:
-        """Opens, or makes, the log of a group. Scans nothing.
+        """Open a group's log, and create it if it does not exist. Does not scan the entries.
 
         Args:
-            decode: what `Entry.command` will use.
+            identity: The group and node that the log belongs to.
+            decode: The function with which `Entry.command` decodes the entries that are read.
 
         Raises:
-            StorageMismatch: the store is another node's, or holds this key's log under other parts.
-            CorruptEntry: an acknowledged entry at its end is missing or damaged.
+            StorageMismatch: The store belongs to another node, or it holds a log with the same key
+                and other components.
+            CorruptEntry: An acknowledged entry at the end of the log is missing or corrupt.
         """
         ...
 
     def logs(self) -> list[LogIdentity]:
-        """Whose logs the store holds.
+        """Return the identities of all logs in the store.
 
         Raises:
-            CorruptEntry: a log that was acknowledged is gone, or its record is damaged.
+            CorruptEntry: An acknowledged log is missing, or its record is corrupt.
         """
         ...
 
     def commit(self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
-        """Writes batches of several logs in one transaction with one sync, all or none.
+        """Write the batches of several logs in one atomic transaction with one sync.
 
-        Every batch is validated before the transaction opens.
+        Every batch is validated before the transaction begins.
+
+        Args:
+            batches: Pairs of a log of this store and its batch. A log may occur only once.
+
+        Raises:
+            StorageError: As for `GroupLog.write`.
         """
         ...
 
     def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
-        """Reads every entry of a log; raises `CorruptEntry` for the first that is damaged.
+        """Read and verify every entry of a log.
 
         Args:
-            report: is called with the index reached, now and then.
+            log: A log of this store.
+            report: Called periodically with the index reached.
+
+        Raises:
+            CorruptEntry: For the first corrupt entry.
         """
         ...
 
     def describe(self) -> Description:
-        """What this store really gives."""
+        """Return the store's effective configuration."""
         ...
 
     def idle(self) -> None:
-        """Does what may be done late; called by the writer thread when it has had nothing to write."""
+        """Do deferred work, such as flushing the watermark. The writer thread calls this when idle."""
         ...
 
     def close(self) -> None:
-        """Releases the store. Closing twice does nothing."""
+        """Close the store. Calling this again does nothing."""
         ...
 
 
 @runtime_checkable
 class Repairable(Protocol):
-    """An environment that helps a replica to get acknowledged entries back that are damaged. Without this the
-    group ends on such a node."""
+    """The optional methods of a `Store` with which a replica repairs corrupt entries from its peers.
+
+    If a store lacks them, a corrupt acknowledged entry terminates the group on that node. The
+    protocol follows Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST
+    2018.
+    """
 
     def first_corrupt(self, identity: LogIdentity, index: int) -> int:
-        """Where the damage began that somebody met at an index: those before it may be unreadable, too.
+        """Return the start of the run of unreadable entries that includes ``index``.
+
+        Args:
+            identity: The log.
+            index: The index at which a read failed. Entries before it may be unreadable too.
 
         Raises:
-            CorruptEntry: more is missing than entries.
+            CorruptEntry: More than entries is lost, for example the log's record.
         """
         ...
 
     def repair(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
-        """Puts damaged entries of a log back where they stood.
+        """Overwrite corrupt entries with intact copies.
 
         Args:
-            entries: from the damaged one on, as another replica has them, and perhaps more than are needed.
+            identity: The log.
+            entries: Another replica's entries, starting at the first corrupt one. There may be more
+                than are needed.
 
         Returns:
-            False when they are not the ones that stood there, or too few; nothing is changed then.
+            True if entries were repaired. False, with nothing changed, if they differ from the
+            original ones or are too few to prove that they match.
         """
         ...
 
     def read_for_repair(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
-        """Reads entries for a replica that lacks them, also from a log that is damaged itself, or that was
-        opened without some.
+        """Read entries for another replica's repair, even if this log is corrupt or they are suspect.
 
         Args:
-            first: from where on.
-            limit: about how many bytes of them.
+            identity: The log.
+            first: The first index to read.
+            limit: The approximate number of bytes to return.
 
         Returns:
-            Those before the first one that cannot be read here either; perhaps none.
+            The entries up to the first one that is unreadable here too. The list may be empty.
         """
         ...
 
     def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
-        """Opens a log, anew if it was open, without its entries from ``first`` on: that one was acknowledged
-        and is damaged, and nobody gave it back. They are `GroupLog.suspect` from then on, until others are
-        written in their place.
+        """Shorten a log to the entries before a corrupt one that no peer could repair.
+
+        The entries from ``first`` on stay in the store, but they are `GroupLog.suspect` until a
+        leader overwrites them. Open handles of the log see the change.
+
+        Args:
+            identity: The log.
+            first: The index of the acknowledged entry that is corrupt.
 
         Returns:
-            False where nobody could supply them, as no other replica votes, and where that entry can be read:
-            nothing is changed then. Nor is it where the entry was pruned meanwhile; the log opens without it.
+            True if the log can be opened now, also if the entry has been pruned in the meantime.
+            False, with nothing changed, if the entry is readable or there is no other voter that
+            could supply it.
 
         Raises:
-            CorruptEntry: more is missing than entries.
+            CorruptEntry: More than entries is lost, for example the log's record.
         """
         ...

@@ -1,18 +1,20 @@
-"""The narrow seam under the contract: what differs between one engine and the next.
+"""`Engine`: the interface between the storage framework and a database.
 
 Theory of operation
 -------------------
-Validation, sealing, identity, locks, the watermark, poisoning and typed reads are the same for every
-store and live in `mosaik.storage.store.store`. What is left for a backend is an ordered table of rows
-with one atomic, synced commit.
+The framework (`mosaik.storage.store`) does what is the same for every database: it validates
+batches, verifies checksums, checks identities, takes the lock, keeps the watermark and handles
+failed writes. An engine only provides an ordered table with an atomic, synced commit. It stores two
+kinds of opaque value:
 
-A *row* is a run of sealed entries, at most `SEGMENT_SIZE` bytes unless one entry is larger, stored under
-``(log, index of its first entry)``: few large rows cost a Python program far less than many small
-ones. The framework cuts rows when it truncates or prunes inside one; an engine never looks inside.
-*Meta* is one opaque value per log, a few hundred bytes, replaced when it changes.
+- A *segment* is a run of consecutive entries, stored under the key ``(log, index of its first
+  entry)``. It has at most `SEGMENT_SIZE` bytes, unless a single entry is larger. Entries are packed
+  like this because, in Python, a few large values cost far less than many small ones. The framework
+  splits segments when it truncates or prunes, so an engine never looks inside one.
+- A *meta* is one value per log of a few hundred bytes. It is replaced whenever it changes.
 
-A backend may implement `Store` and `GroupLog` directly instead; then all of the contract
-is its own business.
+An engine may also implement `Fenced` or `SavesCopy`. `mosaik.storage.EnginePlugin` turns it into a
+backend.
 """
 
 from __future__ import annotations
@@ -39,16 +41,18 @@ __all__ = [
     "Schema",
 ]
 
-#: Entries are packed into rows of at most this many bytes, unless a single entry is larger.
+#: The maximum size of a segment in bytes, unless it holds a single larger entry.
 SEGMENT_SIZE: Final = 64 * 1024
 
 
 class Layout(StrEnum):
-    """Where a backend keeps its bytes, and with it where the framework's own two files lie.
+    """How a backend's files are arranged. This determines where the lock and the watermark go.
 
-    ``DIRECTORY``: a directory of its own, which also takes ``mosaik.lock`` and ``mosaik.watermark``;
-    ``FILE``: one file, with the two beside it; ``NO_FILES``: no files here (memory, or a server that
-    has a lock of its own).
+    Attributes:
+        DIRECTORY: The store is a directory. ``mosaik.lock`` and ``mosaik.watermark`` are inside it.
+        FILE: The store is one file. ``NAME.lock`` and ``NAME.watermark`` are next to it.
+        NO_FILES: The store has no local files. It is in memory, or on a server that does its own
+            locking.
     """
 
     DIRECTORY = "directory"
@@ -57,11 +61,11 @@ class Layout(StrEnum):
 
 
 class Schema(NamedTuple):
-    """Versions of a store.
+    """The schema versions of a store.
 
     Attributes:
-        found: the one that it has; empty when it has none.
-        newest: the one that this mosaik writes.
+        current: The version that the store has. Empty if it has none.
+        latest: The version that this release of mosaik writes.
     """
 
     current: str
@@ -69,14 +73,15 @@ class Schema(NamedTuple):
 
 
 class Probe(NamedTuple):
-    """What can be told about a store without opening or creating it.
+    """What is known about a store without opening or creating it.
 
     Attributes:
-        url: the store's complete URL, with any password hidden.
-        missing: why there is no store; empty if there is one.
-        dangling: the path leads through a symbolic link whose target does not exist.
-        unsynced: it was open with ``sync=os`` when the machine stopped, so opening will empty it.
-        watermark: where its watermark belongs.
+        url: The store's complete URL, with any password hidden.
+        missing: The reason why there is no store. Empty if there is one.
+        dangling: The path leads through a symbolic link whose target does not exist.
+        unsynced: The store was open with ``sync=os`` when the machine stopped, so opening will
+            empty it.
+        watermark: The path of the store's watermark, whether or not that file exists.
     """
 
     url: str
@@ -87,12 +92,12 @@ class Probe(NamedTuple):
 
 
 class Location(msgspec.Struct, frozen=True, kw_only=True):
-    """Where an engine is to open its store.
+    """The place where an engine opens its store.
 
     Attributes:
-        url: as it was given.
-        path: the absolute directory or file; the directory (of the file) exists and is locked for
-            this process. None for ``Layout.NO_FILES``.
+        url: The store's URL.
+        path: The store's absolute directory or file, or None for `Layout.NO_FILES`. The directory,
+            or the file's parent, exists and is locked for this process.
     """
 
     url: StorageURL
@@ -100,15 +105,16 @@ class Location(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """One log's part of a transaction; the parts are applied in the order in which they stand here.
+    """One log's share of a transaction. The engine applies the fields in the order listed.
 
     Attributes:
-        log: the log's 32-byte key within the store.
-        drop: first remove every row of this log.
-        delete_from: remove every row whose first index is at least this.
-        delete_below: remove every row whose first index is less than this.
-        rows: put these ``(first index, blob)`` rows, replacing any of the same index.
-        meta: replace the log's meta; None keeps it; empty removes it.
+        log: The log's key within the store, 32 bytes.
+        drop: Delete every segment of the log.
+        delete_from: Delete every segment whose first index is greater than or equal to this.
+        delete_below: Delete every segment whose first index is less than this.
+        segments: The ``(first index, data)`` pairs to store. Each replaces any segment with that
+            index.
+        meta: The log's new meta. None keeps the current one, and empty bytes delete it.
     """
 
     log: bytes
@@ -120,89 +126,120 @@ class Change(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Engine(Protocol):
-    """An ordered store of rows. Used by one thread at a time; every call blocks.
+    """An ordered table of segments and metas with an atomic commit.
 
-    Errors: raise `StorageFull` when a commit was refused and nothing of it was written;
-    `StorageUnavailable` when the engine cannot be opened; `CorruptEntry` (index 0) when the engine
-    itself reports damage. Anything else that a `commit` raises poisons the environment.
+    Every method may block. The framework calls them from one thread at a time.
+
+    An engine reports errors with these exceptions:
+
+    - `StorageFull`: a commit was refused, and none of it was written.
+    - `StorageUnavailable`: the database cannot be opened.
+    - `CorruptEntry` with index 0: the database itself reports corruption.
+
+    Any exception from `commit` other than `StorageFull` poisons the store.
     """
 
     def sync(self) -> None:
-        """Makes all that this opening can read durable, before any of it is served.
+        """Make everything that this engine can read durable.
 
-        Pages of a commit whose sync failed may be clean in the kernel's cache and absent on disk;
-        an engine that replays a log must write that log's content anew.
+        The framework calls this after opening, before it reads anything, and before closing a store
+        with ``sync=os``. After a failed ``fsync``, the kernel may consider pages clean that never
+        reached the disk, and another ``fsync`` does not write them. An engine that replays a
+        write-ahead log must therefore rewrite that log's contents.
         """
         ...
 
     def logs(self) -> list[bytes]:
-        """The keys of all logs that have a meta."""
+        """Return the keys of all logs that have a meta."""
         ...
 
     def meta(self, log: bytes) -> bytes | None:
-        """A log's meta."""
+        """Return a log's meta, or None if it has none."""
         ...
 
     def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
-        """Rows that may hold the indices ``first`` to ``last``, ascending.
+        """Return the segments that may hold the indices from ``first`` to ``last``.
 
-        Starts with the row of the greatest first index at or below ``first`` (or the next one, when
-        there is none) and ends before the row that starts beyond ``last``, or once ``limit`` bytes
-        were collected; at least one row when there is one.
+        Args:
+            log: The log's key.
+            first: Start with the segment that has the greatest first index at or below this. If
+                there is none, start with the log's first segment.
+            last: Stop before the first segment that begins after this index.
+            limit: Stop after this many bytes have been collected. At least one segment is returned
+                if any qualifies.
+
+        Returns:
+            ``(first index, data)`` pairs in ascending order.
         """
         ...
 
     def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
-        """The row with the greatest first index."""
+        """Return the ``(first index, data)`` of a log's last segment, or None if it has none."""
         ...
 
     def commit(self, changes: Sequence[Change]) -> None:
-        """Applies all changes or none, and returns when they survive what the sync mode promises."""
+        """Apply all changes atomically, and return when they are as durable as the sync mode promises.
+
+        Raises:
+            StorageFull: There is no space, and nothing was written.
+        """
         ...
 
     def describe(self) -> Description:
-        """What the engine really gives, read back after setting it."""
+        """Return the effective configuration, as read back from the database."""
         ...
 
     def close(self) -> None:
-        """Releases everything, cleanly."""
+        """Close the database and release its resources."""
         ...
 
 
 @runtime_checkable
 class Fenced(Protocol):
-    """An engine whose store is elsewhere, and may be opened from here and there."""
+    """The extra members of an `Engine` whose store is remote, so that no local lock protects it.
+
+    The store counts how often it has been opened. That count, the *epoch*, fences off earlier
+    connections. The framework also uses it to detect a server that was rolled back
+    (`mosaik.storage.store.rollback`).
+    """
 
     @property
     def epoch(self) -> int:
-        """How often the store was opened, this time included. It is part of the store."""
+        """The number of times the store has been opened, including this time. It is kept in the store."""
         ...
 
     @property
     def last_write_epoch(self) -> int:
-        """The epoch of the last opening that committed anything; 0 when none has. Part of the store, too:
-        a commit makes it this opening's epoch."""
+        """The epoch in which the last commit was made, or 0 if there was none.
+
+        It is kept in the store, and every commit sets it to `epoch`.
+        """
         ...
 
     def check(self) -> None:
-        """Makes sure that the store is still this opening's: a server ends a session and tells nobody, and
-        another process may have the store then.
+        """Confirm that this connection still owns the store.
+
+        A server can end a session without notice, and another process may then open the store.
 
         Raises:
-            StorageLost: the session has ended. StorageLocked: somebody else has opened the store since.
+            StorageLost: The session has ended.
+            StorageLocked: Another process has opened the store since.
         """
         ...
 
 
 @runtime_checkable
 class SavesCopy(Protocol):
-    """An engine that copies what its opening would drop for damage, since that may have been acknowledged."""
+    """The extra members of an `Engine` whose database discards corrupt data when it is opened.
+
+    That data may have been acknowledged, so the engine saves a copy of the affected files first.
+    """
 
     @property
     def has_saved_copy(self) -> bool:
-        """Whether there is such a copy."""
+        """True if a saved copy exists."""
         ...
 
     def discard_saved_copy(self) -> None:
-        """Removes it: all that was acknowledged is there without it."""
+        """Delete the saved copy. The framework calls this once it has found all acknowledged data."""
         ...

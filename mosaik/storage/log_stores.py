@@ -1,14 +1,11 @@
 """The built-in stores as classes that implement `Storage`.
 
-Theory of operation
--------------------
-Each class names a backend and a URL. mosaik opens an instance by that URL (`LogStore.url`), so the class
-and the URL give the same files, and the groups in the store share one sync.
+Each class stands for a URL. mosaik opens an instance through that URL, so the class and the URL
+produce the same files, and all groups in the store share one sync.
 
-An application may also call the `Storage` methods itself, wrap an instance, or override a method in a
-subclass. The methods then keep the caller's opaque entries and state record in the same engine, under
-reserved log keys. That is not the layout of the URL, and each of the two refuses a store that the other
-one wrote.
+An application may also wrap an instance, override a method in a subclass, or call the `Storage`
+methods itself. The data is then laid out differently (`mosaik.storage.backends.user.builtin`), and
+a store written in one way cannot be opened in the other.
 """
 
 from __future__ import annotations
@@ -33,7 +30,7 @@ __all__ = [
 
 
 class InMemoryLogStore(LogStore):
-    """A volatile store, the same as ``"memory"``. It is the default of a node without configured storage."""
+    """A volatile store, the same as ``"memory"``. It is the default if no storage is configured."""
 
     durable: bool = False
     _plugin = ("mosaik.storage.backends.memory", "plugin")
@@ -51,11 +48,12 @@ class SqliteLogStore(LogStore):
     """A store in an SQLite file, the same as ``sqlite:///path``. Needs the ``sql`` extra.
 
     Args:
-        path: the database file. A relative path is resolved now, against the working directory.
-        sync: what an acknowledged write survives: ``"full"`` power loss, ``"os"`` a killed process.
+        path: The database file. A relative path is resolved immediately, against the working
+            directory.
+        sync: ``"full"`` to survive a power loss, or ``"os"`` to survive only a killed process.
 
     Raises:
-        ConfigError: an argument is invalid.
+        ConfigError: An argument is invalid.
     """
 
     _plugin = ("mosaik.storage.backends.sql.sqlite", "sqlite")
@@ -68,13 +66,13 @@ class LmdbLogStore(LogStore):
     """A store in an LMDB directory, the same as ``lmdb:///path``. Needs the ``lmdb`` extra.
 
     Args:
-        path: the directory. A relative path is resolved now, against the working directory.
-        sync: what an acknowledged write survives: ``"full"`` power loss, ``"os"`` a killed process.
-        map_size: the initial size of the map, in bytes or as text such as ``"8GiB"``.
-        max_map_size: the size at which the store is full.
+        path: The directory. A relative path is resolved immediately, against the working directory.
+        sync: ``"full"`` to survive a power loss, or ``"os"`` to survive only a killed process.
+        map_size: The initial size of the memory map, in bytes or as text such as ``"8GiB"``.
+        max_map_size: The size at which the store is full, in the same form.
 
     Raises:
-        ConfigError: an argument is invalid.
+        ConfigError: An argument is invalid.
     """
 
     _plugin = ("mosaik.storage.backends.lmdb.engine", "plugin")
@@ -94,12 +92,12 @@ class RocksDbLogStore(LogStore):
     """A store in a RocksDB directory, the same as ``rocksdb:///path``. Needs the ``rocksdb`` extra.
 
     Args:
-        path: the directory. A relative path is resolved now, against the working directory.
-        sync: what an acknowledged write survives: ``"full"`` power loss, ``"os"`` a killed process.
-        write_buffer: the size of a memtable, in bytes or as text such as ``"4MiB"``.
+        path: The directory. A relative path is resolved immediately, against the working directory.
+        sync: ``"full"`` to survive a power loss, or ``"os"`` to survive only a killed process.
+        write_buffer: The size of a memtable, in bytes or as text such as ``"4MiB"``.
 
     Raises:
-        ConfigError: an argument is invalid.
+        ConfigError: An argument is invalid.
     """
 
     _plugin = ("mosaik.storage.backends.rocksdb.engine", "plugin")

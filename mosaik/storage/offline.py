@@ -1,5 +1,7 @@
-"""Closed stores in the hands of tools: opened without making anything, and looked at before an engine is
-trusted with them.
+"""Opening the store of a stopped node, for tools.
+
+Unlike `open_storage`, these functions never create a store, and they check its files before the
+engine reads them.
 """
 
 from __future__ import annotations
@@ -25,11 +27,16 @@ __all__ = ["as_engine_store", "open_offline", "require_file_owner"]
 def open_offline(
     where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None
 ) -> Generator[Store]:
-    """A store that nobody has open, open for the time of a block.
+    """Open an existing store for the duration of a ``with`` block.
+
+    Args:
+        where: A URL, or a backend's name for a store in ``data_dir``.
+        data_dir: The node's data directory.
 
     Raises:
-        CorruptEntry: the engine's own structures are damaged; it was not handed to the engine.
-        StorageUnavailable, StorageLocked, ConfigError: as `open_existing`, and as `require_file_owner`.
+        CorruptEntry: The engine's own structures are corrupt. The engine was not opened.
+        StorageUnavailable, StorageLocked, ConfigError: As for `open_existing` and
+        `require_file_owner`.
     """
     require_file_owner(where, data_dir=data_dir)
     examine_storage(where, data_dir=data_dir)
@@ -40,13 +47,13 @@ def open_offline(
 def require_file_owner(
     where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None
 ) -> None:
-    """Keeps root away from the files of a store that is another user's.
+    """Refuse to run as root on a store whose files belong to another user.
 
-    Engines write files whenever they open, even to look. What root has made there, the node's own user may
-    not read, and its next start fails.
+    Engines create files whenever they open a store, even only to read it. The node's user may be
+    unable to read files that root created, and the node's next start would fail.
 
     Raises:
-        StorageUnavailable: this is root, and the store is somebody else's.
+        StorageUnavailable: This process runs as root, and the store belongs to another user.
     """
     url = StorageURL.parse(where) if isinstance(where, str) else where
     if os.geteuid() != 0 or url.host:
@@ -59,7 +66,7 @@ def require_file_owner(
         return
     try:
         name = getpwuid(user).pw_name
-    except KeyError:  # as in a container, which knows few of the host's
+    except KeyError:  # A container knows few of the host's users.
         name = f"#{user}"
     raise StorageUnavailable(
         f"the store belongs to the user {name}, who could not open it any more once root has; run this as "
@@ -69,15 +76,15 @@ def require_file_owner(
 
 
 def as_engine_store(store: Store) -> EngineStore:
-    """The environment over an engine behind this handle: what can be looked into and mended.
+    """Return the `EngineStore` behind a handle, which the maintenance operations need.
 
     Raises:
-        ConfigError: it is of another kind.
+        ConfigError: The store is not implemented on an engine.
     """
     inner = store.shared if isinstance(store, SharedStore) else store
     if not isinstance(inner, EngineStore):
         raise ConfigError(
-            f"{store.describe().url} is not a store over an engine; if its URL names a store behind "
-            f"another, name that one"
+            f"{store.describe().url} is not a store over an engine; if its URL has a "
+            "wrapper, name the wrapped store instead"
         )
     return inner

@@ -1,17 +1,22 @@
-"""What a backend shows of itself so that a URL can name it.
+"""Plugins: how a backend is registered under a URL scheme.
 
-A package adds a backend by an entry point in the group ``mosaik.storage``. Its name is the scheme, its
-value a `Plugin` object::
+A package adds a backend with an entry point in the group ``mosaik.storage``. The entry point's name
+is the scheme, and its value is a `Plugin` object or a `Storage` class:
 
-    [project.entry-points."mosaik.storage"]
-    mything = "my_package.storage:plugin"
+```toml
+[project.entry-points."mosaik.storage"]
+mything = "my_package.storage:plugin"
+```
 
-A backend that is an `Engine` gets everything else by wrapping its opener into an `EnginePlugin`::
+For an `Engine`, `EnginePlugin` builds that object from the function that opens the engine:
 
-    plugin = EnginePlugin("mything", MyOptions, open_engine, drivers=("mydriver",))
+```python
+plugin = EnginePlugin("mything", MyOptions, open_engine, drivers=("mydriver",))
+```
 
-The module that holds the plugin object must import without the driver; ``open_engine`` imports it.
-Then ``mosaik storage list`` can show a backend whose driver is missing, with the hint that adds it.
+The plugin's module must be importable without the database driver, so import the driver inside
+``open_engine``. ``mosaik storage list`` can then show a backend whose driver is missing, and how to
+install it.
 """
 
 from __future__ import annotations
@@ -43,9 +48,9 @@ __all__ = [
     "WrapperPlugin",
 ]
 
-#: The version of the contract that this mosaik speaks; a plugin states the one it was written for.
+#: The version of the plugin interface. A plugin states the version that it was written for.
 API_VERSION: Final = 1
-#: The entry-point group in which backends are found.
+#: The entry-point group in which backends are registered.
 ENTRY_POINTS: Final = "mosaik.storage"
 
 O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
@@ -53,83 +58,85 @@ O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
 
 @runtime_checkable
 class Plugin(Protocol[O]):
-    """A backend, as an entry point names it."""
+    """A storage backend, as registered by an entry point."""
 
     @property
     def scheme(self) -> str:
-        """The URL scheme; equal to the entry point's name."""
+        """The URL scheme. It must equal the entry point's name."""
         ...
 
     @property
     def options(self) -> type[O]:
-        """A frozen msgspec struct: what may stand in the URL's query, with types and defaults."""
+        """A frozen msgspec struct with the names, types and defaults of the URL's query options."""
         ...
 
     @property
     def capabilities(self) -> frozenset[Capability]:
-        """What it claims to survive with its default options."""
+        """The guarantees that the backend declares with its default options."""
         ...
 
     @property
     def drivers(self) -> Sequence[str]:
-        """The modules that must be importable."""
+        """The names of the modules that the backend needs."""
         ...
 
     @property
     def install(self) -> str:
-        """The command that adds the drivers; empty when there is nothing to add."""
+        """The shell command that installs the drivers, or an empty string if there are none."""
         ...
 
     @property
     def api_version(self) -> int:
-        """The `API_VERSION` it was written for."""
+        """The `API_VERSION` that the plugin was written for."""
         ...
 
     def open(self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes) -> Store:
-        """Opens the store, making it when it is not there.
+        """Open the store, and create it if it does not exist.
 
         Args:
-            url: where; only a scheme when the store belongs in ``data_dir``.
-            options: the URL's query, checked.
-            data_dir: the node's data directory, if it has one.
-            peer: the node's id, 32 bytes.
+            url: The store's URL. If it has only a scheme, the store belongs in ``data_dir``.
+            options: The URL's query options, validated.
+            data_dir: The node's data directory, if it has one.
+            peer: The node's id, 32 bytes.
         """
         ...
 
 
 @runtime_checkable
 class WrapperPlugin(Plugin[O], Protocol[O]):
-    """A plugin that stands in front of another: ``slow`` in ``slow+lmdb:///…``.
+    """A plugin that wraps another backend, such as ``slow`` in ``slow+lmdb:///path``.
 
-    Its `open` gets the URL of the store behind it (``lmdb:///…``), without the options that are its own, and
-    opens that by `mosaik.storage.open_storage`.
+    Its `open` receives the URL of the wrapped store (``lmdb:///path``) without the wrapper's own
+    options, and opens that store with `mosaik.storage.open_storage`.
     """
 
     @property
     def wraps(self) -> bool:
-        """True."""
+        """Always True. It marks the plugin as a wrapper."""
         ...
 
 
 class EnginePlugin(Generic[O]):
-    """A plugin made of an engine: lock, watermark, identity and the contract come from the framework.
+    """A `Plugin` for an `Engine`. The framework adds locking, the watermark and all validation.
 
     Args:
-        scheme: the URL scheme, and the name of the store within a data directory.
-        options: the frozen struct of options. A field named ``sync`` of type `SyncMode` is customary.
-        connect: opens the engine at a place with these options. Raises ``ImportError`` when the
-            driver is missing, ``StorageUnavailable`` when the engine cannot be opened.
-        layout: what ``Location.path`` is.
-        capabilities: what it claims to survive with its default options.
-        drivers: the modules that must be importable.
-        install: the command that adds them.
-        suffix: of the store's name within a data directory, such as ``.db``.
-        files: what an engine calls its own files in a store's directory, as glob patterns. They are removed
-            where a store that was not synced begins anew; with none named, all that lies there.
-        schema: tells the version of a closed store's tables, for an engine whose tables are brought to the
-            newest when it is opened; it does not do that.
-        inspect: looks at a closed store's files without handing them to the engine, and raises
-            ``CorruptEntry`` for what is damaged; for an engine that damage can make end the process.
+        scheme: The URL scheme. It is also the store's name within a data directory.
+        options: The frozen msgspec struct of URL options. By convention it has a field ``sync`` of
+            type `SyncMode`.
+        connect: Opens the engine at a location with these options. It raises ``ImportError`` if the
+            driver is missing, and `StorageUnavailable` if the database cannot be opened.
+        layout: Whether ``Location.path`` is a directory, a file or None.
+        capabilities: The guarantees that the backend declares with its default options.
+        drivers: The names of the modules that the backend needs.
+        install: The shell command that installs them.
+        suffix: The suffix of the store's name within a data directory, such as ``.db``.
+        files: Glob patterns for the engine's own files in the store's directory. These files are
+            deleted when a store with ``sync=os`` is recreated after a machine crash. The default
+            matches every file.
+        inspect: Checks a closed store's files without the engine, and raises `CorruptEntry` if they
+            are corrupt. Provide it if corrupt files can make the engine crash the process.
+        schema: Returns a closed store's schema versions without migrating it. Provide it if the
+            engine migrates its tables when it is opened.
     """
 
     def __init__(
@@ -161,71 +168,81 @@ class EnginePlugin(Generic[O]):
         self.api_version: Final = API_VERSION
 
     def open(self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes) -> Store:
-        """Opens the store, or shares it when this process has it open with the same options.
+        """Open the store, or share it if this process has it open already. See `Plugin.open`.
 
         Raises:
-            ConfigError: no path and no data directory, or open here with other options.
-            StorageLocked: another process has it open.
-            StorageUnavailable: no permission, or the engine cannot be opened.
-            StorageMismatch: the store belongs to another node.
+            ConfigError: There is neither a path nor a data directory, or this process has the store
+                open with other options.
+            StorageLocked: Another process has the store open.
+            StorageUnavailable: Permission is denied, or the engine cannot be opened.
+            StorageMismatch: The store belongs to another node.
         """
         return open_store(self, url, options, data_dir=data_dir, peer=peer)
 
     def probe(
         self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes
     ) -> Probe | None:
-        """Tell whether the store exists, without creating anything; None if only opening can tell.
+        """Find out whether the store exists, without creating anything.
+
+        Returns:
+            The result, or None if only opening the store can tell.
 
         Raises:
-            StorageUnavailable: its location cannot be read.
+            StorageUnavailable: The store's location cannot be read.
         """
         del options
         return probe_store(self, url, data_dir=data_dir, peer=peer)
 
     def examine(self, url: StorageURL, *, data_dir: Path | None) -> None:
-        """Looks at a closed store in a way that no damage can make end the process; see ``inspect``.
+        """Run the ``inspect`` check on a closed store. Does nothing if there is no check or no store.
 
         Raises:
-            CorruptEntry: the engine's own structures are damaged.
-            StorageLocked: it is open.
+            CorruptEntry: The engine's own structures are corrupt.
+            StorageLocked: The store is open.
         """
         examine_store(self, url, data_dir=data_dir)
 
     def owner(self, url: StorageURL, options: O, *, data_dir: Path | None) -> bytes:
-        """The id of the node that a closed store belongs to. Makes nothing that is not there.
+        """Return the id of the node that a closed store belongs to. Does not create the store.
 
         Raises:
-            StorageUnavailable: there is no store.
-            StorageLocked: it is open.
-            CorruptEntry: whose it is cannot be read.
+            StorageUnavailable: There is no store.
+            StorageLocked: The store is open.
+            CorruptEntry: The store's own record is missing or corrupt.
         """
         return read_store_owner(self, url, options, data_dir=data_dir)
 
     def format(self, url: StorageURL, options: O, *, data_dir: Path | None) -> Schema:
-        """The version of what a closed store is written in, and the one that an opening makes of it.
+        """Return a closed store's schema version, and the version to which opening would migrate it.
 
         Raises:
-            StorageUnavailable: there is no store.
-            StorageLocked: it is open.
+            StorageUnavailable: There is no store.
+            StorageLocked: The store is open.
         """
         return read_store_format(self, url, options, data_dir=data_dir)
 
     def size(self, url: StorageURL, *, data_dir: Path | None) -> int:
-        """The bytes that a store's files take on the disk; 0 for one without files, or that is not there."""
+        """Return the disk space that the store's files use, in bytes. It is 0 if there are none."""
         return measure_store(self, url, data_dir=data_dir)
 
     def watermark_path(self, url: StorageURL, data_dir: Path | None) -> Path | None:
-        """Where this node keeps the watermark of a store that is not in files; None when it keeps none."""
+        """Return the local path of a remote store's watermark, or None to keep no watermark.
+
+        The plugin of a `Fenced` engine overrides this.
+        """
         del url, data_dir
         return None
 
     def address(self, url: StorageURL) -> str:
-        """What all URLs of one store without files have in common, so that it is shared in a process."""
+        """Return a string that is equal for all URLs of one store with `Layout.NO_FILES`.
+
+        Groups in one process share a store if their URLs have the same address.
+        """
         return url.text()
 
     def __repr__(self) -> str:
         return f"EnginePlugin({self.scheme!r})"
 
 
-#: For annotations where the type of the options does not matter.
+#: A plugin with any type of options.
 AnyPlugin = Plugin[Any]

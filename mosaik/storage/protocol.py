@@ -1,7 +1,7 @@
 """`Storage`: the protocol of a log store that an application writes itself.
 
-``docs/how-to/write-a-store.md`` has a complete example. `mosaik.storage.backends.user.adapter` builds the rest of the
-storage contract on it.
+``docs/how-to/write-a-store.md`` has a complete example. `mosaik.storage.backends.user.adapter`
+builds the rest of the storage contract on it.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ METHODS: Final = {
 
 
 class Batch(msgspec.Struct, frozen=True, kw_only=True):
-    """One transaction of a `Storage`. The store applies the fields in this order.
+    """One transaction of a `Storage`. The store applies the fields in the order listed.
 
     Attributes:
-        delete: ``(first, last)`` index ranges to delete, both ends included. Truncation and pruning arrive
-            here. An index in a range may have no entry.
-        entries: ``(index, data)`` pairs to store. A pair replaces an existing entry with the same index.
-        state: the new state record. It replaces the previous one and is never empty.
+        delete: The ``(first, last)`` index ranges to delete, both ends included. Truncation and
+            pruning both use this field. An index in a range may have no entry.
+        entries: The ``(index, data)`` pairs to store. Each replaces any entry with the same index.
+        state: The new state record. It replaces the previous one and is never empty.
     """
 
     delete: Sequence[tuple[int, int]] = ()
@@ -73,52 +73,53 @@ class Storage(Protocol[C_co]):
 
     @abstractmethod
     def open(self) -> None:
-        """Connects to the store, and creates it if it does not exist.
+        """Connect to the store, and create it if it does not exist.
 
-        It may be called again after `close`. If it raises, `close` is not called.
+        This may be called again after `close`. If it raises, `close` is not called.
         """
 
     @abstractmethod
     def state(self) -> bytes | None:
-        """Returns the state record of the last batch, or None if no batch was ever written."""
+        """Return the state record of the last batch, or None if no batch was ever written."""
 
     @abstractmethod
     def read(self, first: int, last: int) -> Iterable[tuple[int, bytes]]:
-        """Returns the ``(index, data)`` pairs from ``first`` to ``last``, both included, in any order."""
+        """Return the ``(index, data)`` pairs from ``first`` to ``last``, both included, in any order."""
 
     @abstractmethod
     def write(self, batch: Batch) -> None:
-        """Applies a batch atomically: after a crash the store holds all of it or none of it.
+        """Apply a batch atomically: after a crash the store holds all of it or none of it.
 
         Raises:
-            StorageFull: nothing was written, and the batch may be retried. After any other exception the
-                outcome is unknown: mosaik acknowledges nothing, closes the store and opens it again.
+            StorageFull: Nothing was written, and the batch may be retried. After any other
+                exception the outcome is unknown: mosaik acknowledges nothing, closes the store and
+                opens it again.
         """
 
     @abstractmethod
     def close(self) -> None:
-        """Releases the connection. It is not called when the process is killed."""
+        """Release the connection. This is not called if the process is killed."""
 
 
 def require_storage(store: object) -> None:
-    """Checks that an instance, or a class, implements `Storage`. Calls none of its methods.
+    """Check that an instance or a class implements `Storage`, without calling its methods.
 
     Raises:
-        ConfigError: lists every member that is missing or has the wrong form.
+        ConfigError: A member is missing or has the wrong form. The message lists all of them.
     """
     is_class = isinstance(store, type)
     name = (store if isinstance(store, type) else type(store)).__qualname__
     missing: list[str] = []
     problems: list[str] = []
     for method, parameters in METHODS.items():
-        found = getattr(store, method, None)
-        wanted = f"{method}({', '.join(parameters)})"
-        if not callable(found) or getattr(found, "__isabstractmethod__", False):
-            missing.append(wanted)
-        elif inspect.iscoroutinefunction(found) or inspect.isasyncgenfunction(found):
+        member = getattr(store, method, None)
+        signature = f"{method}({', '.join(parameters)})"
+        if not callable(member) or getattr(member, "__isabstractmethod__", False):
+            missing.append(signature)
+        elif inspect.iscoroutinefunction(member) or inspect.isasyncgenfunction(member):
             problems.append(f"{method} must be a plain def, not async def (it runs on a thread)")
-        elif not is_class and not _accepts(found, len(parameters)):
-            problems.append(f"{method} cannot be called as {wanted}")
+        elif not is_class and not _accepts(member, len(parameters)):
+            problems.append(f"{method} cannot be called as {signature}")
     if missing:
         problems.insert(0, f"it lacks the methods {', '.join(missing)}")
     # The constructor may set the attribute, so a class need not have it.
@@ -135,7 +136,7 @@ def require_storage(store: object) -> None:
 
 
 def capabilities_of(store: object) -> frozenset[Capability]:
-    """Returns what an instance or a class declares.
+    """Return the capabilities that an instance or a class declares.
 
     Raises:
         ConfigError: ``capabilities`` is not a set of `Capability`, or contradicts ``durable``.
@@ -144,7 +145,7 @@ def capabilities_of(store: object) -> frozenset[Capability]:
     default = frozenset(Capability) if durable else frozenset[Capability]()
     declared = getattr(store, "capabilities", default)
     if isinstance(declared, property):
-        return default  # only an instance has a value
+        return default  # Only an instance has a value for a property.
     try:
         capabilities = frozenset(map(Capability, declared))
     except (TypeError, ValueError):
@@ -160,10 +161,10 @@ def capabilities_of(store: object) -> frozenset[Capability]:
 
 
 def path_of(store: object) -> Path | None:
-    """Returns the absolute ``path`` of a durable store, or None if it has none. Does no I/O.
+    """Return the absolute ``path`` of a durable store, or None if it has none. Does no I/O.
 
     Raises:
-        ConfigError: the attribute is not a path.
+        ConfigError: The attribute is not a path.
     """
     path = getattr(store, "path", None)
     if path is None or not getattr(store, "durable", False):
@@ -182,5 +183,5 @@ def _accepts(method: object, count: int) -> bool:
     except TypeError:
         return False
     except ValueError:
-        return True  # an extension's method may have no signature
+        return True  # A method of an extension module may have no signature.
     return True

@@ -1,7 +1,8 @@
-"""From a name or URL to an opened store: backends are entry points, ours like anybody's.
+"""The registry of backends, and the functions that open a store by its name or URL.
 
-Only the entry point that a URL names is loaded. Two distributions that offer one scheme are an error
-that names both: a log must not move to another backend because a package was installed.
+Every backend is an entry point, including the built-in ones. Only the entry point that a URL names
+is loaded. If two distributions register the same scheme, that is an error: installing a package
+must not silently move a log to another backend.
 """
 
 from __future__ import annotations
@@ -40,12 +41,13 @@ __all__ = [
     "open_existing",
     "open_storage",
     "probe_storage",
+    "storage_format",
     "storage_size",
 ]
 
-#: What adds the backends of this project, for the message about an unknown scheme: an installation whose
-#: entry points are older than its code does not know them.
-_OURS: Final[Mapping[str, str]] = {
+#: The install command of each built-in backend, for error messages. An installation whose entry
+#: points are older than its code may not know one of these schemes.
+_INSTALL_COMMANDS: Final[Mapping[str, str]] = {
     "memory": "pip install mosaik-raft",
     "sqlite": "pip install 'mosaik-raft[sql]'",
     "lmdb": "pip install 'mosaik-raft[lmdb]'",
@@ -64,15 +66,16 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
     """A registered backend, as ``mosaik storage list`` shows it.
 
     Attributes:
-        scheme: how URLs name it.
-        distribution, version: the package that registered it.
-        importable: whether it and its drivers can be imported.
-        declares: the capabilities that it declares with its default options; empty when it cannot be
-            loaded. They are not verified here; ``mosaik storage check`` tests them.
-        delegates: each URL names a `Storage` class, which declares its own capabilities.
-        wraps: it stands in front of another backend, as in ``scheme+sqlite:///…``.
-        remote: it is a server, of which only a whole URL says where it is.
-        problem: why it cannot be used; empty when it can.
+        scheme: The URL scheme.
+        distribution: The package that registered the backend.
+        version: That package's version.
+        importable: The backend and its drivers can be imported.
+        declares: The capabilities that it declares with its default options, or none if it cannot
+            be loaded. They are not verified here; ``mosaik storage check`` tests them.
+        delegates: Each URL names a `Storage` class, which declares its own capabilities.
+        wraps: It wraps another backend, as in ``scheme+sqlite:///path``.
+        remote: It connects to a server, so it needs a full URL.
+        problem: The reason why it cannot be used. Empty if it can.
     """
 
     scheme: str
@@ -92,21 +95,26 @@ def open_storage(
     peer: bytes,
     data_dir: str | os.PathLike[str] | None = None,
 ) -> Store:
-    """Opens a store, making it when it is not there. Blocks.
+    """Open a store, and create it if it does not exist. Blocks.
 
-    Two openings of one store in a process share it; it closes with the last of them.
+    If this process has the store open already, the new handle shares it. The store closes with its
+    last handle.
 
     Args:
-        where: a backend's name (the store is in ``data_dir`` then), a URL, a `Storage`, or a store that is
-            open already, which is given back.
-        peer: the node's id, 32 bytes.
-        data_dir: the node's data directory.
+        where: A URL, a `Storage`, or a backend's name for a store in ``data_dir``. An open `Store`
+            is returned as it is, and for a `GroupLog` its store is returned.
+        peer: The node's id, 32 bytes.
+        data_dir: The node's data directory.
 
     Raises:
-        UnknownScheme: no backend has this name.
-        ConfigError: a malformed URL, a misspelt option, no ``data_dir`` for a bare name, or two
-            distributions with one scheme.
-        StorageUnavailable, StorageLocked, StorageMismatch, StorageFormatTooNew, CorruptEntry: see there.
+        UnknownScheme: No backend has this name.
+        ConfigError: The URL or an option is invalid, a bare name has no ``data_dir``, or two
+            distributions register the scheme.
+        StorageUnavailable: The backend cannot be loaded, or the store cannot be opened.
+        StorageLocked: Another process or node has the store open.
+        StorageMismatch: The store belongs to another node.
+        StorageFormatTooNew: A newer version of mosaik wrote the store.
+        CorruptEntry: The store is corrupt, or contradicts its watermark.
     """
     if isinstance(where, GroupLog):
         return where.store
@@ -125,34 +133,42 @@ def open_storage(
 def probe_storage(
     where: str | StorageURL | Storage[Any], *, peer: bytes, data_dir: Path | None
 ) -> Probe | None:
-    """Tell whether a store exists, without creating anything; None if its backend cannot tell. Blocks.
+    """Find out whether a store exists, without creating anything. Blocks.
+
+    Returns:
+        The result, or None if the backend cannot tell.
 
     Raises:
-        UnknownScheme, ConfigError, StorageUnavailable: as for `open_storage`.
+        UnknownScheme, ConfigError, StorageUnavailable: As for `open_storage`.
     """
     if not isinstance(where, str | StorageURL):
         return probe_instance(where, instance_url(where), peer=peer, data_dir=data_dir)
     plugin, url, options = _resolve(StorageURL.parse(where) if isinstance(where, str) else where)
-    if _wraps(plugin):
+    if _is_wrapper(plugin):
         return probe_storage(url, peer=peer, data_dir=data_dir)
     probe = getattr(plugin, "probe", None)
     if probe is None:
         return None
     directory = data_dir.absolute() if data_dir is not None else None
-    found: Probe | None = probe(url, options, data_dir=directory, peer=bytes(peer))
-    return found
+    result: Probe | None = probe(url, options, data_dir=directory, peer=bytes(peer))
+    return result
 
 
 def examine_storage(
     where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None
 ) -> None:
-    """Looks at a closed store before it is opened, where its backend can: some engines end the process
-    when their files are damaged, and then nobody is told of what. Blocks.
+    """Check a closed store's files without opening it, if its backend supports that. Blocks.
+
+    Some engines crash the process on corrupt files. Call this first to get an error instead.
+
+    Args:
+        where: A URL, or a backend's name for a store in ``data_dir``.
+        data_dir: The node's data directory.
 
     Raises:
-        CorruptEntry: the engine's own structures are damaged.
-        StorageLocked: it is open.
-        UnknownScheme, ConfigError, StorageUnavailable: as for `open_storage`.
+        CorruptEntry: The engine's own structures are corrupt.
+        StorageLocked: The store is open.
+        UnknownScheme, ConfigError, StorageUnavailable: As for `open_storage`.
     """
     url = StorageURL.parse(where) if isinstance(where, str) else where
     plugin, url, _ = _resolve(url)
@@ -164,11 +180,18 @@ def examine_storage(
 def open_existing(
     where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None
 ) -> Store:
-    """Opens a store that is there, as the node that it belongs to: for tools, while that node is stopped.
+    """Open an existing store as the node that owns it. Blocks.
 
-    Blocks. Raises:
-        StorageUnavailable: there is no store, or its backend cannot say whose it is.
-        StorageLocked: a process has it open. Otherwise as `open_storage`.
+    This is for tools that run while that node is stopped.
+
+    Args:
+        where: A URL, or a backend's name for a store in ``data_dir``.
+        data_dir: The node's data directory.
+
+    Raises:
+        StorageUnavailable: There is no store, or its backend cannot report the owner.
+        StorageLocked: A process has the store open.
+        MosaikError: Otherwise as for `open_storage`.
     """
     directory = Path(data_dir).absolute() if data_dir is not None else None
     url = StorageURL.parse(where) if isinstance(where, str) else where
@@ -177,107 +200,107 @@ def open_existing(
 
 def _owner(url: StorageURL, data_dir: Path | None) -> bytes:
     plugin, url, options = _resolve(url)
-    if _wraps(plugin):
+    if _is_wrapper(plugin):
         return _owner(url, data_dir)
     owner = getattr(plugin, "owner", None)
     if owner is None:
         raise StorageUnavailable(
-            f"the backend {plugin.scheme!r} does not say whose a store is, so it can be opened by its node "
-            f"only",
+            f"the backend {plugin.scheme!r} cannot report which node owns a store, so "
+            "only that node can open it",
             url=str(url),
         )
-    found: bytes = owner(url, options, data_dir=data_dir)
-    return found
+    result: bytes = owner(url, options, data_dir=data_dir)
+    return result
 
 
 def storage_format(
     where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None
 ) -> Schema:
-    """The version of what a closed store is written in, and the one that an opening makes of it. Blocks.
+    """Return a closed store's schema version, and the version to which opening migrates it. Blocks.
 
     Raises:
-        StorageUnavailable: there is no store, or its backend does not say.
-        StorageLocked: it is open.
-        UnknownScheme, ConfigError: as for `open_storage`.
+        StorageUnavailable: There is no store, or its backend cannot report the version.
+        StorageLocked: The store is open.
+        UnknownScheme, ConfigError: As for `open_storage`.
     """
     directory = Path(data_dir).absolute() if data_dir is not None else None
     plugin, url, options = _resolve(StorageURL.parse(where) if isinstance(where, str) else where)
-    if _wraps(plugin):
+    if _is_wrapper(plugin):
         return storage_format(url, data_dir=data_dir)
-    tell = getattr(plugin, "format", None)
-    if tell is None:
+    read_format = getattr(plugin, "format", None)
+    if read_format is None:
         raise StorageUnavailable(
-            f"the backend {plugin.scheme!r} does not say in which format a store is", url=str(url)
+            f"the backend {plugin.scheme!r} cannot report the format of a store", url=str(url)
         )
-    found: Schema = tell(url, options, data_dir=directory)
-    return found
+    result: Schema = read_format(url, options, data_dir=directory)
+    return result
 
 
 def storage_size(where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None) -> int:
-    """The bytes that a store's files take on the disk; 0 where that cannot be told. Blocks.
+    """Return the disk space that a store's files use in bytes, or 0 if that is unknown. Blocks.
 
     Raises:
-        UnknownScheme, ConfigError, StorageUnavailable: as for `open_storage`.
+        UnknownScheme, ConfigError, StorageUnavailable: As for `open_storage`.
     """
     plugin, url, _ = _resolve(StorageURL.parse(where) if isinstance(where, str) else where)
-    if _wraps(plugin):
+    if _is_wrapper(plugin):
         return storage_size(url, data_dir=data_dir)
     size = getattr(plugin, "size", None)
     if size is None:
         return 0
-    found: int = size(url, data_dir=Path(data_dir).absolute() if data_dir is not None else None)
-    return found
+    result: int = size(url, data_dir=Path(data_dir).absolute() if data_dir is not None else None)
+    return result
 
 
 def list_backends() -> list[Backend]:
-    """Every registered backend, by scheme. Loads the backends' modules, but not their drivers."""
-    found = sorted(_registered(), key=lambda point: (point.name, _source(point)))
-    return [_describe(point) for point in found]
+    """Return every registered backend, sorted by scheme. Imports the backends but not their drivers."""
+    result = sorted(_registered(), key=lambda point: (point.name, _source(point)))
+    return [_describe(point) for point in result]
 
 
 def _resolve(url: StorageURL) -> tuple[AnyPlugin, StorageURL, msgspec.Struct]:
-    """The plugin that a URL names, the URL that it is to open, and its options.
+    """Return the plugin that a URL names, the URL to pass to it, and its options.
 
-    ``slow+lmdb:///…`` names a wrapper and what it wraps: the wrapper gets the URL of the other, without the
-    options that are its own.
+    ``slow+lmdb:///path`` names a wrapper and the store that it wraps. The wrapper receives the URL
+    of that store, without the wrapper's own options.
 
     Raises:
-        ConfigError: a wrapper has nothing to wrap, something that wraps nothing is to, or an option is wrong.
+        ConfigError: A wrapper is last, a plain backend is not last, or an option is invalid.
     """
     schemes = url.scheme.split("+")
     plugins = [load_plugin(scheme) for scheme in schemes if scheme]
     for at, plugin in enumerate(plugins):
-        behind = schemes[at + 1 :]
-        if _wraps(plugin) and not any(behind):
+        wrapped = schemes[at + 1 :]
+        if _is_wrapper(plugin) and not any(wrapped):
             raise ConfigError(
-                f"{plugin.scheme} storage stands in front of another; say of which, as in "
+                f"{plugin.scheme} storage wraps another backend; name that one too, as in "
                 f"{plugin.scheme}+sqlite:///var/lib/app/raft.db"
             )
-        if behind and not _wraps(plugin):
+        if wrapped and not _is_wrapper(plugin):
             raise ConfigError(
-                f"{plugin.scheme} storage wraps no other: nothing follows it with a plus"
+                f"{plugin.scheme} storage wraps no other backend, so no plus sign may follow it"
             )
     check_option_names(url, [plugin.options for plugin in plugins])
     plugin = plugins[0]
-    if not _wraps(plugin):
+    if not _is_wrapper(plugin):
         return plugin, url, read_options(url, plugin.options)
     own = option_names(plugin.options)
-    mine = {name: value for name, value in url.query.items() if name in own}
-    rest = {name: value for name, value in url.query.items() if name not in own}
-    inner = msgspec.structs.replace(url, scheme="+".join(schemes[1:]), query=rest)
-    _resolve(inner)  # what is wrong with it is said before anything is opened
-    options = read_options(msgspec.structs.replace(url, query=mine), plugin.options)
+    own_query = {name: value for name, value in url.query.items() if name in own}
+    inner_query = {name: value for name, value in url.query.items() if name not in own}
+    inner = msgspec.structs.replace(url, scheme="+".join(schemes[1:]), query=inner_query)
+    _resolve(inner)  # Report errors in the inner URL before anything is opened.
+    options = read_options(msgspec.structs.replace(url, query=own_query), plugin.options)
     return plugin, inner, options
 
 
 def load_plugin(scheme: str) -> AnyPlugin:
-    """The plugin that a scheme names, without those in front of which it stands.
+    """Return the plugin of a single scheme.
 
-    To look through all installed packages takes several milliseconds, more than most stores need to open. So
-    it is done once, and again when Python looks elsewhere for packages.
+    Scanning the installed packages takes several milliseconds, which is longer than opening most
+    stores. The result is therefore cached until ``sys.path`` changes.
 
     Raises:
-        UnknownScheme, ConfigError, StorageUnavailable: as for `open_storage`.
+        UnknownScheme, ConfigError, StorageUnavailable: As for `open_storage`.
     """
     return _load_plugin(scheme, tuple(sys.path))
 
@@ -298,40 +321,46 @@ def _find(scheme: str) -> EntryPoint:
     for point in points:
         return point
     known = sorted({point.name for point in _registered()})
-    # Python remembers a directory that it could not list, for want of a descriptor say, as an empty one.
+    # importlib caches a directory that it failed to list, for example for lack of descriptors, as
+    # empty.
     MetadataPathFinder().invalidate_caches()
-    if scheme in _OURS:
-        cure = f"to add it: {_OURS[scheme]}"
+    if scheme in _INSTALL_COMMANDS:
+        remedy = f"to add it: {_INSTALL_COMMANDS[scheme]}"
     else:
-        cure = f"a package adds one by an entry point in the group {ENTRY_POINTS!r}"
-        if near := nearest(scheme, known):
-            cure = f"did you mean {near}?"
+        remedy = f"a package adds one by an entry point in the group {ENTRY_POINTS!r}"
+        if suggestion := nearest(scheme, known):
+            remedy = f"did you mean {suggestion}?"
     raise UnknownScheme(
-        f"no storage backend is called {scheme!r}; known are {', '.join(known) or 'none'}; {cure}"
+        f"no storage backend is called {scheme!r}; known are {', '.join(known) or 'none'}; {remedy}"
     )
 
 
 def _registered(scheme: str | None = None) -> Sequence[EntryPoint]:
     try:
-        found = entry_points(group=ENTRY_POINTS)
+        result = entry_points(group=ENTRY_POINTS)
     except OSError as error:
         raise StorageUnavailable(f"the installed backends cannot be listed: {error}") from error
-    return [point for point in found if scheme in (None, point.name)]
+    return [point for point in result if scheme in (None, point.name)]
 
 
 def _load(point: EntryPoint) -> AnyPlugin:
-    """The plugin object of an entry point.
+    """Import the plugin of an entry point.
 
     Raises:
-        StorageUnavailable: it cannot be imported, or is no plugin for this version.
+        StorageUnavailable: It cannot be imported, or is not a plugin for this version of the
+            interface.
     """
     source = _source(point)
     try:
         plugin = point.load()
         if isinstance(plugin, type):
             plugin = ClassPlugin(point.name, plugin)
-    except Exception as error:  # it is somebody else's module, and may raise anything
-        hint = f"; to add what is missing: {_OURS[point.name]}" if point.name in _OURS else ""
+    except Exception as error:  # A third-party module may raise anything.
+        hint = (
+            f"; to add what is missing: {_INSTALL_COMMANDS[point.name]}"
+            if point.name in _INSTALL_COMMANDS
+            else ""
+        )
         raise StorageUnavailable(
             f"the storage backend {point.name!r} of {source} cannot be loaded from {point.value}: "
             f"{error}{hint}"
@@ -353,7 +382,7 @@ def _load(point: EntryPoint) -> AnyPlugin:
 _MEMBERS: Final = ("scheme", "options", "capabilities", "drivers", "install", "api_version", "open")
 
 
-def _wraps(plugin: AnyPlugin) -> bool:
+def _is_wrapper(plugin: AnyPlugin) -> bool:
     return bool(getattr(plugin, "wraps", False))
 
 
@@ -367,10 +396,10 @@ def _describe(point: EntryPoint) -> Backend:
     delegates = wraps = remote = False
     try:
         plugin = _load(point)
-        wraps, remote = _wraps(plugin), bool(getattr(plugin, "remote", False))
+        wraps, remote = _is_wrapper(plugin), bool(getattr(plugin, "remote", False))
         delegates = isinstance(plugin, ClassPlugin) and plugin.delegates
         declares = tuple(sorted(plugin.capabilities))
-        missing = [name for name in plugin.drivers if not _importable(name)]
+        missing = [name for name in plugin.drivers if not _is_importable(name)]
         if missing:
             hint = f"; to add it: {plugin.install}" if plugin.install else ""
             problem = f"{', '.join(missing)} cannot be imported{hint}"
@@ -389,7 +418,7 @@ def _describe(point: EntryPoint) -> Backend:
     )
 
 
-def _importable(module: str) -> bool:
+def _is_importable(module: str) -> bool:
     try:
         return find_spec(module) is not None
     except (ImportError, ValueError):

@@ -1,9 +1,9 @@
-"""Where a store is, as one line of text.
+"""Storage URLs and their options.
 
-``scheme://[user[:password]@host[:port]]/absolute/path[?option=value&...]``. Three slashes begin an
-absolute path; a path is never relative, because the same program may be started from another
-directory. A store without a path of its own is named by its scheme alone (``"lmdb"``) and lives in
-the node's data directory.
+The form is ``scheme://[user[:password]@host[:port]]/absolute/path[?option=value&...]``, so a local
+path follows three slashes. A path is never relative, because the program may be started from
+another directory next time. A scheme alone, such as ``"lmdb"``, names a store in the node's data
+directory.
 """
 
 from __future__ import annotations
@@ -47,19 +47,19 @@ _UNITS: Final[Mapping[str, int]] = {
 }
 _SECONDS: Final = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|s|min)?")
 _SECOND_UNITS: Final[Mapping[str, float]] = {"ms": 0.001, "s": 1.0, "min": 60.0}
-#: No sensible URL is longer.
+#: The maximum length of a URL, in characters.
 _MAX_LENGTH: Final = 8192
 
 
 class Size(int):
-    """A number of bytes, in options written as ``1048576``, ``512MiB`` or ``8GiB``."""
+    """An option type for a number of bytes, written as ``1048576``, ``512MiB`` or ``8GiB``."""
 
     @classmethod
     def parse(cls, text: str | int) -> Self:
-        """The number of bytes that the text means.
+        """Parse a size.
 
         Raises:
-            ValueError: it is not a size.
+            ValueError: The text is not a size.
         """
         match = _SIZE.fullmatch(str(text).strip())
         if match is None:
@@ -68,14 +68,14 @@ class Size(int):
 
 
 class Seconds(float):
-    """A length of time, in options written as ``0.2``, ``200ms``, ``5s`` or ``2min``."""
+    """An option type for a duration in seconds, written as ``0.2``, ``200ms``, ``5s`` or ``2min``."""
 
     @classmethod
     def parse(cls, text: str | int) -> Self:
-        """The number of seconds that the text means.
+        """Parse a duration.
 
         Raises:
-            ValueError: it is not a length of time.
+            ValueError: The text is not a duration.
         """
         match = _SECONDS.fullmatch(str(text).strip())
         if match is None:
@@ -84,13 +84,16 @@ class Seconds(float):
 
 
 class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
-    """A parsed storage URL.
+    """A parsed storage URL. ``str`` and ``repr`` hide its password.
 
     Attributes:
-        scheme: which backend; also the whole of a bare name.
-        path: absolute, percent-decoded; empty when none was given.
-        user, password, host, port: of a server; empty (0) for a store in files.
-        query: options as they were written, by name.
+        scheme: The backend's name.
+        path: The absolute path, percent-decoded. Empty if the URL has none.
+        user: The user name for a server, or empty.
+        password: The password for a server, or empty.
+        host: The server's host, or empty for a local store.
+        port: The server's port, or 0.
+        query: The options by name, as text.
     """
 
     scheme: str
@@ -103,7 +106,7 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def redact(cls, text: str) -> str:
-        """A name or URL as it may be shown, its password hidden; of one that cannot be read its length."""
+        """Return a name or URL with its password hidden. For a malformed one, give only its length."""
         try:
             return cls.parse(text).text()
         except ConfigError:
@@ -111,10 +114,10 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Reads a URL or a bare backend name.
+        """Parse a URL or a bare backend name.
 
         Raises:
-            ConfigError: it is neither.
+            ConfigError: The text is neither.
         """
         if len(text) > _MAX_LENGTH:
             raise ConfigError(f"a storage URL of {len(text)} characters; at most {_MAX_LENGTH}")
@@ -122,10 +125,10 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
             return cls(scheme=text)
         name, colon, rest = text.partition("://")
         if not colon or not _SCHEME.fullmatch(name):
-            # It may have a password in it, wherever it went wrong.
-            what = f"a text of {len(text)} characters" if {":", "@"} & {*text} else repr(text)
+            # Do not quote text that may contain a password.
+            quoted = f"a text of {len(text)} characters" if {":", "@"} & {*text} else repr(text)
             raise ConfigError(
-                f"{what} is neither a backend's name (such as lmdb) nor a URL of the form "
+                f"{quoted} is neither a backend's name (such as lmdb) nor a URL of the form "
                 f"scheme:///absolute/path?option=value; a scheme has small letters, digits and +.- only"
             )
         try:
@@ -133,16 +136,14 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
             port = parts.port or 0
             pairs = parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query))
         except ValueError:
-            raise _malformed(
-                name, text
-            ) from None  # whose message would quote what may be a password
-        # A number sign ends the host as a slash does, and a password with one of these ended early.
+            raise _malformed(name, text) from None  # The original message might quote a password.
+        # An unescaped "#" or "/" in a password ends the host part early.
         if parts.path.startswith("#") or (parts.netloc and "@" in parts.path + parts.query):
             raise _malformed(name, text)
         names = [key for key, _ in pairs]
         for key in names:
             if names.count(key) > 1:
-                raise ConfigError(f"option {key!r} stands more than once in the URL of {name!r}")
+                raise ConfigError(f"option {key!r} occurs more than once in the URL of {name!r}")
         path = unquote(parts.path)
         return cls(
             scheme=name,
@@ -156,20 +157,25 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def from_path(cls, scheme: str, path: Path, query: Mapping[str, str] | None = None) -> Self:
-        """The URL of a store in files.
+        """Return the URL of a local store.
+
+        Args:
+            scheme: The backend's name.
+            path: The store's absolute path.
+            query: The options by name.
 
         Raises:
-            ConfigError: the path is relative.
+            ConfigError: The path is relative.
         """
         if not path.is_absolute():
             raise ConfigError(f"the path of a storage URL must be absolute, not {str(path)!r}")
         return cls(scheme=scheme, path=str(path), query=dict(query or {}))
 
     def file_path(self) -> Path | None:
-        """The path of a store in files; None for a bare name.
+        """Return the path of a local store, or None for a bare name.
 
         Raises:
-            ConfigError: the URL names a host, as one with two slashes does.
+            ConfigError: The URL has a host, typically because it has two slashes instead of three.
         """
         if self.host:
             raise ConfigError(
@@ -180,11 +186,20 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
         return Path(self.path) if self.path else None
 
     def text(self, *, password: bool = False) -> str:
-        """The URL as text, with passwords only when asked for; an option may be a URL that has one, too."""
+        """Return the URL as text.
+
+        Args:
+            password: Include passwords. By default they are hidden, also in options that are URLs
+                themselves.
+        """
         secret = quote(self.password, safe="") if password else "***"
-        who = quote(self.user, safe="") + (f":{secret}" if self.password else "")
+        credentials = quote(self.user, safe="") + (f":{secret}" if self.password else "")
         host = f"[{self.host}]" if ":" in self.host else self.host
-        where = (f"{who}@" if who else "") + host + (f":{self.port}" if self.port else "")
+        where = (
+            (f"{credentials}@" if credentials else "")
+            + host
+            + (f":{self.port}" if self.port else "")
+        )
         if not (where or self.path or self.query):
             return self.scheme
         options = "&".join(
@@ -205,7 +220,7 @@ def _masked(option: str) -> str:
 
 
 def _malformed(scheme: str, text: str) -> ConfigError:
-    """Says nothing of the text, which may have a password anywhere in it."""
+    """Return the error for a malformed URL. It does not quote the text, which may contain a password."""
     return ConfigError(
         f"the storage URL of scheme {scheme!r}, of {len(text)} characters, is malformed: it has the form "
         f"scheme://user:password@host:port/path?option=value, the port a number, and in its parts the "
@@ -216,25 +231,25 @@ def _malformed(scheme: str, text: str) -> ConfigError:
 def _from_text(kind: type, value: Any) -> Any:
     if issubclass(kind, Size | Seconds) and isinstance(value, str | int):
         return kind.parse(value)
-    # As msgspec has it, a hook raises this for what it does not know.
+    # This is how a msgspec hook rejects a type.
     raise NotImplementedError(f"options of type {kind.__name__} are unsupported")
 
 
 def is_memory_url(url: str) -> bool:
-    """Whether a store's name or URL means the process's own memory, which ends with it."""
+    """Return True if a name or URL refers to the in-memory backend."""
     return url.partition(":")[0] == "memory"
 
 
 def option_names(options: type[msgspec.Struct]) -> list[str]:
-    """What may stand in a URL's query."""
+    """Return the option names that a URL may use."""
     return [field.encode_name for field in msgspec.structs.fields(options)]
 
 
 def check_option_names(url: StorageURL, options: Sequence[type[msgspec.Struct]]) -> None:
-    """Refuses an option that none of these has.
+    """Check that one of these structs defines each of the URL's options.
 
     Raises:
-        ConfigError: it is misspelt; names the nearest right one.
+        ConfigError: An option is unknown. The message suggests the closest name.
     """
     names = [name for each in options for name in option_names(each)]
     for name in url.query:
@@ -244,27 +259,31 @@ def check_option_names(url: StorageURL, options: Sequence[type[msgspec.Struct]])
 
 
 def _require_one_of(url: StorageURL, option: str, values: Sequence[str]) -> None:
-    given = url.query[option]
-    if given not in values:
+    value = url.query[option]
+    if value not in values:
         raise ConfigError(
-            f"the option {option} of {url} is one of {', '.join(values)}, not {given!r}"
+            f"the option {option} of {url} is one of {', '.join(values)}, not {value!r}"
         )
 
 
 def read_options(url: StorageURL, options: type[O]) -> O:
-    """The URL's options in their types.
+    """Convert a URL's options into their struct.
 
     Raises:
-        ConfigError: an option is misspelt or its value is not one for it; names the nearest right one.
+        ConfigError: An option is unknown, is missing or has an invalid value.
     """
     check_option_names(url, [options])
     for field in msgspec.structs.fields(options):
         if field.required and field.encode_name not in url.query:
             raise ConfigError(f"{url.scheme} storage needs the option {field.encode_name!r}")
-        of: object = field.type
-        if isinstance(of, type) and issubclass(of, StrEnum) and field.encode_name in url.query:
-            _require_one_of(url, field.encode_name, list(of))
+        field_type: object = field.type
+        if (
+            isinstance(field_type, type)
+            and issubclass(field_type, StrEnum)
+            and field.encode_name in url.query
+        ):
+            _require_one_of(url, field.encode_name, list(field_type))
     try:
         return msgspec.convert(dict(url.query), options, strict=False, dec_hook=_from_text)
     except (msgspec.ValidationError, ValueError) as error:
-        raise ConfigError(f"an option of {url} is not right: {error}") from error
+        raise ConfigError(f"an option of {url} is invalid: {error}") from error

@@ -1,20 +1,27 @@
-"""The writer thread: everything that blocks, off the event loop.
+"""The writer thread, which runs a store's blocking calls off the event loop.
 
 Theory of operation
 -------------------
-One thread serves one store, whichever groups use it. What arrives while it commits waits, and is then
-taken together: as many batches as fit `MAX_TRANSACTION` become one transaction with one sync. Group
-commit needs no timer; a slow disk makes larger transactions by being slow.
+Each store has one thread, shared by all groups that use the store. Batches that arrive during a
+commit wait in a queue. The thread then combines as many as fit in `MAX_TRANSACTION` into one
+transaction with one sync. This group commit needs no timer: the slower the disk, the larger the
+transactions.
 
-The order in which things were submitted is kept, reads and other jobs included, and a log has at most
-one batch in a transaction. A transaction that was refused before it began (a batch that does not fit, a
-full disk) is repeated batch by batch, so that it fails for those that are to blame. A poisoned store
-fails everything from then on, and so does one out of which an exception came that is none of ours: it says
-nothing of what is on the disk, whether or not the store poisons itself.
+Work runs in the order of submission, including reads and other jobs. A transaction has at most one
+batch per log.
 
-Completions go back to the loop they came from, all of a transaction in one wake-up, and are called there.
-When nothing has been submitted for `IDLE` seconds the store may do what may be late (`idle`). Whoever reads
-without a pause gives it that time every `MAX_LAG` seconds, between two reads; commits see to it themselves.
+If a transaction is refused before anything is written (an invalid batch, a full disk), it is
+retried one batch at a time, so that only the offending batches fail. If the store is poisoned,
+every later write fails. The same holds after the store raises an exception that is not a
+`StorageError`: the contents of the disk are then unknown, even if the store has not poisoned
+itself.
+
+Each callback runs on the event loop that submitted the work. All callbacks of one transaction share
+one wake-up per loop.
+
+The thread calls `Store.idle` after `IDLE_DELAY` seconds without work. During continuous reads it
+calls it every `MAX_LAG` seconds, so that the watermark is still flushed. Commits flush an overdue
+watermark themselves.
 """
 
 from __future__ import annotations
@@ -44,22 +51,23 @@ from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.store.format.watermark import MAX_LAG
 from mosaik.storage.store.pool import SharedStore
 
-__all__ = ["IDLE", "MAX_TRANSACTION", "Job", "Stop", "Worker", "Write", "Writer"]
+__all__ = ["IDLE_DELAY", "MAX_TRANSACTION", "Job", "Stop", "Worker", "Write", "Writer"]
 
 T = TypeVar("T")
 _logger = logging.getLogger(__name__)
 
-#: Sealed bytes of one transaction, unless a single batch is larger.
+#: The maximum sealed bytes in one transaction, unless a single batch is larger.
 MAX_TRANSACTION: Final = 1 << 20
 #: Seconds without work after which `Store.idle` is called.
-IDLE: Final = 0.1
+IDLE_DELAY: Final = 0.1
 
-#: These say that nothing of the transaction was written. A log may have been retired by another group.
+#: Errors that guarantee that nothing was written. `StorageClosed` can mean that one of the logs was
+#: deleted.
 _REFUSALS: Final = (InvalidBatch, StorageFull, StorageUnavailable, StorageClosed, CorruptEntry)
 
 
 class Write(NamedTuple):
-    """A batch to commit."""
+    """A request to commit a batch."""
 
     log: GroupLog[Any]
     batch: WriteBatch[Any]
@@ -68,7 +76,7 @@ class Write(NamedTuple):
 
 
 class Job(NamedTuple):
-    """Something else to do."""
+    """A request to run any other blocking function."""
 
     work: Callable[[], Any]
     loop: asyncio.AbstractEventLoop
@@ -76,77 +84,78 @@ class Job(NamedTuple):
 
 
 class Stop(NamedTuple):
-    """Nothing comes after this."""
+    """The request that ends the thread."""
 
 
 Item = Write | Job | Stop
 
 
 class Worker:
-    """The thread of one store. A simulation puts a worker without a thread in its place.
+    """The writer thread of one store. The simulator substitutes a subclass that has no thread.
 
     Attributes:
-        environment: the store.
-        users: how many writers stand on it.
-        queue: what is to be done.
-        left: what was taken from the queue and did not fit the transaction; it comes first.
-        broken: the first exception out of the store's writing that was the backend's own.
+        store: The store.
+        users: The number of `Writer` objects that use this worker.
+        queue: The pending requests.
+        carried_over: A request that was dequeued but did not fit in the last transaction. It runs
+            next.
+        failure: The first unexpected exception that the store raised while writing.
     """
 
     def __init__(self, store: Store) -> None:
         self.store: Final = store
         self.users = 0
         self.queue: Final[SimpleQueue[Item]] = SimpleQueue()
-        self.left: Item | None = None
-        self.broken: Exception | None = None
-        self._idled = time.monotonic()
+        self.carried_over: Item | None = None
+        self.failure: Exception | None = None
+        self._last_idle = time.monotonic()
 
     def start(self) -> None:
-        """Begins to work."""
-        # A daemon: a process that forgot to close its stores can still end. What was not acknowledged
-        # then is lost, as in any crash.
+        """Start the thread."""
+        # A daemon thread lets a process exit even if it has not closed its stores. Unacknowledged
+        # writes are then lost, as in a crash.
         name = f"mosaik-writer {self.store.key}"
         Thread(target=self._run, name=name, daemon=True).start()
 
     def submit(self, item: Item) -> None:
-        """Has something done after all that was submitted before."""
+        """Queue a request behind all earlier ones."""
         self.queue.put(item)
 
     def _run(self) -> None:
         while not isinstance(item := self._next(), Stop):
             if isinstance(item, Job):
-                if time.monotonic() - self._idled >= MAX_LAG:
+                if time.monotonic() - self._last_idle >= MAX_LAG:
                     self.idle()
                 self.work(item)
             else:
                 self.commit(self.gather(item))
 
     def _next(self) -> Item:
-        item, self.left = self.left, None
+        item, self.carried_over = self.carried_over, None
         if item is not None:
             return item
         try:
-            return self.queue.get(timeout=IDLE)
+            return self.queue.get(timeout=IDLE_DELAY)
         except Empty:
             self.idle()
             return self.queue.get()
 
     def idle(self) -> None:
-        """Lets the store do what may be late."""
-        self._idled = time.monotonic()
+        """Let the store do its deferred work."""
+        self._last_idle = time.monotonic()
         if not self._is_poisoned:
             error = _outcome(self.store.idle)
             if isinstance(error, MosaikError):
                 _logger.warning("%s: %s", self.store.key, error)
             elif error is not None:
-                self._break(error)
+                self._fail(error)
 
     def work(self, job: Job) -> None:
-        """Does a job and hands its outcome over."""
+        """Run a job and deliver its outcome."""
         _deliver([(job, _outcome(job.work))])
 
     def gather(self, first: Write) -> list[Write]:
-        """What waits behind the first write and can go with it."""
+        """Return ``first`` and the queued writes that can share its transaction."""
         writes, logs, size = [first], {id(first.log)}, _size(first)
         while size < MAX_TRANSACTION:
             try:
@@ -159,41 +168,41 @@ class Worker:
                     writes.append(item)
                     logs.add(id(item.log))
                     continue
-            self.left = item
+            self.carried_over = item
             break
         return writes
 
     def commit(self, writes: list[Write]) -> None:
-        """Commits writes in one transaction and hands their outcomes over."""
-        error = self._try(writes)
+        """Commit writes in one transaction and deliver their outcomes."""
+        error = self._try_commit(writes)
         if len(writes) > 1 and isinstance(error, _REFUSALS) and not self._is_poisoned:
-            # Each for itself, so that it fails who is to blame.
-            _deliver([(write, self._try([write])) for write in writes])
+            # Retry one at a time, so that only the offending batches fail.
+            _deliver([(write, self._try_commit([write])) for write in writes])
         else:
             _deliver([(write, error) for write in writes])
 
-    def _try(self, writes: list[Write]) -> StorageError | None:
+    def _try_commit(self, writes: list[Write]) -> StorageError | None:
         batches = [(write.log, write.batch) for write in writes]
-        if self.broken is None:
+        if self.failure is None:
             error = _outcome(lambda: self.store.commit(batches))
             if error is None or isinstance(error, StorageError):
                 return error
-            self._break(error)
+            self._fail(error)
         poisoned = StoragePoisoned(
-            f"the storage backend failed, so what the disk holds is unknown; open the store again to see: "
-            f"{self.broken!r}"
+            "the storage backend failed, so what the disk holds is unknown; open the "
+            f"store again: {self.failure!r}"
         )
-        poisoned.__cause__ = self.broken
+        poisoned.__cause__ = self.failure
         return poisoned
 
     @property
     def _is_poisoned(self) -> bool:
-        return self.store.poisoned is not None or self.broken is not None
+        return self.store.poisoned is not None or self.failure is not None
 
-    def _break(self, error: Exception) -> None:
-        """Nobody knows what is on the disk any more."""
-        self.broken = error
-        _logger.error("%s failed with an exception of its own: %r", self.store.key, error)
+    def _fail(self, error: Exception) -> None:
+        """Fail all later writes, because the contents of the disk are unknown."""
+        self.failure = error
+        _logger.error("%s failed with an unexpected exception: %r", self.store.key, error)
 
 
 def _size(write: Write) -> int:
@@ -206,15 +215,15 @@ def _outcome(work: Callable[[], T]) -> T | Exception:
     except Exception as error:  # noqa: BLE001  # it is handed to whoever asked
         return error
     except BaseException as error:  # noqa: BLE001
-        # A driver written in Rust panics with one of these, and the thread has others to answer. Nobody who
-        # asked expects it, though.
+        # A panic in a Rust driver is a BaseException. The thread must survive it to serve other
+        # callers, and those callers expect an Exception.
         panic = RuntimeError(f"the storage backend panicked: {error!r}")
         panic.__cause__ = error
         return panic
 
 
 def _deliver(completions: list[tuple[Write | Job, Any]]) -> None:
-    """Hands outcomes to the loops that they are for, in one wake-up each."""
+    """Schedule the callbacks on their event loops, with one wake-up per loop."""
     by_loop: dict[asyncio.AbstractEventLoop, list[tuple[Callable[[Any], None], Any]]] = {}
     for item, outcome in completions:
         by_loop.setdefault(item.loop, []).append((item.done, outcome))
@@ -236,48 +245,50 @@ def _call(loop: asyncio.AbstractEventLoop, calls: list[tuple[Callable[[Any], Non
 
 workers: Final[dict[int, Worker]] = {}
 _lock: Final = ForkSafeLock()
-# A forked child has none of these threads, and may have other stores under the same ids.
+# A forked child has none of these threads, and may reuse the ids for other stores.
 os.register_at_fork(after_in_child=workers.clear)
 
 
-class _Opening:
-    """An opening that nobody may wait for any more.
+class _OpenAttempt:
+    """An attempt to open a store, whose caller may be cancelled.
 
-    A thread cannot be cancelled, so the store opens all the same. It is closed off the loop's own threads,
-    which may have ended by then: a store that stays open keeps every other process out.
+    A thread cannot be cancelled, so the store still opens. It must then be closed, or it would lock
+    out every other process. A new thread closes it, because the loop's executor may have shut down
+    by then.
     """
 
     def __init__(self, opener: Callable[[], Store]) -> None:
         self._opener = opener
         self._lock = Lock()
         self._opened: Store | None = None
-        self._given_up = False
+        self._cancelled = False
 
     def open(self) -> Store:
+        """Open the store, and close it again if the caller was cancelled in the meantime."""
         store = self._opener()
         with self._lock:
             self._opened = store
-            if not self._given_up:
+            if not self._cancelled:
                 return store
         store.close()
-        raise StorageClosed("nobody waits for this store any more")
+        raise StorageClosed("opening the store was cancelled")
 
-    def give_up(self) -> None:
-        """Closes the store, or has it closed as soon as it is open."""
+    def cancel(self) -> None:
+        """Close the store now, or as soon as it is open."""
         with self._lock:
-            self._given_up = True
+            self._cancelled = True
             if self._opened is not None:
                 Thread(target=self._opened.close, name="mosaik-close").start()
 
 
 class Writer:
-    """One user's way to the thread of a store; all users of a store share the thread.
+    """A handle for submitting work to a store's writer thread, which all users of the store share.
 
-    Used on an event loop. Callbacks are called on the loop that submitted.
+    Use it on an event loop. Callbacks run on the loop that submitted the work.
 
     Args:
-        environment: the store.
-        owned: `close` closes it.
+        store: An open store.
+        owned: Close the store when this writer is closed.
     """
 
     def __init__(self, store: Store, *, owned: bool = False) -> None:
@@ -285,36 +296,36 @@ class Writer:
         self._owned = owned
         inner = store.shared if isinstance(store, SharedStore) else store
         self.shared_store: Final = inner
-        """The store itself, on which other writers may stand."""
+        """The underlying store, which is the same object for all writers that share the thread."""
         self._closed = False
         self._pid = os.getpid()
         with _lock:
             worker = workers.get(id(inner))
             if worker is None:
                 worker = Worker(inner)
-                worker.start()  # there may be no more threads
+                worker.start()  # Start first: this raises if the process is out of threads.
                 workers[id(inner)] = worker
             worker.users += 1
         self._worker = worker
 
     @classmethod
     async def open(cls, opener: Callable[[], Store]) -> Self:
-        """Opens a store off the loop and gives its writer, which closes it.
+        """Open a store in another thread, and return a writer that owns it.
 
-        Raises:
-            Whatever the opener raises.
+        Args:
+            opener: The blocking function that opens the store. Its exceptions propagate.
         """
-        opening = _Opening(opener)
-        opened = asyncio.get_running_loop().run_in_executor(None, opening.open)
+        attempt = _OpenAttempt(opener)
+        opened = asyncio.get_running_loop().run_in_executor(None, attempt.open)
         try:
             store = await asyncio.shield(opened)
         except asyncio.CancelledError:
             opened.add_done_callback(lambda done: done.cancelled() or done.exception())
-            opening.give_up()
+            attempt.cancel()
             raise
         try:
             return cls(store, owned=True)
-        except BaseException:  # whatever it was, the store is closed
+        except BaseException:
             store.close()
             raise
 
@@ -324,33 +335,42 @@ class Writer:
         batch: WriteBatch[Any],
         done: Callable[[StorageError | None], None],
     ) -> None:
-        """Commits a batch; ``done`` gets None when it is durable, or why it is not.
+        """Queue a batch to be committed.
 
-        `InvalidBatch`, `StorageFull`, `StorageUnavailable` and `CorruptEntry` mean that nothing of it was
-        written; `StoragePoisoned` that nobody knows.
+        Args:
+            log: A log of this store.
+            batch: The batch.
+            done: Called with None once the batch is durable, or with the error. `InvalidBatch`,
+                `StorageFull`, `StorageUnavailable` and `CorruptEntry` mean that nothing was
+                written. `StoragePoisoned` means that the outcome is unknown.
 
         Raises:
-            StorageClosed: this writer was closed.
+            StorageClosed: This writer is closed.
         """
         self._submit(Write(log, batch, asyncio.get_running_loop(), done))
 
     def run(self, work: Callable[[], T], done: Callable[[T | Exception], None]) -> None:
-        """Does something else that blocks, such as a read, after all that was submitted before it.
+        """Queue a blocking function, such as a read, behind all earlier work.
+
+        Args:
+            work: The function.
+            done: Called with the function's result or exception.
 
         Raises:
-            StorageClosed: this writer was closed.
+            StorageClosed: This writer is closed.
         """
         self._submit(Job(work, asyncio.get_running_loop(), done))
 
     async def call(self, work: Callable[[], T]) -> T:
-        """The result of something that blocks, done in order.
+        """Run a blocking function after all earlier work, and return its result or raise its
+        exception.
 
         Raises:
-            Whatever it raises. `StorageClosed`: this writer was closed.
+            StorageClosed: This writer is closed.
         """
-        return await self._ask(work)
+        return await self._submit_job(work)
 
-    def _ask(self, work: Callable[[], T]) -> asyncio.Future[T]:
+    def _submit_job(self, work: Callable[[], T]) -> asyncio.Future[T]:
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
         def done(outcome: T | Exception) -> None:
@@ -365,11 +385,13 @@ class Writer:
         return future
 
     async def close(self) -> None:
-        """Waits for what was submitted; then closes the store if it is owned, and the thread if
-        nobody else uses it. Closing twice does nothing."""
+        """Wait for the submitted work, and close the store if this writer owns it.
+
+        The thread ends when its last writer is closed. Calling this again does nothing.
+        """
         if self._closed or self._pid != os.getpid():
-            return  # the store is the parent's
-        closing = self._ask(self.store.close if self._owned else _nothing)
+            return  # In a forked child the store belongs to the parent.
+        closing = self._submit_job(self.store.close if self._owned else _nothing)
         self._closed = True
         with _lock:
             self._worker.users -= 1
@@ -382,9 +404,9 @@ class Writer:
         if self._closed:
             raise StorageClosed("the writer of this store was closed")
         if self._pid != os.getpid():
-            raise StorageClosed("a store does not pass to a forked process")
+            raise StorageClosed("a store cannot be used in a forked process")
         self._worker.submit(item)
 
 
 def _nothing() -> None:
-    """The last job of a writer that does not own its store."""
+    """Do nothing. This is the last job of a writer that does not own its store."""

@@ -249,7 +249,7 @@ async def test_idleness_writes_the_watermark(rig: Rig, monkeypatch: pytest.Monke
 async def test_reads_without_a_pause_do_not_hold_the_watermark_up(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(writer, "IDLE", 600.0)
+    monkeypatch.setattr(writer, "IDLE_DELAY", 600.0)
     monkeypatch.setattr(writer, "MAX_LAG", 0.0)
     rig.submit("a", rig.log("a"), batch(*entries(3)))
     await rig.settle()
@@ -303,7 +303,7 @@ async def test_a_backends_own_exception_counts_as_poison(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, idly: bool
 ) -> None:
     """Whenever it comes, and for all that follows."""
-    monkeypatch.setattr(writer, "IDLE", 0.01)
+    monkeypatch.setattr(writer, "IDLE_DELAY", 0.01)
     foreign: Any = Foreign(idly=idly)
     other = Writer(foreign)
     if idly:

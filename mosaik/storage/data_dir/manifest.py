@@ -45,16 +45,18 @@ _Id = Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$")]
 
 
 class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Which store holds one log.
+    """The record of which store holds one log. The field names are the keys of the JSON file.
 
     Attributes:
-        format: the version of this file.
-        group, key: the group id and the key's fingerprint, in hex.
-        machine: the state machine's signature.
-        url: where the store was last opened, without secrets.
-        store: the log's store id, in hex.
-        progress: a lower bound of the log's incarnation, its term, and its last index in that term.
-        reset: the log was reset or the node left the group, so any store is accepted at the next join.
+        format: The version of this file.
+        group: The group id, in hex.
+        key: The group key's fingerprint, in hex.
+        machine: The state machine's signature.
+        url: The URL at which the store was last opened, without secrets.
+        store: The log's store id, in hex.
+        progress: A lower bound on the log's incarnation, its term, and its last index in that term.
+        reset: The log was reset or the node left the group, so any store is accepted at the next
+            join.
     """
 
     format: Literal[1]
@@ -105,12 +107,13 @@ class Manifest:
         path = self._path(entry.key, entry.machine)
         draft = path.with_suffix(".tmp")
         entry = msgspec.structs.replace(entry, url=entry.url.replace(self._prefix, _DATA_DIR, 1))
-        with _mapped(path, "written"):
+        with _translate_errors(path, "written"):
             make_directory(self._directory)
             with draft.open("wb") as file:
                 file.write(msgspec.json.encode(entry) + b"\n")
                 file.flush()
-                if os.geteuid() == 0:  # the node must still be able to use what root has written
+                # The node's user must still be able to use a file that root wrote.
+                if os.geteuid() == 0:
                     owner = self._directory.stat()
                     with suppress(PermissionError):
                         os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
@@ -121,7 +124,7 @@ class Manifest:
     def remove(self, entry: ManifestEntry) -> None:
         """Delete an entry that another one has superseded."""
         path = self._path(entry.key, entry.machine)
-        with _mapped(path, "removed"):
+        with _translate_errors(path, "removed"):
             path.unlink(missing_ok=True)
             sync_directory(self._directory)
 
@@ -144,7 +147,7 @@ class Manifest:
         return self._directory / f"{key[:32]}-{digest}.json"
 
     def _files(self, prefix: str) -> list[Path]:
-        with _mapped(self._directory, "read"):
+        with _translate_errors(self._directory, "read"):
             try:
                 paths = sorted(self._directory.iterdir())
             except FileNotFoundError:
@@ -152,7 +155,7 @@ class Manifest:
         return [path for path in paths if path.suffix == ".json" and path.name.startswith(prefix)]
 
     def _read(self, path: Path) -> ManifestEntry | None:
-        with _mapped(path, "read"):
+        with _translate_errors(path, "read"):
             try:
                 with path.open("rb") as file:
                     content = file.read(_MAX_SIZE)
@@ -171,7 +174,7 @@ class Manifest:
 
 
 @contextmanager
-def _mapped(path: Path, verb: str) -> Generator[None]:
+def _translate_errors(path: Path, verb: str) -> Generator[None]:
     try:
         yield
     except OSError as error:
@@ -186,7 +189,7 @@ def without_secrets(url: str) -> str:
     """Return a store's URL without its password and without options that may hold a secret."""
     try:
         parsed = StorageURL.parse(url)
-    except ConfigError:  # a user's store may describe itself in any way
+    except ConfigError:  # An application's store may describe itself in any way.
         return StorageURL.redact(url) if {"@", "="} & {*url} else url[:1024]
     query = {name: value for name, value in parsed.query.items() if not _SECRET_OPTION.search(name)}
     return msgspec.structs.replace(parsed, password="", query=query).text()

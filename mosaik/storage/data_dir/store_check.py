@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-The data directory's manifest (`mosaik.storage.data_dir.manifest`) has an entry for each durable log. The entry is
+The data directory's manifest (`Manifest`) has an entry for each durable log. The entry is
 written after the log is created and before consensus uses it, so a log without an entry has promised nothing.
 A join checks the configured store in three steps. Each runs before the step that would create something:
 
@@ -63,9 +63,9 @@ _locks_lock: Final = ForkSafeLock()
 
 
 def _lock_of(data_dir: Path, host: str = "") -> ForkSafeLock:
-    """The lock that keeps a group from probing a store while another group creates or reads it.
+    """Return the lock that keeps a group from probing a store while another group creates or reads it.
 
-    Each server has its own, so that one that does not answer delays no other store.
+    Each server has its own lock, so that an unresponsive server delays no other store.
     """
     with _locks_lock:
         return _locks.setdefault((data_dir, host), ForkSafeLock())
@@ -86,11 +86,12 @@ def open_unrecorded(where: str | Storage[Any], *, peer: bytes) -> Store:
 
 
 class StoreCheck:
-    """Checks one opening of one log against the manifest, and keeps its entry current.
+    """The check of one log against the manifest. It also keeps the log's entry current while it is
+    open.
 
     Args:
-        data_dir: the node's data directory.
-        identity: the log to open.
+        data_dir: The node's data directory.
+        identity: The log to open.
     """
 
     def __init__(self, data_dir: Path, identity: LogIdentity) -> None:
@@ -177,7 +178,7 @@ class StoreCheck:
         self._recorded = found
         for other in self._manifest.with_key(self._identity.key):
             if other.machine != found.machine and _is_same_replica(other, found):
-                self._manifest.remove(other)  # the log was rebound to another state machine
+                self._manifest.remove(other)  # The log was rebound to another state machine.
             elif other.machine != found.machine and not other.reset and not any(found.progress):
                 # Not refused: groups with one key and different machines are independent.
                 _logger.warning(
@@ -209,7 +210,7 @@ class StoreCheck:
         probe = probe_storage(where, peer=self._identity.peer, data_dir=self._manifest.data_dir)
         self._url = without_secrets(probe.url if probe else log.store.describe().url)
         expected, found = None, self._entry_for(log)
-        with suppress(UnexpectedStore):  # a corrupt entry is replaced
+        with suppress(UnexpectedStore):  # A corrupt entry is replaced.
             expected = self._manifest.get(self._identity)
         if expected is None or expected.reset or _difference(expected, found, suspect=False):
             self._manifest.put(found)
@@ -221,7 +222,7 @@ class StoreCheck:
             self._recorded = None
 
     def _entry(self) -> ManifestEntry | None:
-        """The entry to compare with. A store holds one log per key, whatever its state machine is."""
+        """Return the entry to compare with. A store holds one log per key, whatever its state machine is."""
         own = self._manifest.get(self._identity)
         if (own is not None and not own.reset) or not _has_location(self._url):
             return own
@@ -256,7 +257,7 @@ class StoreCheck:
             if not entry.reset:
                 raise self._refusal(entry, f"there is no store at {self._url}: {probe.missing}")
         if entries:
-            _set_aside(probe.watermark)
+            _archive_watermark(probe.watermark)
         elif probe.dangling:
             raise _dangling(probe)
         else:
@@ -349,14 +350,14 @@ def _is_durable(store: Store) -> bool:
 def _may_hold(store: Store, identity: LogIdentity) -> bool:
     """Return False only if the store certainly has no log with this identity's key."""
     try:
-        with suppress(
-            ConfigError
-        ):  # only stores over an engine can answer without reading every log
+        # Only an `EngineStore` can answer without reading the record of every log.
+        with suppress(ConfigError):
             if as_engine_store(store).has_log(identity.group):
                 return True
-        return any(held.key == identity.key for held in store.logs())
+        return any(stored.key == identity.key for stored in store.logs())
     except CorruptEntry:
-        return True  # opening the log reports it, and creates no log beside an unreadable one
+        # Opening the log reports the error, and creates no log beside an unreadable one.
+        return True
 
 
 def _is_same_replica(expected: ManifestEntry, found: ManifestEntry) -> bool:
@@ -380,8 +381,8 @@ def _difference(expected: ManifestEntry, found: ManifestEntry, *, suspect: bool)
     return ""
 
 
-def _set_aside(watermark: Path | None) -> None:
-    """Rename the watermark of a store that is gone and was reset; it would refuse the new store."""
+def _archive_watermark(watermark: Path | None) -> None:
+    """Rename the watermark of a missing store that was reset. Otherwise the new store would be refused."""
     if watermark is None:
         return
     try:

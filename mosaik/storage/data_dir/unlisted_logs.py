@@ -26,16 +26,18 @@ __all__ = ["check_unlisted_logs"]
 def check_unlisted_logs(
     manifest: Manifest, identity: LogIdentity, url: str, probe: Probe | None, *, durable: bool
 ) -> None:
-    """Refuse to start an empty log if another store of the node holds acknowledged entries of it. Blocks.
+    """Refuse to start an empty log if another store of the node holds acknowledged entries of it.
+    Blocks.
 
     Args:
-        identity: the log, which has no entry in the manifest.
-        url: the configured store, which does not hold it.
-        probe: what is known about that store's files.
-        durable: whether that store is durable.
+        manifest: The manifest of the node's data directory.
+        identity: The log, which has no entry in the manifest.
+        url: The configured store, which does not hold the log.
+        probe: What is known about that store's files.
+        durable: Whether that store is durable.
 
     Raises:
-        UnexpectedStore: another store holds the log.
+        UnexpectedStore: Another store holds the log.
     """
     own = probe.watermark if probe is not None else None
     found = f"this node is configured with {url}, which holds no log of this group"
@@ -75,22 +77,23 @@ def _watermarks(data_dir: Path, peer: bytes) -> Iterator[tuple[Path, bool, set[b
     """Yield this node's watermarks: path, whether the store is on a server, and the groups with entries."""
     for path in sorted([*data_dir.glob("*.watermark"), *data_dir.glob("*/mosaik.watermark")]):
         if path.name.endswith(".mosaik.watermark"):
-            continue  # an application's `Storage`; these are younger than the manifest
+            # This is an application's `Storage`. Those were introduced after the manifest.
+            continue
         try:
             watermark = Watermark.open(path)
         except StorageError:
-            continue  # reported when that store is opened
+            continue  # The error is reported when that store is opened.
         if watermark is None:
             continue
         with closing(watermark):
             header = watermark.header
             groups = {group for group in watermark.logs if watermark.mark(group).last_id.index}
         if groups and header.peer in {peer, bytes(32)}:
-            yield path, bool(header.opened), groups  # only stores on a server count their openings
+            yield path, bool(header.open_epoch), groups  # Only remote stores have epochs.
 
 
 def _url_of(watermark: Path) -> str:
-    """The URL of a watermark's store: a built-in one is known by its files, another by its default name."""
+    """Return the URL of a watermark's store, inferred from the store's files or its default name."""
     in_directory = watermark.name == "mosaik.watermark"
     path = watermark.parent if in_directory else watermark.with_suffix("")
     scheme = "sqlite" if path.suffix == ".db" else path.stem
@@ -101,12 +104,12 @@ def _url_of(watermark: Path) -> str:
 
 
 def _group_in(url: str, identity: LogIdentity, groups: set[bytes], durable: bool) -> bytes | None:
-    """The id under which a store holds entries of the group. Ids and signatures may differ by version."""
+    """Return the id under which a store holds entries of the group. Older versions used other ids."""
     with suppress(MosaikError), open_offline(url) as store:
-        for held in store.logs():
+        for stored in store.logs():
             # A volatile group with another state machine is an independent group, on every start.
-            same = durable or held.components.get("machine") == identity.components.get("machine")
-            if held.key == identity.key and held.group in groups and same:
-                return held.group
+            same = durable or stored.components.get("machine") == identity.components.get("machine")
+            if stored.key == identity.key and stored.group in groups and same:
+                return stored.group
         return None
-    return identity.group if identity.group in groups else None  # the store cannot be read
+    return identity.group if identity.group in groups else None  # The store cannot be read.

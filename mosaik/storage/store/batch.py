@@ -1,30 +1,30 @@
-"""From a batch to an engine's change: everything about a write that can be decided before it begins.
+"""Validation of a `WriteBatch`, and its translation into an engine's `Change`.
 
 Theory of operation
 -------------------
-`plan` takes a log's state and a batch and gives a `Change` for the engine and the state that holds once
-it is committed. It only reads. Whatever is wrong with a batch is therefore found while nothing has been
-written, and a group's bad batch cannot disturb another's (rule 2).
+`plan_batch` takes a log's state and a batch. It returns the `Change` for the engine and the state
+after the commit, and it writes nothing. An invalid batch is therefore rejected before the
+transaction begins, and cannot affect the batches of other groups.
 
-The batch that matters is the one that only appends: one pass over its entries that checks that they
-continue the log, one join, and no record unless a term begins. Checksums are not computed again, since
-the entries were verified when they arrived or have just been sealed; that each names its
-predecessor's checksum is compared.
+The hot path is a batch that only appends. It costs one pass to check that the entries continue the
+log, and one join. The log's record is rewritten only if a new term starts. Checksums are not
+recomputed, because the entries were just sealed or were verified on arrival. Only the link of each
+entry to its predecessor's checksum is compared.
 
-Every other batch writes the record, and raises its revision. By the end of the log and by that number
-the watermark tells a log that lost the last batch from one that did not (rule 5).
+Every other batch rewrites the record and increments its revision. The watermark stores the log's
+last entry and that revision, so it detects the loss of any kind of batch.
 
-Truncation and pruning happen inside rows. Truncation puts the shortened row anew in the same
-transaction. Pruning moves the anchor, which is what readers go by, and removes the rows that lie
-wholly below it.
+Truncation and pruning can fall inside a segment. Truncation rewrites the shortened segment in the
+same transaction. Pruning advances ``last_pruned``, which readers obey, and deletes only the
+segments that lie entirely below it.
 
-A damaged tail beyond the watermark is *suspect* (rule 5). The first batch that appends removes the damaged
-bytes, but forgets the suspicion only when the batch truncates or resets, or once the log is as long again:
-until then the record carries it, since this replica may have acknowledged what is gone.
+A corrupt tail beyond the watermark is *suspect*. The first append removes the corrupt bytes. But
+this replica may have acknowledged the lost entries, so the record keeps the suspect range until a
+batch truncates or resets the log, or the log regains its former length.
 
-Behind an entry that is *distrusted* good ones may lie, and perhaps no other replica has them any more. So
-entries are written over those in whose place they come, and the rest stay, until one turns out to be of
-another branch.
+An entry that is marked *faulty* may be followed by intact entries that no other replica has any
+more. Appends then overwrite only the entries with the same indices. The rest are kept until one of
+them turns out to belong to a different branch of the log.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from mosaik.primitives.position import MAX_COUNT, IndexRange
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
 from mosaik.storage.store.format.metadata import log_record
-from mosaik.storage.store.format.segments import Found, ReadSegments, Segment, find, pack
+from mosaik.storage.store.format.segments import EntryLocation, ReadSegments, Segment, find, pack
 from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.repair import overwrite_entries
 from mosaik.storage.store.state import LogState, starts_before, starts_from
@@ -51,13 +51,13 @@ _MAX_CHECKSUM: Final = (1 << 32) - 1
 
 
 class BatchPlan(NamedTuple):
-    """A batch that fits.
+    """The effect of a valid batch.
 
     Attributes:
-        change: what the engine is to do.
-        after: the state once that is committed.
-        cut: what remains of the old log after entries were removed from its end, with the revision that its
-            record has until this is committed; None when none were.
+        change: The change for the engine.
+        new_state: The log's state after the commit.
+        lowered_mark: If the batch removes entries from the end, the mark to write before the
+            commit: the last entry that remains, with the record's current revision. Otherwise None.
     """
 
     change: Change
@@ -68,20 +68,28 @@ class BatchPlan(NamedTuple):
 def plan_batch(
     batch: WriteBatch[Any],
     state: LogState,
-    rows: ReadSegments,
+    segments: ReadSegments,
     *,
     store: bytes,
     identity: LogIdentity,
     url: str = "",
 ) -> BatchPlan:
-    """Checks a batch and says what it does.
+    """Validate a batch and compute its effect.
+
+    Args:
+        batch: The batch.
+        state: The log's current state.
+        segments: A reader of the log's segments.
+        store: The id of the store, for the log's record.
+        identity: The log's identity.
+        url: The store's URL, for messages.
 
     Raises:
-        InvalidBatch: it does not fit the log.
-        CorruptEntry: an entry that must be read to cut the log there is damaged.
+        InvalidBatch: The batch does not fit the log.
+        CorruptEntry: The entry at a truncation or pruning boundary is corrupt.
     """
     try:
-        draft = _Draft(state, rows)
+        draft = _Draft(state, segments)
         if batch.hard_state is not None:
             draft.replace(batch.hard_state, emptied=batch.reset_to is not None)
         if batch.reset_to is not None:
@@ -95,14 +103,14 @@ def plan_batch(
         if batch.snapshot is not None and batch.snapshot != state.snapshot:
             draft.snapshot = batch.snapshot
             draft.record_is_current = False
-    except _BatchError as misfit:
+    except _BatchError as error:
         raise InvalidBatch(
             f"a batch for group {identity.group[:5].hex()} does not fit its log, nothing was written: "
-            f"{misfit}",
+            f"{error}",
             url=url,
         ) from None
-    except Corruption as damage:
-        raise CorruptEntry(damage.index, damage.reason, url=url) from damage
+    except Corruption as corruption:
+        raise CorruptEntry(corruption.index, corruption.reason, url=url) from corruption
     after = draft.state()
     meta = None if draft.record_is_current else log_record.encode(after.record(store, identity))
     cut = Mark(draft.cut, state.revision) if draft.cut is not None else None
@@ -110,35 +118,35 @@ def plan_batch(
 
 
 class _BatchError(Exception):
-    """Why a batch does not fit."""
+    """The reason why a batch does not fit its log."""
 
 
 class _Draft:
-    """A log as it will be, part by part of the batch."""
+    """A mutable copy of a log's state, to which the fields of a batch are applied one by one."""
 
     __slots__ = (
-        "_below",
+        "_delete_below",
+        "_delete_from",
         "_drop",
         "_entries",
-        "_from",
         "_read",
-        "_rows",
-        "last_pruned",
+        "_segments",
         "cut",
-        "damaged",
         "faulty_index",
         "hard_state",
+        "has_corrupt_tail",
+        "last_id",
+        "last_pruned",
         "record_is_current",
         "revision",
         "snapshot",
         "starts",
         "suspect",
         "suspect_term",
-        "last_id",
         "time",
     )
 
-    def __init__(self, state: LogState, rows: ReadSegments) -> None:
+    def __init__(self, state: LogState, segments: ReadSegments) -> None:
         self.hard_state = state.hard_state
         self.last_pruned = state.last_pruned
         self.last_id = state.last_id
@@ -147,22 +155,23 @@ class _Draft:
         self.snapshot = state.snapshot
         self.suspect = state.suspect
         self.suspect_term = state.suspect_term
-        self.damaged = state.damaged
+        self.has_corrupt_tail = state.has_corrupt_tail
         self.faulty_index = state.faulty_index
         self.record_is_current = True
         self.revision = state.revision
         self.cut: LogId | None = None
-        self._read = rows
+        self._read = segments
         self._drop = False
-        self._from: int | None = None
-        self._below: int | None = None
-        self._rows: list[Segment] = []
+        self._delete_from: int | None = None
+        self._delete_below: int | None = None
+        self._segments: list[Segment] = []
         self._entries: Sequence[Entry[Any]] = ()
 
-    # -- the parts, in the order of a batch ---------------------------------------------------------
+    # -- The fields of a batch, in the order of application
+    # ------------------------------------------
 
     def replace(self, new: HardState, *, emptied: bool) -> None:
-        """The hard state, by the rules that a replica must never break."""
+        """Replace the hard state, and enforce Raft's safety rules for it."""
         old = self.hard_state
         if new == old:
             return
@@ -172,51 +181,52 @@ class _Draft:
                 "msgspec.structs.replace(log.hard_state, term=...)"
             )
         if max(new.term, new.incarnation) > MAX_COUNT:
-            raise _BatchError(f"term and life end at {MAX_COUNT}")
+            raise _BatchError(f"term and incarnation end at {MAX_COUNT}")
         if new.store == old.store:
             _check_incarnation(old, new)
-        reborn = (new.store, new.incarnation) != (old.store, old.incarnation)
-        if reborn and not emptied and (self.last_id.index or self.suspect):
-            raise _BatchError("a new life begins with an empty log: reset_to is missing")
+        is_new_replica = (new.store, new.incarnation) != (old.store, old.incarnation)
+        if is_new_replica and not emptied and (self.last_id.index or self.suspect):
+            raise _BatchError("a new incarnation begins with an empty log: reset_to is missing")
         self.hard_state = new
         self.record_is_current = False
 
-    def reset(self, anchor: LogId) -> None:
-        """Forgets every entry."""
-        counts = 0 <= anchor.index <= MAX_COUNT and 0 <= anchor.term <= MAX_COUNT
-        if not (counts and 0 <= anchor.checksum <= _MAX_CHECKSUM):
-            raise _BatchError(f"reset_to {anchor} is not a position")
+    def reset(self, last_pruned: LogId) -> None:
+        """Remove every entry and continue after ``last_pruned``."""
+        in_range = 0 <= last_pruned.index <= MAX_COUNT and 0 <= last_pruned.term <= MAX_COUNT
+        if not (in_range and 0 <= last_pruned.checksum <= _MAX_CHECKSUM):
+            raise _BatchError(f"reset_to {last_pruned} is not a position")
         self._drop = True
-        self.last_pruned = self.last_id = anchor
-        # Not `anchor`: until the transaction is done the log holds another entry at its index.
+        self.last_pruned = self.last_id = last_pruned
+        # The mark drops to zero, not to `last_pruned`: until the commit, the log may hold another
+        # entry there.
         self.cut = LogId()
         self.time = 0
         self.starts = ()
         self.suspect = None
-        self.damaged = False
+        self.has_corrupt_tail = False
         self.record_is_current = False
 
     def truncate(self, at: int) -> None:
-        """Removes the entries from ``at`` on; at or below the anchor, all there are."""
+        """Remove the entries from ``at`` on, or all of them if ``at`` is pruned already."""
         if at < 0:
             raise _BatchError(f"truncate_from {at} is not an index")
         beyond = at > self.last_id.index
         if beyond and not (self.suspect and at == self.suspect.start):
             return
-        self._cut_rows(at)
+        self._remove_from(at)
         self.suspect = None
 
     def append(self, entries: Sequence[Entry[Any]]) -> None:
-        """Adds entries that continue the log."""
-        if self.damaged and not self._is_continued(entries[-1]):
-            self._cut_rows(self.last_id.index + 1)
+        """Append entries that continue the log."""
+        if self.has_corrupt_tail and not self._may_be_continued(entries[-1]):
+            self._remove_from(self.last_id.index + 1)
         sealed, starts = self._validate_entries(entries)
         last = entries[-1]
-        if self.damaged:
-            self._rows.extend(overwrite_entries(self._read, entries))
+        if self.has_corrupt_tail:
+            self._segments.extend(overwrite_entries(self._read, entries))
             self.faulty_index = last.index + 1
         else:
-            self._rows.extend(pack(entries, sealed))
+            self._segments.extend(pack(entries, sealed))
         self._entries = entries
         if max(last.index, last.term) > MAX_COUNT:
             raise _BatchError(f"terms and indices end at {MAX_COUNT}")
@@ -231,28 +241,30 @@ class _Draft:
             self.record_is_current = False
 
     def prune(self, up_to: int) -> None:
-        """Removes the entries up to ``up_to``; beyond the end, all there are."""
+        """Remove the entries up to ``up_to``, or all of them if that is beyond the end."""
         if up_to < 0:
             raise _BatchError(f"prune_to {up_to} is not an index")
         up_to = min(up_to, self.last_id.index)
         if up_to <= self.last_pruned.index:
             return
         self.record_is_current = False
-        whole = up_to == self.last_id.index
-        if whole and not self.damaged:
+        prunes_all = up_to == self.last_id.index
+        if prunes_all and not self.has_corrupt_tail:
             self.last_pruned = self.last_id
-            self._below = self.last_id.index + 1
+            self._delete_below = self.last_id.index + 1
         else:
-            # What is damaged behind the end stays as it is, and may share a row with the last entry.
-            term, checksum = self._boundary(up_to)
+            # A corrupt tail must be kept, and it may share a segment with the last entry.
+            term, checksum = self._prune_boundary(up_to)
             self.last_pruned = LogId(term, up_to, checksum)
-        self.starts = () if whole else starts_from(self.starts, up_to + 1)
-        self.time = 0 if whole else self.time
-        self._rows = [row for row in self._rows if row.last > up_to]
+        self.starts = () if prunes_all else starts_from(self.starts, up_to + 1)
+        self.time = 0 if prunes_all else self.time
+        self._segments = [segment for segment in self._segments if segment.last > up_to]
 
-    # -- the outcome --------------------------------------------------------------------------------
+    # -- The result
+    # ---------------------------------------------------------------------------------
 
     def state(self) -> LogState:
+        """Return the log's state after the commit."""
         return LogState(
             hard_state=self.hard_state,
             last_pruned=self.last_pruned,
@@ -262,60 +274,63 @@ class _Draft:
             snapshot=self.snapshot,
             suspect=self.suspect,
             suspect_term=self.suspect_term if self.suspect is not None else 0,
-            damaged=self.damaged,
-            faulty_index=self.faulty_index if self.damaged else 0,
+            has_corrupt_tail=self.has_corrupt_tail,
+            faulty_index=self.faulty_index if self.has_corrupt_tail else 0,
             revision=self.revision if self.record_is_current else self.revision + 1,
         )
 
     def change(self, log: bytes, meta: bytes | None) -> Change:
+        """Return the change for the engine."""
         return Change(
             log=log,
             drop=self._drop,
-            delete_from=self._from,
-            delete_below=self._below,
-            segments=[(row.first, row.blob) for row in self._rows],
+            delete_from=self._delete_from,
+            delete_below=self._delete_below,
+            segments=[(segment.first, segment.blob) for segment in self._segments],
             meta=meta,
         )
 
-    # -- how ----------------------------------------------------------------------------------------
+    # -- Helpers
+    # ------------------------------------------------------------------------------------
 
-    def _is_continued(self, last: Entry[Any]) -> bool:
-        """Whether entries that were distrusted may go on behind one that is appended."""
+    def _may_be_continued(self, last: Entry[Any]) -> bool:
+        """Return True if the stored entries after a faulty one may continue the appended entry ``last``."""
         if not self.faulty_index or self.suspect is None or last.index >= self.suspect.end:
             return False
         try:
-            behind = find(self._read, last.index + 1).entry
+            following = find(self._read, last.index + 1).entry
         except Corruption:
-            return True  # nobody can tell yet
-        return behind.previous == last.checksum
+            return True  # The next entry is corrupt too, so it is too early to tell.
+        return following.previous == last.checksum
 
-    def _cut_rows(self, at: int) -> None:
-        """Removes rows and the end of a row, damaged bytes included."""
+    def _remove_from(self, at: int) -> None:
+        """Remove everything stored from ``at`` on, including corrupt bytes."""
         if at <= self.last_pruned.index + 1:
-            self._from = 0
+            self._delete_from = 0
             self.last_id = self.last_pruned
             self.time = 0
         else:
-            found = find(self._read, at - 1)
-            # The row that is cut is deleted and put anew, so that no engine need order the two.
-            self._from = found.first
-            self._rows.append(found.row())
-            entry = found.entry
+            location = find(self._read, at - 1)
+            # The segment is deleted and stored again, so that an engine need not handle an
+            # overwrite here.
+            self._delete_from = location.first
+            self._segments.append(location.truncated_segment())
+            entry = location.entry
             self.last_id = LogId(entry.term, entry.index, entry.checksum)
             self.time = entry.time_ms
         if not self._drop:
             self.cut = self.last_id
-        self.damaged = False
+        self.has_corrupt_tail = False
         self.starts = starts_before(self.starts, self.last_id.index + 1)
         self.record_is_current = False
 
     def _validate_entries(
         self, entries: Sequence[Entry[Any]]
     ) -> tuple[list[bytes], list[tuple[int, int]]]:
-        """Checks that the entries continue the log; gives their bytes and the terms that start.
+        """Check that the entries continue the log. Return their sealed bytes and the new term starts.
 
-        Column by column: in a large batch that costs a third of what a loop over the entries would,
-        and the loop is left for the batch that does not fit.
+        Whole columns are compared, which for a large batch costs a third of a loop over the
+        entries. Only an invalid batch is looped over, to describe the error.
         """
         last = self.last_id
         after = last.index + 1
@@ -327,11 +342,12 @@ class _Draft:
         if (
             indices != list(range(after, after + len(indices)))
             or previous != [last.checksum, *checksums[:-1]]
-            or _falls(last.term, terms)
-            or _falls(self.time, times)
+            or _decreases(last.term, terms)
+            or _decreases(self.time, times)
         ):
-            raise _BatchError(_why(entries, last, self.time))
-        # An empty log has no entry whose term could run on, even if the anchor has the same.
+            raise _BatchError(_describe_discontinuity(entries, last, self.time))
+        # In an empty log the first entry always starts a term, even if `last_pruned` has the same
+        # term.
         term = last.term if self.starts else None
         starts: list[tuple[int, int]] = []
         if terms[0] != term or terms[-1] != term:
@@ -341,32 +357,35 @@ class _Draft:
                     starts.append((index, term))
         return [entry.sealed for entry in entries], starts
 
-    def _boundary(self, up_to: int) -> tuple[int, int]:
-        """Term and checksum of the last pruned entry; also says which rows lie wholly below."""
+    def _prune_boundary(self, up_to: int) -> tuple[int, int]:
+        """Return the term and checksum of the last entry to prune, and set which segments to delete."""
         entries = self._entries
         if entries and up_to >= entries[0].index:
-            self._below = entries[0].index
+            self._delete_below = entries[0].index
             entry = entries[up_to - entries[0].index]
             return entry.term, entry.checksum
-        found: Found = find(self._read, up_to)
-        entry = found.entry
-        wholly = found.end == len(found.blob) or any(row.last == up_to for row in self._rows)
-        self._below = up_to + 1 if wholly else found.first
+        location: EntryLocation = find(self._read, up_to)
+        entry = location.entry
+        ends_segment = location.end == len(location.blob) or any(
+            segment.last == up_to for segment in self._segments
+        )
+        self._delete_below = up_to + 1 if ends_segment else location.first
         return entry.term, entry.checksum
 
 
 def _check_incarnation(old: HardState, new: HardState) -> None:
-    """One store: its life never goes back, and what a life has said it does not take back."""
+    """Check that the incarnation never decreases, and that it never retracts its cluster, term or vote."""
     if new.incarnation < old.incarnation:
-        raise _BatchError(f"life goes back from {old.incarnation} to {new.incarnation}")
+        raise _BatchError(f"the incarnation goes back from {old.incarnation} to {new.incarnation}")
     if new.incarnation > old.incarnation:
         return
     if old.cluster_id and new.cluster_id != old.cluster_id:
         raise _BatchError(
-            f"life {old.incarnation} is bound to history {old.cluster_id[:5].hex()} already"
+            f"incarnation {old.incarnation} is bound to cluster {old.cluster_id[:5].hex()} already"
         )
     if new.cluster_id != old.cluster_id:
-        return  # binding a pristine life; terms are counted within a history
+        # The incarnation joins its first cluster. Terms are comparable only within a cluster.
+        return
     if new.term < old.term:
         raise _BatchError(f"the term goes back from {old.term} to {new.term}")
     if new.term == old.term and old.voted_for not in (None, new.voted_for):
@@ -375,14 +394,14 @@ def _check_incarnation(old: HardState, new: HardState) -> None:
         )
 
 
-def _falls(before: int, column: list[int]) -> bool:
-    """Whether a column goes back anywhere; sorting what is in order costs one pass."""
+def _decreases(before: int, column: list[int]) -> bool:
+    """Return True if a column decreases anywhere. Sorting a sorted list takes one pass."""
     return column[0] < before or sorted(column) != column
 
 
-def _why(entries: Sequence[Entry[Any]], tail: LogId, time: int) -> str:
-    """What is wrong with the first entry that does not continue the log."""
-    term, index, checksum = tail
+def _describe_discontinuity(entries: Sequence[Entry[Any]], last_id: LogId, time: int) -> str:
+    """Describe the first entry that does not continue the log."""
+    term, index, checksum = last_id
     for entry in entries:
         index += 1
         if entry.index != index:
@@ -395,6 +414,6 @@ def _why(entries: Sequence[Entry[Any]], tail: LogId, time: int) -> str:
         if entry.term < term:
             return f"entry {index} has term {entry.term}, after term {term}"
         if entry.time_ms < time:
-            return f"entry {index} is of {entry.time_ms} ms, after {time} ms"
+            return f"entry {index} has the time {entry.time_ms} ms, after {time} ms"
         term, time, checksum = entry.term, entry.time_ms, entry.checksum
     return "it does not continue the log"

@@ -1,10 +1,18 @@
-"""What a log looks like when it is opened: its last row is read, and the watermark's. Nothing is scanned.
+"""Recovery of a log's state when it is opened.
 
-The engine has recovered by its own lights by now. What is checked here is what it may not tell: that
-the log reaches as far as was acknowledged, holds there what was acknowledged, and that its record is no
-older one. Up to the watermark anything else is `CorruptEntry`. Beyond it a write that was under way when
-the power failed and rot look alike, so a damaged end is *suspect*: kept, not served, and reported. Damage
-further down is found when it is read.
+Theory of operation
+-------------------
+The engine has already run its own crash recovery, and may have dropped data silently. `recover`
+reads the log's last segment and the segment at the watermark, and never scans the log. It checks
+three things:
+
+- The log reaches at least to the last acknowledged entry.
+- The entry there is the one that was acknowledged.
+- The log's record is at least as new as the acknowledged revision.
+
+If a check fails, it raises `CorruptEntry`. Beyond the watermark, a write torn by a power loss
+cannot be told from later corruption. A corrupt tail there is *suspect*: it is kept and reported,
+but not returned by reads. Corruption earlier in the log is detected when those entries are read.
 """
 
 from __future__ import annotations
@@ -37,21 +45,21 @@ __all__ = [
     "state_from_record",
 ]
 
-_CURE: Final = (
-    "or, if the group goes on without this node, let it join anew with `mosaik log reset`. If it does not, "
-    "give nothing up: `mosaik recover plan` finds what is left"
+_REMEDY: Final = (
+    "or, if the group still works without this node, rejoin as a new member with `mosaik "
+    "log reset`. If it does not, reset nothing: `mosaik recover plan` finds what is left"
 )
 
 
 class _End(NamedTuple):
-    """Where the good part of a log ends, and the greatest index that the engine may have held."""
+    """The last valid entry of a log, and the highest index that the engine may have held."""
 
     last: Entry[Any] | None
-    reach: int
+    max_index: int
 
 
 def is_complete(engine: Engine, watermark: Watermark | None, *, url: str) -> bool:
-    """Whether all is there that is known to have been acknowledged, as far as `recover` can tell."""
+    """Return True if `recover` finds all acknowledged data of every log."""
     if watermark is None:
         return True
     try:
@@ -59,8 +67,8 @@ def is_complete(engine: Engine, watermark: Watermark | None, *, url: str) -> boo
             record = log_record.decode(engine.meta(log) or b"", url=url)
             if record.faulty_index:
                 return False
-            rows = partial(engine.segments, log)
-            recover(record, rows, engine.last_segment(log), watermark.mark(log), url=url)
+            segments = partial(engine.segments, log)
+            recover(record, segments, engine.last_segment(log), watermark.mark(log), url=url)
     except CorruptEntry:
         return False
     return True
@@ -68,51 +76,56 @@ def is_complete(engine: Engine, watermark: Watermark | None, *, url: str) -> boo
 
 def recover(
     record: LogRecord,
-    rows: ReadSegments,
+    segments: ReadSegments,
     last_segment: tuple[int, bytes] | None,
     mark: Mark,
     *,
     url: str,
 ) -> LogState:
-    """The state of a log from its record, its end and the watermark.
+    """Derive a log's state from its record, its last segment and its mark.
 
     Raises:
-        CorruptEntry: an acknowledged entry is missing or is not what was acknowledged, or the record is older
-            than the acknowledged one.
+        CorruptEntry: An acknowledged entry is missing or different, or the record is older than the
+            acknowledged one.
     """
-    anchor = record.last_pruned
-    end = _end(rows, last_segment, anchor)
+    last_pruned = record.last_pruned
+    end = _find_end(segments, last_segment, last_pruned)
     if record.faulty_index:
-        end = _before(rows, record.faulty_index, anchor, max(end.reach, mark.last_id.index))
-    while end.last and end.last.index <= record.suspect and not _knows(record, end.last):
-        # A damaged end can be read again, and a batch since then has made the record forget its terms.
-        end = _before(rows, end.last.index, anchor, end.reach)
-    tail = _anchor_of(end.last) if end.last else anchor
-    # A term that the record knows has an entry with which it began.
-    reach = max(end.reach, record.suspect, record.term_starts[-1][0] if record.term_starts else 0)
+        end = _end_before(
+            segments, record.faulty_index, last_pruned, max(end.max_index, mark.last_id.index)
+        )
+    while end.last and end.last.index <= record.suspect and not _has_term_of(record, end.last):
+        # A corrupt tail has become readable again, but a batch has since removed its terms from the
+        # record.
+        end = _end_before(segments, end.last.index, last_pruned, end.max_index)
+    last_id = _log_id(end.last) if end.last else last_pruned
+    # Every term start in the record proves that an entry existed at that index.
+    max_index = max(
+        end.max_index, record.suspect, record.term_starts[-1][0] if record.term_starts else 0
+    )
     if not record.faulty_index:
-        _check_end(mark.last_id, tail, anchor, rows, url)
+        _check_end(mark.last_id, last_id, last_pruned, segments, url)
     if reason := describe_stale_record(record, mark):
         raise CorruptEntry(0, reason, url=url)
-    if end.last and not _knows(record, end.last):
-        raise CorruptEntry(tail.index, "the log's record knows no such term there", url=url)
+    if end.last and not _has_term_of(record, end.last):
+        raise CorruptEntry(last_id.index, "the log's record knows no such term there", url=url)
     return LogState(
         hard_state=record.hard_state,
-        last_pruned=anchor,
-        last_id=tail,
+        last_pruned=last_pruned,
+        last_id=last_id,
         last_time_ms=end.last.time_ms if end.last else 0,
-        term_starts=starts_before(record.term_starts, tail.index + 1),
+        term_starts=starts_before(record.term_starts, last_id.index + 1),
         snapshot=record.snapshot,
-        suspect=IndexRange(tail.index + 1, reach) if reach > tail.index else None,
-        suspect_term=max(tail.term, record.suspect_term, _last_term(record)),
-        damaged=max(end.reach, _last_start(record)) > tail.index,
+        suspect=IndexRange(last_id.index + 1, max_index) if max_index > last_id.index else None,
+        suspect_term=max(last_id.term, record.suspect_term, _last_term(record)),
+        has_corrupt_tail=max(end.max_index, _last_start(record)) > last_id.index,
         revision=record.revision,
         faulty_index=record.faulty_index,
     )
 
 
 def state_from_record(record: LogRecord) -> LogState:
-    """What a log's record alone says, when its end cannot be read: no entry counts as good."""
+    """Return the state of a log whose end cannot be read. It has no valid entries."""
     return LogState(
         hard_state=record.hard_state,
         last_pruned=record.last_pruned,
@@ -123,18 +136,18 @@ def state_from_record(record: LogRecord) -> LogState:
 
 
 def describe_stale_record(record: LogRecord, mark: Mark) -> str:
-    """What a log's record lacks although it was acknowledged; empty when it lacks nothing."""
+    """Describe how a log's record is older than the acknowledged one; empty if it is not."""
     if record.revision >= mark.revision:
         return ""
     return (
         f"a log lacks the last vote, truncation or other change that was acknowledged: its record is number "
         f"{record.revision}, and number {mark.revision} was acknowledged; restore the store from a backup "
-        f"that has it, {_CURE}"
+        f"that has it, {_REMEDY}"
     )
 
 
-def _knows(record: LogRecord, entry: Entry[Any]) -> bool:
-    """Whether the record says that there is an entry of this term there."""
+def _has_term_of(record: LogRecord, entry: Entry[Any]) -> bool:
+    """Return True if the record's term starts agree with this entry's term."""
     starts = starts_before(record.term_starts, entry.index + 1)
     return bool(starts) and starts[-1][1] == entry.term
 
@@ -144,112 +157,132 @@ def _last_start(record: LogRecord) -> int:
 
 
 def _last_term(record: LogRecord) -> int:
-    """The term of the last entry that was acknowledged: the first of each term is written with the record."""
+    """Return the term of the last acknowledged entry. A term's first entry is written with the record."""
     return record.term_starts[-1][1] if record.term_starts else record.last_pruned.term
 
 
-def _anchor_of(entry: Entry[Any]) -> LogId:
+def _log_id(entry: Entry[Any]) -> LogId:
     return LogId(entry.term, entry.index, entry.checksum)
 
 
-def _end(rows: ReadSegments, last_segment: tuple[int, bytes] | None, anchor: LogId) -> _End:
-    """Goes back from the last row to the first that has a good entry; nearly always that is the last."""
-    row, reach = last_segment, 0
-    while row is not None:
-        first, blob = row
-        good, held = valid_prefix(first, blob, anchor.index)
-        reach = max(reach, held)
-        if good is not None and good.index > anchor.index:
-            return _End(good, reach)
+def _find_end(
+    segments: ReadSegments, last_segment: tuple[int, bytes] | None, last_pruned: LogId
+) -> _End:
+    """Search backwards for the last segment that has a valid entry. It is nearly always the last one."""
+    segment, max_index = last_segment, 0
+    while segment is not None:
+        first, blob = segment
+        valid, held = valid_prefix(first, blob, last_pruned.index)
+        max_index = max(max_index, held)
+        if valid is not None and valid.index > last_pruned.index:
+            return _End(valid, max_index)
         before = max(first - 1, 0)
-        if before <= anchor.index:
+        if before <= last_pruned.index:
             break
-        row = next((r for r in rows(before, before, 1)[:1] if r[0] < first), None)
-    return _End(None, reach)
+        segment = next((r for r in segments(before, before, 1)[:1] if r[0] < first), None)
+    return _End(None, max_index)
 
 
-def _before(rows: ReadSegments, faulty_index: int, anchor: LogId, reach: int) -> _End:
-    """The last good entry before one that is not trusted."""
+def _end_before(
+    segments: ReadSegments, faulty_index: int, last_pruned: LogId, max_index: int
+) -> _End:
+    """Return the end of the log at the last valid entry before ``faulty_index``."""
     index = faulty_index - 1
-    while index > anchor.index:
+    while index > last_pruned.index:
         try:
-            return _End(find(rows, index).entry, reach)
-        except Corruption as damage:
-            index = min(index, damage.index) - 1
-    return _End(None, reach)
+            return _End(find(segments, index).entry, max_index)
+        except Corruption as corruption:
+            index = min(index, corruption.index) - 1
+    return _End(None, max_index)
 
 
 def last_stored_index(record: LogRecord, last_segment: tuple[int, bytes] | None) -> int:
-    """The last entry that lies in a log's rows, readable or not."""
+    """Return the highest index in a log's segments, whether or not that entry is readable."""
     return (
         valid_prefix(*last_segment, record.last_pruned.index)[1] if last_segment is not None else 0
     )
 
 
-def rebuild_term_starts(record: LogRecord, rows: ReadSegments, reach: int) -> TermStarts:
-    """The term starts of a log, with those behind an entry that is not trusted, as far as entries can be read
-    there: whatever was written since has made the record forget these."""
+def rebuild_term_starts(record: LogRecord, segments: ReadSegments, max_index: int) -> TermStarts:
+    """Return a log's term starts, including those of the readable entries after its faulty entry.
+
+    Any batch written since the fault has removed the latter from the record.
+    """
     starts = starts_before(record.term_starts, record.faulty_index)
-    with suppress(CorruptEntry):  # the engine cannot go on
-        for entry in read_valid(rows, record.faulty_index, reach):
+    with suppress(CorruptEntry):  # The engine cannot read any further.
+        for entry in read_valid(segments, record.faulty_index, max_index):
             if not starts or entry.term > starts[-1][1]:
                 starts = (*starts, (entry.index, entry.term))
     return starts
 
 
-def is_readable_after_fault(record: LogRecord, rows: ReadSegments, reach: int) -> bool:
-    """Whether what lies behind an entry that is not trusted can all be read, and continues what is before."""
-    anchor = record.last_pruned
-    first = max(record.faulty_index - 1, anchor.index + 1)
+def is_readable_after_fault(record: LogRecord, segments: ReadSegments, max_index: int) -> bool:
+    """Return True if all entries from the faulty one on are readable and continue the log."""
+    last_pruned = record.last_pruned
+    first = max(record.faulty_index - 1, last_pruned.index + 1)
     try:
         return all(
-            entry.index > anchor.index + 1 or entry.previous == anchor.checksum
-            for entry in read(rows, first, reach, sys.maxsize, None)
+            entry.index > last_pruned.index + 1 or entry.previous == last_pruned.checksum
+            for entry in read(segments, first, max_index, sys.maxsize, None)
         )
     except (Corruption, CorruptEntry):
         return False
 
 
-def is_corrupt(rows: ReadSegments, index: int) -> bool:
-    """Whether an entry is missing or is not what was sealed. One that is merely another than was acknowledged
-    is not: the engine has lost more than that then."""
+def is_corrupt(segments: ReadSegments, index: int) -> bool:
+    """Return True if an entry is missing or fails verification.
+
+    A valid entry that differs from the acknowledged one does not count. In that case the engine has
+    lost more than this entry.
+    """
     try:
-        find(rows, index)
+        find(segments, index)
     except Corruption:
         return True
     return False
 
 
-def has_other_voters(record: LogRecord, rows: ReadSegments) -> bool:
-    """Whether anybody else certainly votes, by the newest configuration that can be read. Only a leader
-    supplies what is damaged here, and an only voter would wait for one for ever, or cut it."""
-    hard = record.hard_state
-    me = Replica(record.identity.peer, hard.store, hard.incarnation)
-    for unread, index in enumerate(reversed(hard.configs)):
+def has_other_voters(record: LogRecord, segments: ReadSegments) -> bool:
+    """Return True if the group certainly has another voter, judging by the last readable
+    configuration.
+
+    Only a leader can supply a faulty entry. A sole voter would wait for one forever, or truncate
+    its own log.
+    """
+    hard_state = record.hard_state
+    this_replica = Replica(record.identity.peer, hard_state.store, hard_state.incarnation)
+    for unreadable, index in enumerate(reversed(hard_state.configs)):
         with suppress(Corruption, CodecError):
-            configuration = configuration_codec.decode(find(rows, index).entry.payload)
-            if unread and configuration.find(me) is None:
-                return False  # a history that was founded anew left out all others at once
-            # Voters change one at a time, so each that cannot be read may have removed one of these.
-            return len([voter for voter in configuration.voters if voter != me]) > unread
+            configuration = configuration_codec.decode(find(segments, index).entry.payload)
+            if unreadable and configuration.find(this_replica) is None:
+                return False  # Forcing a new cluster removed all other voters at once.
+            # Voters change one at a time, so each unreadable configuration may have removed one of
+            # these.
+            return (
+                len([voter for voter in configuration.voters if voter != this_replica]) > unreadable
+            )
     return False
 
 
-def _check_end(mark: LogId, tail: LogId, anchor: LogId, rows: ReadSegments, url: str) -> None:
-    if mark.index < anchor.index or not mark.index:
+def _check_end(
+    mark: LogId, last_id: LogId, last_pruned: LogId, segments: ReadSegments, url: str
+) -> None:
+    if mark.index < last_pruned.index or not mark.index:
         return
-    if tail.index < mark.index:
+    if last_id.index < mark.index:
         raise CorruptEntry(
-            tail.index + 1,
-            f"it is missing or damaged, and {mark.index} entries were acknowledged; restore the "
-            f"store from a backup that has them, {_CURE}",
+            last_id.index + 1,
+            (
+                f"it is missing or corrupt, and {mark.index} entries were acknowledged; "
+                f"restore the store from a backup that has them, {_REMEDY}"
+            ),
             url=url,
         )
-    held = anchor if mark.index == anchor.index else tail
+    held = last_pruned if mark.index == last_pruned.index else last_id
     if mark.index != held.index:
         try:
-            held = _anchor_of(find(rows, mark.index).entry)
-        except Corruption as damage:
-            raise CorruptEntry(damage.index, damage.reason, url=url) from damage
+            held = _log_id(find(segments, mark.index).entry)
+        except Corruption as corruption:
+            raise CorruptEntry(corruption.index, corruption.reason, url=url) from corruption
     if held != mark:
         raise CorruptEntry(mark.index, "it is not the entry that was acknowledged", url=url)

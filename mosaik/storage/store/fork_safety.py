@@ -1,16 +1,18 @@
-"""Open engines in forked processes: a child leaves its parent's alone, even when it ends.
+"""Protection of a process's open engines from its forked children.
 
-A driver's handle does not know that it was copied by a fork. When an interpreter ends it frees its objects,
-and a handle that is freed closes its store. SQLite's writes the log back and removes it, although the parent
-holds the lock and goes on appending to what is then no file any more: what the parent acknowledges from then
-on is gone. RocksDB's waits for threads that no fork copies, for ever.
+Theory of operation
+-------------------
+A driver's handle does not know that a fork has copied it. When the child's interpreter exits, it
+frees the handle, which closes the database. SQLite then checkpoints and deletes its write-ahead log
+while the parent is still appending to it, so everything that the parent acknowledges afterwards is
+lost. RocksDB waits forever for threads that the fork did not copy.
 
-So a child never frees an engine that was open when it was forked. Each gets a reference that nobody owns,
-which also keeps all that it refers to: connections, their pool, cursors. The kernel takes it all back with
-the process.
+A child therefore never frees an engine that was open at the fork. It leaks one reference to each,
+which also keeps the engine's connections, pools and cursors alive. The kernel reclaims them when
+the process ends.
 
-Nor may it wait for a lock that another thread of its parent held when it was forked: nobody in the child will
-ever release that.
+A child must also not wait for a lock that another thread of the parent held at the fork, because
+that thread does not exist in the child. `ForkSafeLock` is reset in the child.
 """
 
 from __future__ import annotations
@@ -28,22 +30,22 @@ from mosaik.storage.engine import Engine
 
 __all__ = ["ForkSafeLock", "close_engine", "register_engine", "store_file_matcher"]
 
-#: What engines append to the name of a store's file for the files that they keep open.
+#: The suffixes that engines append to a store's file name for the files that they keep open.
 _SIDECARS: Final = ("", "-wal", "-shm", "-journal", ".wal", ".db")
 
-#: By identity, since an engine need be neither hashable nor weakly referable.
-_open: Final[dict[int, Engine]] = {}
+#: The open engines by `id`, because an engine need not be hashable or weakly referenceable.
+_open_engines: Final[dict[int, Engine]] = {}
 
 
 class ForkSafeLock:
-    """A lock that a forked child finds free."""
+    """A reentrant lock that is unlocked in a forked child."""
 
     def __init__(self) -> None:
         self._lock = RLock()
-        _guards.add(self)
+        _locks.add(self)
 
-    def renew(self) -> None:
-        """Forgets who holds it."""
+    def reset(self) -> None:
+        """Replace the lock with an unlocked one."""
         self._lock = RLock()
 
     def __enter__(self) -> None:
@@ -53,31 +55,32 @@ class ForkSafeLock:
         self._lock.release()
 
 
-_guards: Final[weakref.WeakSet[ForkSafeLock]] = weakref.WeakSet()
+_locks: Final[weakref.WeakSet[ForkSafeLock]] = weakref.WeakSet()
 
 
 def register_engine(engine: Engine) -> Engine:
-    """Notes that an engine is open; returns it."""
-    _open[id(engine)] = engine
+    """Register an open engine so that a forked child never frees it, and return it."""
+    _open_engines[id(engine)] = engine
     return engine
 
 
 def close_engine(engine: Engine) -> None:
-    """Closes an engine."""
+    """Close an engine and unregister it."""
     try:
         engine.close()
     finally:
-        _open.pop(id(engine), None)
+        _open_engines.pop(id(engine), None)
 
 
 def store_file_matcher(
     store: Path | None, patterns: Sequence[str] = ("*",)
 ) -> Callable[[Path], bool]:
-    """Returns a test for the resolved paths of a store's files; see `mosaik._util.descriptors`.
+    """Return a predicate for the resolved paths of a store's files; see `mosaik._util.descriptors`.
 
     Args:
-        store: the store's file or directory; None if it has no files.
-        patterns: the names of the engine's files in a directory. The application's may lie next to them.
+        store: The store's file or directory, or None if it has no files.
+        patterns: The names of the engine's files in a directory, which may also hold the
+            application's.
     """
     if store is None:
         return lambda _: False
@@ -93,12 +96,13 @@ def store_file_matcher(
     return matches
 
 
-def _leave_to_parent() -> None:
-    for guard in list(_guards):
-        guard.renew()
-    for engine in _open.values():
-        # No container would do: the end of an interpreter empties them all.
+def _after_fork_in_child() -> None:
+    for lock in list(_locks):
+        lock.reset()
+    for engine in _open_engines.values():
+        # Holding the engine in a container is not enough: the interpreter clears those when it
+        # exits.
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(engine))
 
 
-os.register_at_fork(after_in_child=_leave_to_parent)
+os.register_at_fork(after_in_child=_after_fork_in_child)

@@ -1,4 +1,4 @@
-"""One log in an environment, typed by its commands: reads, and one-line writes."""
+"""`EngineLog`: the implementation of `GroupLog` for an `EngineStore`."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class LogHost(Store, Protocol):
 
 
 class EngineLog(Generic[C]):
-    """Implements `GroupLog` over an engine. Made by `EngineStore.log`."""
+    """A handle of one log, returned by `EngineStore.log`. `GroupLog` documents its members."""
 
     def __init__(
         self,
@@ -105,13 +105,15 @@ class EngineLog(Generic[C]):
             state = self.slot.state
             first = max(first, state.last_pruned.index + 1)
             last = min(last, state.last_id.index)
-            found: Iterator[Entry[Any]] = segments.read(
+            entries: Iterator[Entry[Any]] = segments.read(
                 read, first, last, sys.maxsize if limit is None else limit, self._decode
             )
             try:
-                return list(found)
-            except Corruption as damage:
-                raise CorruptEntry(damage.index, damage.reason, url=self._store.url) from damage
+                return list(entries)
+            except Corruption as corruption:
+                raise CorruptEntry(
+                    corruption.index, corruption.reason, url=self._store.url
+                ) from corruption
 
     def write(self, batch: WriteBatch[C]) -> None:
         self._store.commit([(self, batch)])

@@ -1,10 +1,16 @@
-"""One opener of a store at a time (rule 7).
+"""Opening, probing and measuring the store of an engine. `EnginePlugin` delegates to this module.
 
-Opening an engine's store: find its place, lock it, connect, settle, recognise it.
+Theory of operation
+-------------------
+`open_store` locates the store and shares it if this process has it open. Otherwise
+`open_engine_store` takes these steps, in this order:
 
-The order matters. The lock comes before the engine looks at its files. `Engine.sync` comes before
-anything is read, because pages of a commit whose sync failed may be clean in the kernel's cache and
-absent on disk: what an opening shows must be durable before it is shown (rule 6).
+1. Take the lock, so that only one process at a time lets an engine touch the files.
+2. Open the engine.
+3. Call `Engine.sync`. Pages of a commit whose sync failed may be in the kernel's cache but not on
+   the disk, and everything that the store returns must be durable.
+4. Check the store's owner and its watermark (`mosaik.storage.store.ownership`, and
+   `mosaik.storage.store.rollback` for a remote store).
 """
 
 from __future__ import annotations
@@ -67,14 +73,15 @@ __all__ = [
 ]
 
 
-O_contra = TypeVar("O_contra", bound=msgspec.Struct, contravariant=True)  # options
+O_contra = TypeVar("O_contra", bound=msgspec.Struct, contravariant=True)
 
 _logger = logging.getLogger(__name__)
-_numbers: Final = count(1)
+_memory_store_numbers: Final = count(1)
 
-#: The locks of the stores that were open when this process was forked. Engines keep tables of what a process
-#: has open, such as SQLite of its locks, and the fork copied them: here these stores are in use for ever.
-_left: Final[set[Path]] = set()
+#: The lock files of the stores that were open when this process was forked. Engines keep
+#: per-process tables of open files, as SQLite does for its locks. The fork copied those tables, so
+#: this process can never use these stores.
+_inherited_locks: Final[set[Path]] = set()
 
 
 class EngineSpec(Protocol[O_contra]):
@@ -101,15 +108,15 @@ class EngineSpec(Protocol[O_contra]):
 
 
 class StoreLock(FileLock):
-    """A held lock.
+    """The exclusive lock on a store. The constructor acquires it.
 
     Args:
-        path: the lock's file; made when it is not there.
+        path: The lock file, which is created if necessary.
 
     Raises:
-        StorageLocked: somebody holds it.
-        StorageUnavailable: the file cannot be opened or locked, or the store was open when this process was
-            forked.
+        StorageLocked: The lock is held already.
+        StorageUnavailable: The file cannot be opened or locked, or the store was open when this
+            process was forked.
     """
 
     def __init__(self, path: Path) -> None:
@@ -118,44 +125,46 @@ class StoreLock(FileLock):
             super().__init__(path)
         except LockHeld as error:
             raise StorageLocked(
-                f"{error.holder} has this store open, and holds {path}; a store has one opener at a time. Close "
-                f"the other; a `mosaik node` can be asked itself, too (`mosaik node inspect`, `node backup`)"
+                f"{error.holder} has this store open, and holds {path}; only one process "
+                "can open a store at a time. Stop that process or, if it is a `mosaik "
+                "node`, use `mosaik node inspect` or `mosaik node backup`"
             ) from error
         except OSError as error:
             raise StorageUnavailable(
                 f"the lock file {path} cannot be opened and locked: {error.strerror}; the store's directory "
                 f"must be writable by this user, on a file system with locks"
             ) from error
-        if path in _left:
+        if path in _inherited_locks:
             self.release()
             raise StorageUnavailable(
-                f"this process was forked from one that had this store open ({path}), and its engine cannot "
-                "go on here; start it anew, as multiprocessing does with the method 'spawn'"
+                f"this process was forked from one that had this store open ({path}), so "
+                "its engine cannot be used here; start a new process instead, as "
+                "multiprocessing does with the method 'spawn'"
             )
 
     def release(self) -> None:
-        """See `FileLock.release`. A forked child does so at once with what its parent holds."""
+        """See `FileLock.release`. A forked child calls this immediately for each inherited lock."""
         if self._descriptor >= 0 and self._pid != os.getpid():
-            _left.add(self._path)
+            _inherited_locks.add(self._path)
         super().release()
 
 
 class SidecarFiles(NamedTuple):
-    """The framework's own files of a store."""
+    """The paths of the two files that the framework adds to a store."""
 
     lock: Path
     watermark: Path
 
     @classmethod
     def of(cls, path: Path, layout: Layout) -> SidecarFiles:
-        """Inside a store's directory, or beside its file."""
+        """Return the paths inside a store's directory, or next to its file."""
         if layout is Layout.DIRECTORY:
             return cls(path / "mosaik.lock", path / "mosaik.watermark")
         return cls(path.with_name(path.name + ".lock"), path.with_name(path.name + ".watermark"))
 
     @property
     def exists(self) -> bool:
-        """Whether one of them is there, as with every store that was opened once."""
+        """True if either file exists, as it does for every store that has been opened."""
         return self.lock.exists() or self.watermark.exists()
 
 
@@ -170,43 +179,52 @@ def open_store(
     """See `EnginePlugin.open`."""
     remote_watermark = spec.watermark_path(url, data_dir)
     if spec.layout is Layout.NO_FILES:
-        place = Location(url=url)
-        # Memory without a name is a store of its own; a server's database is known by its address.
-        key = spec.address(url) if url.host or url.path else f"{spec.scheme}#{next(_numbers)}"
+        location = Location(url=url)
+        # Each unnamed in-memory store is distinct. A store on a server is identified by its
+        # address.
+        key = (
+            spec.address(url)
+            if url.host or url.path
+            else f"{spec.scheme}#{next(_memory_store_numbers)}"
+        )
         sidecars = None
     else:
         path = _locate(spec, url, data_dir)
-        place = Location(url=StorageURL.from_path(spec.scheme, path, url.query), path=path)
+        location = Location(url=StorageURL.from_path(spec.scheme, path, url.query), path=path)
         key = f"{spec.scheme}:{path}"
-        sidecars = _beside(spec, url, data_dir)
-    shown = url.text() if place.path is None else f"{spec.scheme}://{place.path}"
+        sidecars = _locate_sidecars(spec, url, data_dir)
+    display_url = url.text() if location.path is None else f"{spec.scheme}://{location.path}"
 
     def connect() -> Engine:
-        if place.path and sidecars and is_invalidated_by_reboot(sidecars.watermark, peer, shown):
-            _logger.warning(RECREATED_WARNING, shown)
-            _remove(place.path, sidecars, spec.files)
-        return _connect(spec, place, options, shown)
+        if (
+            location.path
+            and sidecars
+            and is_invalidated_by_reboot(sidecars.watermark, peer, display_url)
+        ):
+            _logger.warning(RECREATED_WARNING, display_url)
+            _delete_store_files(location.path, sidecars, spec.files)
+        return _connect(spec, location, options, display_url)
 
     def open_() -> Store:
         if sidecars is not None:
             _make_directory(sidecars.lock.parent)
-            _require_ours(place, sidecars, spec.files, shown)
+            _refuse_foreign_database(location, sidecars, spec.files, display_url)
         if remote_watermark is not None:
             _make_directory(remote_watermark.parent)
         try:
             return open_engine_store(
                 connect,
                 key=key,
-                url=shown,
+                url=display_url,
                 peer=peer,
                 sidecars=sidecars,
                 remote_watermark=remote_watermark,
-                is_engine_file=store_file_matcher(place.path, spec.files),
+                is_engine_file=store_file_matcher(location.path, spec.files),
             )
         except MosaikError:
             raise
-        except Exception as error:  # a driver may raise anything
-            raise _refusal(error, shown) from error
+        except Exception as error:  # A driver may raise anything.
+            raise _open_error(error, display_url) from error
 
     return share(key, options, open_, peer=peer)
 
@@ -218,21 +236,21 @@ def probe_store(
     if spec.layout is Layout.NO_FILES:
         return None
     named, path = _named_path(spec, url, data_dir), _locate(spec, url, data_dir)
-    shown = StorageURL.from_path(spec.scheme, named, url.query).text()
+    display_url = StorageURL.from_path(spec.scheme, named, url.query).text()
     try:
-        sidecars = _beside(spec, url, data_dir)
-        probe = Probe(shown, watermark=sidecars.watermark)
+        sidecars = _locate_sidecars(spec, url, data_dir)
+        probe = Probe(display_url, watermark=sidecars.watermark)
         if not path.exists():
             return probe_missing_path(probe, named)
-        with suppress(StorageError):  # opening reports a corrupt or foreign watermark
-            if is_invalidated_by_reboot(sidecars.watermark, peer, shown):
+        with suppress(StorageError):  # Opening reports a corrupt or foreign watermark.
+            if is_invalidated_by_reboot(sidecars.watermark, peer, display_url):
                 return probe._replace(unsynced=True)
         if path.is_dir():
             empty = all(each in sidecars for pattern in spec.files for each in path.glob(pattern))
         else:
             empty = not path.stat().st_size
     except OSError as error:
-        raise _refusal(error, shown) from error
+        raise _open_error(error, display_url) from error
     return probe._replace(missing=f"{named} is empty") if empty else probe
 
 
@@ -240,8 +258,8 @@ def probe_missing_path(probe: Probe, path: Path) -> Probe:
     """Complete the probe of a store whose path does not exist."""
     for link in (path, *path.parents):
         if link.is_symlink() and not link.exists():
-            why = f"{link} is a symbolic link to {link.readlink()}, which does not exist"
-            return probe._replace(missing=why, dangling=True)
+            reason = f"{link} is a symbolic link to {link.readlink()}, which does not exist"
+            return probe._replace(missing=reason, dangling=True)
     return probe._replace(missing=f"{path} does not exist")
 
 
@@ -250,7 +268,7 @@ def examine_store(spec: EngineSpec[O_contra], url: StorageURL, *, data_dir: Path
     if spec.inspect is None or spec.layout is Layout.NO_FILES:
         return
     path = _locate(spec, url, data_dir)
-    sidecars = _beside(spec, url, data_dir)
+    sidecars = _locate_sidecars(spec, url, data_dir)
     if not (path.exists() and sidecars.exists):
         return
     lock = StoreLock(sidecars.lock)
@@ -266,10 +284,10 @@ def read_store_owner(
     spec: EngineSpec[O_contra], url: StorageURL, options: O_contra, *, data_dir: Path | None
 ) -> bytes:
     """See `EnginePlugin.owner`."""
-    with _held(spec, url, data_dir) as (place, shown):
-        engine = register_engine(_connect(spec, place, options, shown))
+    with _lock_closed_store(spec, url, data_dir) as (location, display_url):
+        engine = register_engine(_connect(spec, location, options, display_url))
         try:
-            return read_owner(engine, shown)
+            return read_owner(engine, display_url)
         finally:
             close_engine(engine)
 
@@ -278,70 +296,70 @@ def read_store_format(
     spec: EngineSpec[O_contra], url: StorageURL, options: O_contra, *, data_dir: Path | None
 ) -> Schema:
     """See `EnginePlugin.format`."""
-    with _held(spec, url, data_dir) as (place, _):
+    with _lock_closed_store(spec, url, data_dir) as (location, _):
         if spec.schema is not None:
-            return spec.schema(place, options)
-        # An older one would have to be written anew; there is none yet.
+            return spec.schema(location, options)
+        # There is only one format so far.
         return Schema(str(FORMAT), str(FORMAT))
 
 
 @contextmanager
-def _held(
+def _lock_closed_store(
     spec: EngineSpec[O_contra], url: StorageURL, data_dir: Path | None
 ) -> Generator[tuple[Location, str]]:
-    """A closed store's place, and its URL for messages, while nobody else may open it.
+    """Lock an existing store without opening it, and yield its location and its URL for messages.
 
     Raises:
-        StorageUnavailable: there is no store.
-        StorageLocked: it is open.
+        StorageUnavailable: There is no store.
+        StorageLocked: The store is open.
     """
-    with ExitStack() as held:
+    with ExitStack() as stack:
         if spec.layout is Layout.NO_FILES:
-            place, shown = Location(url=url), url.text()
+            location, display_url = Location(url=url), url.text()
         else:
             path = _locate(spec, url, data_dir)
-            place, shown = Location(url=url, path=path), f"{spec.scheme}://{path}"
-            sidecars = _beside(spec, url, data_dir)
+            location, display_url = Location(url=url, path=path), f"{spec.scheme}://{path}"
+            sidecars = _locate_sidecars(spec, url, data_dir)
             if not path.exists():
-                raise StorageUnavailable("there is no store", url=shown)
+                raise StorageUnavailable("there is no store", url=display_url)
             if not sidecars.exists:
                 raise StorageUnavailable(
                     f"this is not a store of mosaik: neither {sidecars.lock.name} nor "
-                    f"{sidecars.watermark.name} lies there",
-                    url=shown,
+                    f"{sidecars.watermark.name} exists",
+                    url=display_url,
                 )
-            held.callback(StoreLock(sidecars.lock).release)
-            held.callback(track_files(store_file_matcher(path, spec.files)))
-            require_not_invalidated(sidecars.watermark, shown)
+            stack.callback(StoreLock(sidecars.lock).release)
+            stack.callback(track_files(store_file_matcher(path, spec.files)))
+            require_not_invalidated(sidecars.watermark, display_url)
         try:
-            yield place, shown
+            yield location, display_url
         except MosaikError:
             raise
-        except Exception as error:  # as above
-            raise _refusal(error, shown) from error
+        except Exception as error:  # A driver may raise anything.
+            raise _open_error(error, display_url) from error
 
 
-def _require_ours(
-    place: Location, sidecars: SidecarFiles, files: Sequence[str], shown: str
+def _refuse_foreign_database(
+    location: Location, sidecars: SidecarFiles, files: Sequence[str], display_url: str
 ) -> None:
-    """Leaves somebody else's database alone: to open it would change it, and to make it anew would remove it.
+    """Refuse a database that mosaik did not create. Opening it would modify it or even delete it.
 
     Raises:
-        StorageUnavailable: it is somebody else's.
+        StorageUnavailable: The location has data, but neither a lock file nor a watermark.
     """
-    path = place.path
+    path = location.path
     if path is None or sidecars.exists:
         return
     candidates = (
         [each for pattern in files for each in path.glob(pattern)] if path.is_dir() else [path]
     )
-    theirs = next((each for each in candidates if each.is_file() and each.stat().st_size), None)
-    if theirs is not None:
+    foreign = next((each for each in candidates if each.is_file() and each.stat().st_size), None)
+    if foreign is not None:
         raise StorageUnavailable(
-            f"{theirs.name} is not of a store of mosaik, since neither {sidecars.lock.name} nor "
-            f"{sidecars.watermark.name} lies beside it; name another place, or put back what belongs to this "
-            "one",
-            url=shown,
+            f"{foreign.name} does not belong to a store of mosaik: neither "
+            f"{sidecars.lock.name} nor {sidecars.watermark.name} is next to it; choose "
+            "another location, or restore those files",
+            url=display_url,
         )
 
 
@@ -353,40 +371,42 @@ def measure_store(spec: EngineSpec[O_contra], url: StorageURL, *, data_dir: Path
     if spec.layout is Layout.DIRECTORY:
         files = [each for each in path.rglob("*") if each.is_file()]
     else:
-        # What engines put beside their file begins with its name, as ours do.
+        # The names of an engine's auxiliary files begin with the name of its main file, as ours do.
         files = [path, *path.parent.glob(f"{escape(path.name)}[-.]*")]
     return sum(each.stat().st_blocks * 512 for each in files if each.is_file())
 
 
-def _remove(path: Path, sidecars: SidecarFiles, files: Sequence[str]) -> None:
-    """Removes a store, so that it is made anew: of what the engine had not synced any mixture may be there,
-    with which it might not open, or end the process. Other things may lie in its directory, such as a key."""
+def _delete_store_files(path: Path, sidecars: SidecarFiles, files: Sequence[str]) -> None:
+    """Delete the files of a store that a reboot invalidated, so that it is recreated.
+
+    Any subset of the unsynced writes may have reached the disk. The engine might refuse such files,
+    or crash on them. Other files in the directory, such as a key, are kept.
+    """
     if path.is_dir():
-        for each in [found for pattern in files for found in path.glob(pattern)]:
+        for each in [match for pattern in files for match in path.glob(pattern)]:
             if each.is_dir() and not each.is_symlink():
                 shutil.rmtree(each)
             elif each not in sidecars:
                 each.unlink()
     else:
-        # What lies beside it is of no use to the engine without it, and may be somebody else's.
+        # The files next to it are useless to the engine without it, and may belong to something
+        # else.
         path.unlink(missing_ok=True)
     sync_directory(sidecars.watermark.parent)
-    # Last, for it says that all this is to be done.
+    # The watermark goes last: after a crash, it causes the deletion to be repeated.
     sidecars.watermark.unlink()
 
 
-def _connect(spec: EngineSpec[O_contra], place: Location, options: O_contra, shown: str) -> Engine:
-    with require_driver(spec, shown):
-        return spec.connect(place, options)
+def _connect(
+    spec: EngineSpec[O_contra], location: Location, options: O_contra, display_url: str
+) -> Engine:
+    with require_driver(spec, display_url):
+        return spec.connect(location, options)
 
 
 @contextmanager
-def require_driver(spec: EngineSpec[O_contra], shown: str) -> Generator[None]:
-    """Whatever is done here needs the backend's driver.
-
-    Raises:
-        StorageUnavailable: it cannot be imported.
-    """
+def require_driver(spec: EngineSpec[O_contra], display_url: str) -> Generator[None]:
+    """Convert an ``ImportError`` in the block into a `StorageUnavailable` with an installation hint."""
     try:
         yield
     except ImportError as error:
@@ -394,7 +414,7 @@ def require_driver(spec: EngineSpec[O_contra], shown: str) -> Generator[None]:
         raise StorageUnavailable(
             f"the {spec.scheme} backend needs the module {error.name!r}, which cannot be imported"
             f"{hint}",
-            url=shown,
+            url=display_url,
         ) from error
 
 
@@ -408,16 +428,17 @@ def open_engine_store(
     remote_watermark: Path | None = None,
     is_engine_file: Callable[[Path], bool] = lambda _: False,
 ) -> EngineStore:
-    """An environment of an engine, without sharing it in the process.
+    """Open an `EngineStore` without sharing it in this process.
 
     Args:
-        connect: opens the engine; called once the lock is held.
-        key, url: what the environment shows of itself.
-        peer: the node's id.
-        beside: where lock and watermark lie; None for a store without files.
-        notes: where the watermark of a store that is elsewhere lies; None when there is to be none.
-        is_engine_file: recognises the engine's files by their resolved path, so that forked children do not
-            keep them open.
+        connect: Opens the engine. It is called once the lock is held.
+        key: See `Store.key`.
+        url: The store's URL, for messages.
+        peer: The node's id.
+        sidecars: The paths of the lock and the watermark, or None for a store without files.
+        remote_watermark: The local path of a remote store's watermark, or None to keep none.
+        is_engine_file: Recognizes the engine's files by their resolved paths, so that forked
+            children do not keep them open.
     """
     mark = sidecars.watermark if sidecars is not None else remote_watermark
     marks = () if mark is None else (mark.resolve(), Path(f"{mark.resolve()}.new"))
@@ -470,11 +491,17 @@ def _release(
             lock.release()
 
 
-def _beside(spec: EngineSpec[O_contra], url: StorageURL, data_dir: Path | None) -> SidecarFiles:
-    """Where a store's lock and watermark are. They stay with the link if only the store's file was moved.
+def _locate_sidecars(
+    spec: EngineSpec[O_contra], url: StorageURL, data_dir: Path | None
+) -> SidecarFiles:
+    """Locate a store's lock and watermark.
+
+    If only the store's file was moved and replaced with a symbolic link, they remain next to the
+    link.
 
     Raises:
-        StorageUnavailable: files of the engine, such as a write-ahead log, stayed with the link too.
+        StorageUnavailable: Files of the engine, such as a write-ahead log, also remain next to the
+            link.
     """
     named, path = _named_path(spec, url, data_dir), _locate(spec, url, data_dir)
     at_target, at_link = SidecarFiles.of(path, spec.layout), SidecarFiles.of(named, spec.layout)
@@ -482,18 +509,18 @@ def _beside(spec: EngineSpec[O_contra], url: StorageURL, data_dir: Path | None) 
         return at_target
     if at_target.watermark.exists() or not at_link.watermark.exists():
         return at_target
-    for left in named.parent.glob(f"{escape(named.name)}-*"):
-        if left.is_file() and left.stat().st_size:
+    for leftover in named.parent.glob(f"{escape(named.name)}-*"):
+        if leftover.is_file() and leftover.stat().st_size:
             raise StorageUnavailable(
-                f"the store was moved without {left}, which may hold acknowledged entries; move that "
-                f"file to {path}{left.name.removeprefix(named.name)}",
+                f"the store was moved without {leftover}, which may hold acknowledged entries; move that "
+                f"file to {path}{leftover.name.removeprefix(named.name)}",
                 url=str(url),
             )
     return at_link
 
 
 def _named_path(spec: EngineSpec[O_contra], url: StorageURL, data_dir: Path | None) -> Path:
-    """The store's path before symbolic links are resolved."""
+    """Return the store's path before symbolic links are resolved."""
     path = url.file_path()
     if path is None:
         if data_dir is None:
@@ -513,8 +540,8 @@ def _locate(spec: EngineSpec[O_contra], url: StorageURL, data_dir: Path | None) 
         raise StorageUnavailable(f"{path} cannot be resolved: {error}", url=str(url)) from error
 
 
-def _refusal(error: Exception, url: str) -> StorageUnavailable | StorageFull:
-    """A failed write or sync of an opening, which is the kernel's error or the driver's own."""
+def _open_error(error: Exception, url: str) -> StorageUnavailable | StorageFull:
+    """Convert an error of the kernel or the driver that occurred while opening a store."""
     if isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT}:
         return StorageFull("no space to open the store", url=url)
     return StorageUnavailable(f"the store cannot be opened: {error}", url=url)
@@ -523,12 +550,12 @@ def _refusal(error: Exception, url: str) -> StorageUnavailable | StorageFull:
 def _make_directory(path: Path) -> None:
     try:
         make_directory(path)
-        # It may be there only since a process made it that was killed before it could sync its name. Who
-        # may not look into the directory above has made nothing in it.
+        # The process that created the directory may have been killed before it synced the parent.
+        # If the parent is unreadable, this user cannot have created anything in it.
         with suppress(PermissionError):
             sync_directory(path.parent)
     except OSError as error:
         raise StorageUnavailable(
-            f"the directory {path} cannot be made: {error.strerror}; make it writable by this user, or "
-            f"name another"
+            f"the directory {path} cannot be created: {error.strerror}; make it writable "
+            "by this user, or choose another one"
         ) from error

@@ -1,6 +1,16 @@
-"""Which start of the machine this is: what a process left unsynced survives until the next one.
+"""The checks that a store and its logs belong to this node and group.
 
-Whose store and whose log it is (rule 9), and whether the store still is what it was (rule 1).
+Theory of operation
+-------------------
+A new store is stamped with a random id and the id of its node, and a new log with its
+`LogIdentity`. Both are compared at every open, so that a node never votes with another replica's
+state. The watermark carries the store's id too.
+
+A store with ``sync=os`` survives a killed process, but not a machine crash: any subset of its
+unsynced writes may then be on the disk. Its watermark records the kernel's boot id and whether the
+store was closed cleanly. If it was not, and the boot id has changed, the store is *invalidated*. It
+is emptied and gets a new id, so that the node rejoins as a new replica and does not break its
+earlier promises.
 """
 
 from __future__ import annotations
@@ -59,10 +69,10 @@ _SOURCE: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 def boot_id() -> bytes:
-    """16 bytes that change when the machine restarts.
+    """Return 16 bytes that change whenever the machine reboots.
 
-    Where the kernel does not tell, every call gives another value: then each opening counts as one
-    after a restart, which costs a store its content and never an acknowledgement its truth.
+    If the kernel provides no boot id, every call returns a new value. Each open then looks like one
+    after a reboot, which may empty a store unnecessarily but is safe.
     """
     try:
         return uuid.UUID(_SOURCE.read_text().strip()).bytes
@@ -72,14 +82,14 @@ def boot_id() -> bytes:
 
 _logger = logging.getLogger(__name__)
 
-#: What is said of a store that the machine's stop made worthless.
+#: The warning for a store that a reboot has invalidated.
 RECREATED_WARNING: Final = (
     '%s was open with sync="os" when the machine stopped; what it holds cannot be trusted, and it takes a '
     "new store id: this node joins its groups as a new replica"
 )
 
 #: Settings that were part of the group id in stores written by earlier versions.
-_FORMER_PARTS: Final = frozenset(
+_FORMER_COMPONENTS: Final = frozenset(
     {"bootstrap_expect", "max_voters", "dead_voter_timeout", "on_lost_history"}
 )
 
@@ -87,15 +97,18 @@ _FORMER_PARTS: Final = frozenset(
 def claim(
     engine: Engine, peer: bytes, url: str, sync: SyncMode, path: Path | None
 ) -> tuple[StoreRecord, Watermark | None]:
-    """Recognises the store as this node's, or makes a new one this node's.
+    """Check that a store belongs to this node, or stamp an empty one. Return its record and watermark.
 
     Args:
-        engine: open and settled.
-        path: of the watermark; None for a store without files.
+        engine: The open and synced engine.
+        peer: The node's id.
+        url: The store's URL, for messages.
+        sync: The store's sync mode.
+        path: The watermark's path, or None if the store has no watermark.
 
     Raises:
-        StorageMismatch: it is another node's, or the watermark is another store's.
-        CorruptEntry: engine and watermark contradict each other.
+        StorageMismatch: The store belongs to another node, or the watermark to another store.
+        CorruptEntry: The engine's contents contradict the watermark.
     """
     watermark = Watermark.open(path) if path is not None else None
     try:
@@ -103,19 +116,21 @@ def claim(
             watermark.sync()
         blob = engine.meta(STORE_KEY)
         if watermark is not None and _was_unsynced_at_reboot(watermark.header):
-            with suppress(CorruptEntry):  # the record may be any mixture, too
+            with suppress(CorruptEntry):  # The reboot may have corrupted the record too.
                 _check_peer(store_record.decode(blob or b"", url=url), peer, url)
-            return _renew(engine, peer, url, sync, watermark, path)
+            return _recreate_store(engine, peer, url, sync, watermark, path)
         if blob is None:
-            return _make(engine, peer, url, sync, watermark, path)
+            return _stamp_new_store(engine, peer, url, sync, watermark, path)
         record = store_record.decode(blob, url=url)
         _check_store(record, peer, watermark, path, url)
         if watermark is not None:
-            known = watermark.header
-            header = _header(record, sync)._replace(epoch=known.epoch, opened=known.opened)
+            previous = watermark.header
+            header = _header(record, sync)._replace(
+                write_epoch=previous.write_epoch, open_epoch=previous.open_epoch
+            )
             if header != watermark.header:
                 watermark.write_header(header)
-    except BaseException:  # whatever it was, the file is closed
+    except BaseException:
         if watermark is not None:
             watermark.close()
         raise
@@ -123,10 +138,11 @@ def claim(
 
 
 def read_owner(engine: Engine, url: str) -> bytes:
-    """The id of the node that a store belongs to.
+    """Return the id of the node that a store belongs to.
 
     Raises:
-        StorageUnavailable: no store was ever made there. `CorruptEntry`: its record is gone or damaged.
+        StorageUnavailable: The engine holds no store.
+        CorruptEntry: The store's record is missing or corrupt.
     """
     blob = engine.meta(STORE_KEY)
     if blob is not None:
@@ -137,11 +153,15 @@ def read_owner(engine: Engine, url: str) -> bytes:
 
 
 def require_not_invalidated(path: Path, url: str) -> None:
-    """Refuses a store that the next opening would empty, since whoever only wants to look must not.
+    """Refuse a store that opening would empty, because a tool that only reads must not cause that.
+
+    Args:
+        path: The watermark's path.
+        url: The store's URL, for messages.
 
     Raises:
-        StorageUnavailable: it was open without syncs when the machine stopped.
-        CorruptEntry: its watermark is damaged.
+        StorageUnavailable: The store was open with ``sync=os`` when the machine stopped.
+        CorruptEntry: The watermark is corrupt.
     """
     watermark = Watermark.open(path)
     if watermark is None:
@@ -156,11 +176,12 @@ def require_not_invalidated(path: Path, url: str) -> None:
 
 
 def is_invalidated_by_reboot(path: Path, peer: bytes, url: str) -> bool:
-    """Whether this node's store was open without syncs when the machine stopped, as its watermark says.
+    """Return True if the watermark shows that the machine stopped while this store had unsynced
+    writes.
 
     Raises:
-        StorageMismatch: so it was, and is another node's.
-        CorruptEntry: its watermark is damaged.
+        StorageMismatch: It does, and the store belongs to another node.
+        CorruptEntry: The watermark is corrupt.
     """
     watermark = Watermark.open(path)
     if watermark is None:
@@ -168,24 +189,26 @@ def is_invalidated_by_reboot(path: Path, peer: bytes, url: str) -> bool:
     watermark.close()
     header = watermark.header
     if not _was_unsynced_at_reboot(header) or not any(header.peer):
-        return False  # the store itself says whose it is, if an older mosaik wrote the watermark
+        # An older watermark does not name the owner. `claim` then reads it from the store.
+        return False
     _check_peer(StoreRecord(header.store, header.peer, url), peer, url)
     return True
 
 
 def _header(record: StoreRecord, sync: SyncMode) -> Header:
-    # With full sync nothing depends on the boot, so that slot is written once and not per opening.
+    # With full sync the boot id is irrelevant. Leaving it out avoids rewriting the header at every
+    # open.
     unsynced = sync is SyncMode.OS
     boot = boot_id() if unsynced else bytes(16)
     return Header(record.store, sync, boot, clean=not unsynced, peer=record.peer)
 
 
 def _was_unsynced_at_reboot(header: Header) -> bool:
-    """The machine restarted under a process that had not synced."""
+    """Return True if the machine rebooted while a store with ``sync=os`` was open."""
     return header.sync is SyncMode.OS and not header.clean and header.boot != boot_id()
 
 
-def _make(
+def _stamp_new_store(
     engine: Engine,
     peer: bytes,
     url: str,
@@ -193,7 +216,7 @@ def _make(
     watermark: Watermark | None,
     path: Path | None,
 ) -> tuple[StoreRecord, Watermark | None]:
-    """Stamps an empty engine. The watermark comes first: a stamped store without one is refused."""
+    """Stamp an empty engine. The watermark is created first, as a stamped store without one is refused."""
     if engine.logs():
         raise CorruptEntry(0, "the store holds logs, but its own record is gone", url=url)
     if watermark is not None and watermark.has_marks:
@@ -207,17 +230,17 @@ def _make(
     record = StoreRecord(os.urandom(STORE_ID_SIZE), peer, url)
     if watermark is not None:
         watermark.close()
-    fresh = Watermark.create(path, _header(record, sync)) if path is not None else None
+    new_watermark = Watermark.create(path, _header(record, sync)) if path is not None else None
     try:
         engine.commit([Change(log=STORE_KEY, meta=store_record.encode(record))])
-    except BaseException:  # as above
-        if fresh is not None:
-            fresh.close()
+    except BaseException:
+        if new_watermark is not None:
+            new_watermark.close()
         raise
-    return record, fresh
+    return record, new_watermark
 
 
-def _renew(
+def _recreate_store(
     engine: Engine,
     peer: bytes,
     url: str,
@@ -225,9 +248,9 @@ def _renew(
     watermark: Watermark,
     path: Path | None,
 ) -> tuple[StoreRecord, Watermark]:
-    """Makes the store a new one: what it held may be any mixture of old and new."""
+    """Empty an invalidated store and give it a new id."""
     if path is None:
-        raise InternalError("a watermark was read from nowhere")
+        raise InternalError("a watermark is open, but its path is unknown")
     _logger.warning(RECREATED_WARNING, url)
     record = StoreRecord(os.urandom(STORE_ID_SIZE), peer, url)
     emptied = [
@@ -237,13 +260,14 @@ def _renew(
     ]
     engine.commit([Change(log=STORE_KEY, meta=store_record.encode(record)), *emptied])
     engine.sync()
-    # Until this is done the old header says that the store is to be made anew, and it will be.
+    # If the process crashes before the new watermark exists, the old header makes the next open
+    # repeat this.
     watermark.close()
     return record, Watermark.create(path, _header(record, sync))
 
 
 def _emptied(engine: Engine, key: bytes, record: StoreRecord, url: str) -> bytes:
-    """The record of a log without what it held; empty, so that it is removed, when it cannot be read."""
+    """Return the encoded record of an emptied log. If the old one is unreadable, return b"" to delete it."""
     try:
         old = log_record.decode(engine.meta(key) or b"", url=url)
     except StorageError as error:
@@ -253,21 +277,24 @@ def _emptied(engine: Engine, key: bytes, record: StoreRecord, url: str) -> bytes
 
 
 def new_log_record(identity: LogIdentity, store: bytes, replaces: bytes = b"") -> LogRecord:
-    """An empty log with a new store id, which is a successor of ``replaces`` if that is given."""
+    """Return the record of an empty log with a new store id, a successor of ``replaces`` if given."""
     random = os.urandom(STORE_ID_SIZE)
     hard_state = HardState(store=next_store_id(replaces, random) if replaces else random)
     return LogRecord(store=store, identity=identity, hard_state=hard_state)
 
 
 def reset_log_record(old: LogRecord, store: bytes, replaces: bytes = b"") -> LogRecord:
-    """Like `new_log_record`, in place of ``old``. Its revision keeps a used log from passing for unused."""
+    """Return the record of an empty log that replaces ``old``.
+
+    A log that was used gets revision 1, so that `is_unused` stays False for it.
+    """
     return replace(
         new_log_record(old.identity, store, replaces), revision=0 if is_unused(old) else 1
     )
 
 
 def is_unused(record: LogRecord) -> bool:
-    """Whether a record is as `new_log_record` made it: no entry, term, vote or proposal was ever written."""
+    """Return True if no entry, term, vote or bootstrap proposal was ever written to this log."""
     return record == LogRecord(
         record.store, record.identity, HardState(store=record.hard_state.store)
     )
@@ -282,9 +309,11 @@ def _check_store(
     if watermark is None:
         raise CorruptEntry(
             0,
-            f"its watermark {path} is missing, so what was acknowledged cannot be told; restore it "
-            f"together with the store, or remove the store and run `mosaik log reset --data-dir DIR` to let "
-            "this node join as a new replica",
+            (
+                f"its watermark {path} is missing, so it is unknown what was acknowledged; "
+                "restore it together with the store, or remove the store and run `mosaik log "
+                "reset --data-dir DIR` to let this node join as a new replica"
+            ),
             url=url,
         )
     if watermark.header.store != record.store:
@@ -307,7 +336,7 @@ def _check_peer(record: StoreRecord, peer: bytes, url: str) -> None:
 
 
 def plain_identity(identity: LogIdentity) -> LogIdentity:
-    """The identity in the types that drivers and codecs take; ids are subclasses of bytes."""
+    """Convert an identity to built-in types. Drivers and codecs reject the subclasses of bytes."""
     return LogIdentity(
         group=bytes(identity.group),
         peer=bytes(identity.peer),
@@ -317,11 +346,11 @@ def plain_identity(identity: LogIdentity) -> LogIdentity:
 
 
 def check_identity(identity: LogIdentity, record: StoreRecord, url: str) -> None:
-    """Refuses a log of another node.
+    """Check that a log's identity is well formed and names the store's node.
 
     Raises:
-        StorageMismatch: the identity's peer is not the store's.
-        ValueError: an id of the wrong length.
+        StorageMismatch: The identity names another node.
+        ValueError: An id has the wrong length, or the group id is the reserved one.
     """
     for name, value in (("group", identity.group), ("peer", identity.peer), ("key", identity.key)):
         if len(value) != DIGEST_SIZE:
@@ -337,37 +366,41 @@ def check_identity(identity: LogIdentity, record: StoreRecord, url: str) -> None
         )
 
 
-def is_former_identity(stored: LogIdentity, asked: LogIdentity) -> bool:
-    """Whether ``stored`` is the identity that an earlier version gave to the group of ``asked``."""
-    former = stored.components.keys() >= _FORMER_PARTS
+def is_former_identity(stored: LogIdentity, requested: LogIdentity) -> bool:
+    """Return True if ``stored`` is the identity that an earlier version gave to the requested group."""
+    former = stored.components.keys() >= _FORMER_COMPONENTS
     return (
-        former and stored.key == asked.key and _comparable(stored, asked) == dict(asked.components)
+        former
+        and stored.key == requested.key
+        and _comparable(stored, requested) == dict(requested.components)
     )
 
 
-def _comparable(stored: LogIdentity, asked: LogIdentity) -> dict[str, str]:
-    """The stored parts, without those that are no longer part of the group id."""
-    dropped = _FORMER_PARTS - asked.components.keys()
+def _comparable(stored: LogIdentity, requested: LogIdentity) -> dict[str, str]:
+    """Return the stored components, without those that are no longer part of the group id."""
+    dropped = _FORMER_COMPONENTS - requested.components.keys()
     return {name: value for name, value in stored.components.items() if name not in dropped}
 
 
-def check_components(asked: LogIdentity, stored: LogIdentity, url: str) -> None:
-    """Refuses to take one group for another: the same key with other parts is the old group, changed.
+def check_components(requested: LogIdentity, stored: LogIdentity, url: str) -> None:
+    """Check a requested identity against a stored one.
+
+    The same key with other components means that the settings of an existing group have changed.
 
     Raises:
-        StorageMismatch: names the part, the old and the new value, and the cure.
+        StorageMismatch: They conflict. The message names the component, both values and the remedy.
     """
-    if asked.group == stored.group:
-        if asked.key != stored.key:
+    if requested.group == stored.group:
+        if requested.key != stored.key:
             raise StorageMismatch(
-                f"the log of group {short(asked.group)} was made with another key",
+                f"the log of group {short(requested.group)} was made with another key",
                 part="key",
                 url=url,
             )
         return
-    if asked.key != stored.key:
+    if requested.key != stored.key:
         return
-    part, old, new = _difference(_comparable(stored, asked), asked.components)
+    part, old, new = _difference(_comparable(stored, requested), requested.components)
     if part == "machine":
         raise StorageMismatch(
             f"this store holds the log of group {short(stored.group)} under the same key and for another "
@@ -386,19 +419,20 @@ def check_components(asked: LogIdentity, stored: LogIdentity, url: str) -> None:
     )
 
 
-def check_supplied_log(asked: LogIdentity, given: LogIdentity, url: str) -> None:
-    """Refuses a log that somebody opened for another node or group.
+def check_supplied_log(requested: LogIdentity, supplied: LogIdentity, url: str) -> None:
+    """Check that a log which the application opened itself belongs to this node and group.
 
     Raises:
-        StorageMismatch: names the part that differs.
+        StorageMismatch: It does not. The message names what differs.
     """
-    check_components(asked, given, url)
+    check_components(requested, supplied, url)
     for part in ("peer", "group"):
-        wanted, found = getattr(asked, part), getattr(given, part)
-        if wanted != found:
+        expected, actual = getattr(requested, part), getattr(supplied, part)
+        if expected != actual:
             raise StorageMismatch(
-                f"the log that was given is that of {part} {short(found)}, not of {short(wanted)}; give "
-                f"the group its store, which finds or makes the right log",
+                f"the supplied log belongs to {part} {short(actual)}, not to "
+                f"{short(expected)}; pass the store to the group instead, which opens or "
+                "creates the right log",
                 part=part,
                 url=url,
             )
@@ -409,4 +443,4 @@ def _difference(old: Mapping[str, str], new: Mapping[str, str]) -> tuple[str, st
         before, after = old.get(part, ""), new.get(part, "")
         if before != after:
             return part, before, after
-    return "the group's id", "another", "not what these parts gave then"
+    return "the group's id", "another", "not what these components gave then"

@@ -1,4 +1,4 @@
-"""Stores that this process has open: two groups that name the same one share it (rule 8)."""
+"""The pool of stores that are open in this process. Groups that name the same store share it."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ __all__ = ["SharedStore", "is_open", "share"]
 C = TypeVar("C")
 
 
-class _Opened:
-    """An environment and how many use it."""
+class _PoolEntry:
+    """An open store and the number of its handles."""
 
-    __slots__ = ("store", "options", "peer", "users")
+    __slots__ = ("options", "peer", "store", "users")
 
     def __init__(self, store: Store, options: msgspec.Struct, peer: bytes) -> None:
         self.store: Final = store
@@ -40,45 +40,54 @@ class _Opened:
         self.users = 0
 
 
-_table: Final[dict[str, _Opened]] = {}
-#: By key; held while that store opens or closes, so that two who ask for it do not open it twice. Each store
-#: has its own, since a server may not answer for half a minute.
-_doors: Final[WeakValueDictionary[str, ForkSafeLock]] = WeakValueDictionary()
+_table: Final[dict[str, _PoolEntry]] = {}
+#: One lock per store key, held while that store opens or closes, so that it is not opened twice. A
+#: single lock would let one unresponsive server block all other stores for half a minute.
+_store_locks: Final[WeakValueDictionary[str, ForkSafeLock]] = WeakValueDictionary()
 _lock: Final = Lock()
 
 
-def _door(key: str) -> ForkSafeLock:
+def _store_lock(key: str) -> ForkSafeLock:
     with _lock:
-        return _doors.setdefault(key, ForkSafeLock())
+        return _store_locks.setdefault(key, ForkSafeLock())
 
 
-def _disown() -> None:
-    # What the parent has open is not the child's; asking for it, the child must meet the parent's lock.
+def _clear_in_child() -> None:
+    # The parent's stores are not the child's. If the child opens one, it must run into the parent's
+    # file lock.
     _table.clear()
     _lock.release()
 
 
-os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_disown)
+os.register_at_fork(
+    before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_clear_in_child
+)
 
 
 def share(
     key: str, options: msgspec.Struct, open_: Callable[[], Store], *, peer: bytes
 ) -> SharedStore:
-    """A handle of the store with this key, which is opened if this process has not got it open.
+    """Return a handle of the store with this key, and open the store if this process has not yet.
 
-    A poisoned opening is not shared any further, and neither is one that was closed by way of one of its
-    logs (`GroupLog.environment`): who asks next gets a new one.
+    A store that is poisoned, or was closed through `GroupLog.store`, is no longer shared. It is
+    opened again.
+
+    Args:
+        key: Identifies the store within this process.
+        options: The store's options. All handles must use the same ones.
+        open_: Opens the store.
+        peer: The node's id.
 
     Raises:
-        ConfigError: it is open here with other options.
-        StorageLocked: it is open here for another node.
+        ConfigError: This process has the store open with other options.
+        StorageLocked: This process has the store open for another node.
     """
-    with _door(key):
+    with _store_lock(key):
         opened = _table.get(key)
-        if opened is not None and _is_over(opened.store):
+        if opened is not None and _is_unusable(opened.store):
             opened = None
         if opened is None:
-            opened = _Opened(open_(), options, peer)
+            opened = _PoolEntry(open_(), options, peer)
             _table[key] = opened
         elif opened.peer != peer:
             raise StorageLocked(
@@ -88,25 +97,26 @@ def share(
             )
         elif opened.options != options:
             raise ConfigError(
-                f"{opened.store.describe().url} is open in this process with other options: "
-                f"{_differences(opened.options, options)}. Groups that share a store give the same ones"
+                f"{opened.store.describe().url} is open in this process with other "
+                f"options: {_differences(opened.options, options)}. Groups that share a "
+                "store must use the same options"
             )
         return SharedStore(key, opened)
 
 
 def is_open(key: str) -> bool:
-    """Return True if this process has a usable opening of the store with this key. Blocks."""
-    with _door(key):
+    """Return True if the store with this key is open and usable in this process. Blocks."""
+    with _store_lock(key):
         opened = _table.get(key)
-        return opened is not None and not _is_over(opened.store)
+        return opened is not None and not _is_unusable(opened.store)
 
 
-def _is_over(store: Store) -> bool:
+def _is_unusable(store: Store) -> bool:
     if store.poisoned is not None or bool(getattr(store, "closed", False)):
         return True
     check: Callable[[], None] | None = getattr(store, "check", None)
     try:
-        if check is not None:  # its session may have ended while nobody asked for anything
+        if check is not None:  # A remote session may have ended while the store was idle.
             check()
     except StorageError:
         return True
@@ -123,15 +133,17 @@ def _differences(old: msgspec.Struct, new: msgspec.Struct) -> str:
 
 
 class SharedStore:
-    """One user's handle of an environment; the last one that closes closes the store.
+    """One user's handle of a shared store. Closing the last handle closes the store.
+
+    `Store` and `Repairable` document its methods.
 
     Attributes:
-        shared: the environment itself, the same object for all handles.
+        shared: The underlying store, which is the same object for all handles.
     """
 
-    def __init__(self, key: str, opened: _Opened) -> None:
+    def __init__(self, key: str, opened: _PoolEntry) -> None:
         self._key = key
-        self._opened: _Opened | None = opened
+        self._opened: _PoolEntry | None = opened
         self.shared: Final = opened.store
         opened.users += 1
 
@@ -150,43 +162,43 @@ class SharedStore:
     def log(
         self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None
     ) -> GroupLog[Any]:
-        return self._usable().log(identity, decode)
+        return self._require_open().log(identity, decode)
 
     def logs(self) -> list[LogIdentity]:
-        return self._usable().logs()
+        return self._require_open().logs()
 
     def commit(self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
-        self._usable().commit(batches)
+        self._require_open().commit(batches)
 
     def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
-        self._usable().verify(log, report)
+        self._require_open().verify(log, report)
 
     def first_corrupt(self, identity: LogIdentity, index: int) -> int:
-        shared = self._usable()
+        shared = self._require_open()
         return shared.first_corrupt(identity, index) if isinstance(shared, Repairable) else index
 
     def repair(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
-        shared = self._usable()
+        shared = self._require_open()
         return isinstance(shared, Repairable) and shared.repair(identity, entries)
 
     def read_for_repair(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
-        shared = self._usable()
+        shared = self._require_open()
         return (
             shared.read_for_repair(identity, first, limit) if isinstance(shared, Repairable) else []
         )
 
     def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
-        shared = self._usable()
+        shared = self._require_open()
         return isinstance(shared, Repairable) and shared.mark_faulty(identity, first)
 
     def describe(self) -> Description:
         return self.shared.describe()
 
     def idle(self) -> None:
-        self._usable().idle()
+        self._require_open().idle()
 
     def close(self) -> None:
-        with _door(self._key):
+        with _store_lock(self._key):
             opened, self._opened = self._opened, None
             if opened is None:
                 return
@@ -197,9 +209,9 @@ class SharedStore:
                 del _table[self._key]
             opened.store.close()
 
-    def _usable(self) -> Store:
+    def _require_open(self) -> Store:
         if self._opened is None:
-            raise StorageClosed("the store was closed by this user", url=self.describe().url)
+            raise StorageClosed("this handle of the store is closed", url=self.describe().url)
         return self.shared
 
     def __enter__(self) -> SharedStore:

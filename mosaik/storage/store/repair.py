@@ -1,7 +1,8 @@
-"""Putting entries where damaged ones stand, once somebody has given them.
+"""Replacement of corrupt entries with copies from another replica.
 
-Each entry names the checksum of the one before it, and so does the first one behind the gap: whatever fits
-between two good entries is what stood there. At the end of the log the watermark says how it ended.
+Each entry contains the checksum of its predecessor. A run of entries that links to the valid
+entries on both sides of a gap is therefore the run that was there originally. At the end of the
+log, the watermark takes the place of the following entry.
 """
 
 from __future__ import annotations
@@ -25,91 +26,97 @@ from mosaik.storage.store.format.segments import (
 
 __all__ = ["overwrite_entries", "splice"]
 
-_LAST: Final = (1 << 63) - 1
+_MAX_INDEX: Final = (1 << 63) - 1
 
 
 def splice(
-    rows: ReadSegments, anchor: LogId, mark: LogId, entries: Sequence[Entry[Any]]
+    segments: ReadSegments, last_pruned: LogId, mark: LogId, entries: Sequence[Entry[Any]]
 ) -> list[Segment] | None:
-    """The rows that put entries back into a log; None when they are not what stood there, or too few.
+    """Return the segments that restore corrupt entries, or None if the copies are not provably right.
 
     Args:
-        anchor: where the log begins.
-        mark: where it ended when it was last acknowledged.
-        entries: from the damaged one on, as many as were given.
+        segments: A reader of the log's segments.
+        last_pruned: The entry after which the log begins.
+        mark: The last acknowledged entry according to the watermark.
+        entries: The copies, starting at the first corrupt entry.
     """
     if not entries or any(
-        two.index != one.index + 1 or two.previous != one.checksum for one, two in pairwise(entries)
+        right.index != left.index + 1 or right.previous != left.checksum
+        for left, right in pairwise(entries)
     ):
         return None
     first = entries[0].index
-    before = anchor.checksum
-    if first - 1 != anchor.index:
+    before = last_pruned.checksum
+    if first - 1 != last_pruned.index:
         try:
-            before = find(rows, first - 1).entry.checksum
+            before = find(segments, first - 1).entry.checksum
         except Corruption:
             return None
     if entries[0].previous != before:
         return None
-    known, end = _known(rows, entries), mark.index - first
-    # The watermark may be late: then nobody knows how the log ended.
+    proved, end = _count_proved(segments, entries), mark.index - first
+    # The watermark proves the entries up to its mark. If it lags, the later ones cannot be proved.
     if 0 <= end < len(entries) and entries[end].checksum == mark.checksum:
-        known = max(known, end + 1)
-    return overwrite_entries(rows, entries[:known]) if known else None
+        proved = max(proved, end + 1)
+    return overwrite_entries(segments, entries[:proved]) if proved else None
 
 
-def _known(rows: ReadSegments, entries: Sequence[Entry[Any]]) -> int:
-    """How many of these certainly stood there, since one behind them can be read and continues them."""
-    first, known = entries[0].index, 0
-    for entry in read_valid(rows, first + 1, entries[-1].index + 1):
+def _count_proved(segments: ReadSegments, entries: Sequence[Entry[Any]]) -> int:
+    """Return how many of the entries are proved by a later stored entry that links to them."""
+    first, proved = entries[0].index, 0
+    for entry in read_valid(segments, first + 1, entries[-1].index + 1):
         if entry.previous != entries[entry.index - first - 1].checksum:
             break
-        known = entry.index - first
-    return known
+        proved = entry.index - first
+    return proved
 
 
-def overwrite_entries(rows: ReadSegments, entries: Sequence[Entry[Any]]) -> list[Segment]:
-    """The rows that put entries in the place of those with the same indices, and leave all that follow.
+def overwrite_entries(segments: ReadSegments, entries: Sequence[Entry[Any]]) -> list[Segment]:
+    """Return the segments that overwrite the entries at these indices and keep all later ones.
 
-    Each old row is replaced by one that begins with the same entry, so that none has to be deleted.
+    Each old segment is replaced by one with the same first index, so that none has to be deleted.
     """
     first, last = entries[0].index, entries[-1].index
-    made: list[Segment] = []
+    result: list[Segment] = []
     starts = [first]
-    row, blob, offset = first, b"", 0
-    with suppress(Corruption):  # nobody needs what was pruned
-        before = find(rows, first - 1)
-        row, blob, offset = before.first, before.blob, before.end
+    segment_first, blob, offset = first, b"", 0
+    with suppress(Corruption):  # The previous entry may have been pruned.
+        before = find(segments, first - 1)
+        segment_first, blob, offset = before.first, before.blob, before.end
         if offset < len(blob):
-            made.append(before.row())
-    for start, content in _rows_behind(rows, first - 1):
+            result.append(before.truncated_segment())
+    for start, content in _segments_after(segments, first - 1):
         if start > last:
             break
         if start > first:
             starts.append(start)
-        row, blob, offset = start, content, HEAD_SIZE
+        segment_first, blob, offset = start, content, HEAD_SIZE
     for start, end in pairwise([*starts, last + 1]):
-        given = entries[start - first : end - first]
-        made += pack(given, [entry.sealed for entry in given])
-    # Should these be the very entries that stood there, what follows begins where they end, whatever is
-    # damaged on the way. If they are others, nothing that follows can be read as an entry.
-    offset += sum(len(entry.sealed) for entry in entries[max(row, first) - first :])
+        run = entries[start - first : end - first]
+        result += pack(run, [entry.sealed for entry in run])
+    # If these are the original entries, the rest of the segment begins exactly where they end,
+    # whatever is corrupt in between. If they are not, the rest will fail verification.
+    offset += sum(len(entry.sealed) for entry in entries[max(segment_first, first) - first :])
     with suppress(Corruption):
-        behind = find(rows, last + 1)
-        row, blob, offset = behind.first, behind.blob, behind.end - len(behind.entry.sealed)
-    rest = segment_suffix(row, blob, offset, last + 1) if row <= last else None
-    return [*made, rest] if rest is not None else made
+        following = find(segments, last + 1)
+        segment_first, blob, offset = (
+            following.first,
+            following.blob,
+            following.end - len(following.entry.sealed),
+        )
+    rest = segment_suffix(segment_first, blob, offset, last + 1) if segment_first <= last else None
+    return [*result, rest] if rest is not None else result
 
 
-def _rows_behind(rows: ReadSegments, index: int) -> Iterator[tuple[int, bytes]]:
-    """The rows that begin after an index, in order."""
+def _segments_after(segments: ReadSegments, index: int) -> Iterator[tuple[int, bytes]]:
+    """Yield the segments that begin after ``index``, in order."""
     limit = 1
     while True:
-        found = rows(index, _LAST, limit)
-        behind = [row for row in found if row[0] > index]
-        yield from behind
-        size = sum(len(blob) for _, blob in found)
-        if not behind and size < limit:
-            return  # there is no more
+        fetched = segments(index, _MAX_INDEX, limit)
+        following = [each for each in fetched if each[0] > index]
+        yield from following
+        size = sum(len(blob) for _, blob in fetched)
+        if not following and size < limit:
+            return  # The engine has no more segments.
         limit = 2 * size + 1
-        index = behind[-1][0] if behind else index
+        index = following[-1][0] if following else index

@@ -1,36 +1,40 @@
-"""The watermark of a store that is elsewhere: what this node remembers of a server's.
+"""Detection of a remote store that was rolled back. It applies to every `Fenced` engine.
 
 Theory of operation
 -------------------
-A server may be restored from an old backup, or replaced by a standby that lags, and says nothing of it. So
-a node that has a data directory keeps the watermark there. But the store is not this node's alone to open:
-a tool may have emptied it meanwhile, or the node may have run without the directory, and then the marks
-say nothing any more. The store itself tells, for it knows which of its openings wrote last. If that is the
-one that wrote last as far as this node knows, or this node's own last one, which may have died before it
-could note that it wrote, the marks hold. If it is a later one, somebody else wrote, and the marks are made
-anew. If it is an earlier one, time has gone back. Openings that only looked, or that ended before they had
-compared anything, do not count: nothing is different for them.
+A database server may be restored from an old backup, or replaced by a lagging standby, without any
+notice. A node with a data directory therefore keeps the store's watermark there.
 
-A store that has gone back is refused until a newer one is there, or a tool has begun each of its logs anew;
-see `mosaik.storage.store.rollback`. Nothing is given up unasked: what it holds may be the last there is.
+That node is not the store's only writer, though. A tool may have reset a log, or the node may have
+run without its data directory, and then the marks are obsolete. The store's
+`Fenced.last_write_epoch` tells these cases apart:
 
-The watermark's name comes from the URL. A server may be called something else tomorrow, above all a standby
-that took the place of another one, or the store may have moved. So of all marks that name this store those
-are taken that know of its last writing, under whatever name they lie: the URL may lead back to where the
-store was before, which has not heard of what was written since.
+- If it equals the watermark's ``write_epoch``, the marks are valid. They are also valid if it
+  equals the ``open_epoch``, because the node may have crashed after a write and before recording
+  it.
+- If it is otherwise greater, another process has written, and the watermark is recreated without
+  marks.
+- If it is less, the store was rolled back.
 
-Which store a log belongs to once a tool has begun it anew, on a server that may have gone back.
+Epochs without a write do not matter, because the store did not change in them.
 
-Theory of operation
--------------------
-What a node remembers of its store on a server (see `mosaik.storage.store.rollback`) lies in its data directory,
-and a tool elsewhere does not see it. If the server was restored from a backup, the node refuses the store as
-long as one of its logs is an old one. A log that was emptied, or founded anew, is none: it is a replica of
-which nothing is remembered. The store itself says so. The record of a log that is begun anew names another
-store, and with the last one the store takes that id. To its node it is another store then. What was
-remembered of the old one is kept, should that ever come back.
+A rolled-back store is refused until a newer copy is put back or a tool has replaced each of its
+logs. It is never reset automatically, because it may hold the last copy of the data.
 
-Once the node has written to such a log, its record names the store in which it lies, as all do.
+The watermark's file name is derived from the URL, which can change, for example after a failover to
+a standby. All watermarks with this store's id are therefore searched, and the one with the latest
+write is used. This also detects a URL that points back to the store's previous, outdated location.
+
+Replacing the logs of a rolled-back store
+-----------------------------------------
+A tool that runs on another machine cannot update the node's watermark, so it records the
+replacement in the store itself (`successor_store`). When it resets a log or forces a new cluster,
+that log's record gets a new store id. Once the last log has been replaced, the store adopts that
+id. The node then sees a different store, to which its marks do not apply. It keeps the old
+watermark in case the old store returns.
+
+As soon as the node writes such a log's record, the record names the store that holds it again, like
+any other.
 """
 
 from __future__ import annotations
@@ -54,130 +58,143 @@ from mosaik.storage.store.format.metadata import STORE_KEY, StoreRecord, log_rec
 from mosaik.storage.store.format.watermark import Header, Watermark
 from mosaik.storage.store.ownership import claim
 
-__all__ = ["claim_remote_store", "logs_of", "successor_store"]
+__all__ = ["claim_remote_store", "successor_store"]
 
 
 def claim_remote_store(
-    engine: Engine, counts: Fenced, peer: bytes, url: str, path: Path
+    engine: Engine, fenced: Fenced, peer: bytes, url: str, path: Path
 ) -> tuple[StoreRecord, Watermark]:
-    """See `mosaik.storage.store.ownership.claim`.
+    """Check a remote store for a rollback, then claim it as `mosaik.storage.store.ownership.claim`
+    does.
 
     Args:
-        counts: the engine, which counts its store's openings.
-        path: of the watermark.
+        engine: The open and synced engine.
+        fenced: The same engine, as the source of the epochs.
+        peer: The node's id.
+        url: The store's URL, for messages.
+        path: The watermark's local path.
 
     Raises:
-        CorruptEntry: the store is of an earlier time than the watermark, too.
+        CorruptEntry: The store is older than the watermark, or as for `claim`.
+        StorageMismatch: As for `claim`.
     """
-    _find_by_store(engine, counts, url, path)
-    _compare(engine, counts, url, path)
-    # The watermark is on this machine's disk, whatever the server does with its own.
+    _adopt_newest_watermark(engine, fenced, url, path)
+    _compare(engine, fenced, url, path)
+    # The watermark is on the local disk and is always synced, whatever the server does.
     record, watermark = claim(engine, peer, url, SyncMode.FULL, path)
     if watermark is None:
-        raise InternalError("a watermark was read from nowhere")
-    # Who wrote last; and that this opening may be the next to, before it can.
+        raise InternalError("a store was claimed without its watermark")
+    # Record the current epoch before the first write can happen in it.
     try:
         watermark.write_header(
-            watermark.header._replace(epoch=counts.last_write_epoch, opened=counts.epoch)
+            watermark.header._replace(write_epoch=fenced.last_write_epoch, open_epoch=fenced.epoch)
         )
-    except BaseException:  # whatever it was, the file is closed
+    except BaseException:
         watermark.close()
         raise
     return record, watermark
 
 
-def _find_by_store(engine: Engine, counts: Fenced, url: str, path: Path) -> None:
-    """Puts the newest marks of the engine's store in this place, if they lie under another name.
+def _adopt_newest_watermark(engine: Engine, fenced: Fenced, url: str, path: Path) -> None:
+    """Copy this store's newest watermark to ``path``, if it has another file name.
 
-    They are copied: a tool may look at a copy of a database while the node runs on the original.
+    It is copied and not moved, because a tool may open a copy of the database while the node runs
+    on the original.
 
     Raises:
-        CorruptEntry: the store is of an earlier time than these.
+        CorruptEntry: The store is older than that watermark.
     """
     blob = engine.meta(STORE_KEY)
     if blob is None:
         return
-    here = _header_of(path)
-    if here is None and path.exists():
-        return  # whoever reads it next says what is wrong with it
+    current = _header_of(path)
+    if current is None and path.exists():
+        return  # The file is unreadable. The next attempt to open it reports why.
     store = store_record.decode(blob, url=url).store
     scheme = path.name.partition("-")[0]
-    found = [(_header_of(each), each) for each in path.parent.glob(f"{scheme}-*{path.suffix}")]
-    ours = [(header, each) for header, each in found if header and header.store == store]
-    if not ours:
-        return  # what is here may be of this very place, which was emptied since
-    # A tool that only looks at a copy has marks that know as much as these, and no more.
-    newest, best = max(ours, key=lambda one: (one[0].epoch, one[1] == path, one[0].opened))
-    if best == path:
+    headers = [(_header_of(each), each) for each in path.parent.glob(f"{scheme}-*{path.suffix}")]
+    candidates = [(header, each) for header, each in headers if header and header.store == store]
+    if not candidates:
+        return  # Keep the file at `path`: it may describe this same location before it was emptied.
+    # On a tie prefer `path`. A tool that only read a copy has the same write epoch and knows no
+    # more.
+    newest, newest_path = max(
+        candidates, key=lambda one: (one[0].write_epoch, one[1] == path, one[0].open_epoch)
+    )
+    if newest_path == path:
         return
-    if newest.epoch > counts.last_write_epoch:
-        # Or a tool wrote to a copy: the marks here may be right, and stay.
-        watermark = Watermark.open(best)
-        assert watermark is not None, best
+    if newest.write_epoch > fenced.last_write_epoch:
+        # A tool may also have written to a copy. The marks at `path` may then be right, so they are
+        # kept.
+        watermark = Watermark.open(newest_path)
+        assert watermark is not None, newest_path
         with closing(watermark):
-            unless = (
-                f". But if {best} knows only of a copy on which somebody tried something, remove "
-                "that file, and nothing else"
+            caveat = (
+                f". But if {newest_path} describes only a copy of the store that was used "
+                "for a test, remove that file, and nothing else"
             )
-            raise _refusal(engine, watermark, best, url, unless)
-    if here is not None and here.store != store:
-        _set_aside(path, here)
+            raise _refuse_rollback(engine, watermark, newest_path, url, caveat)
+    if current is not None and current.store != store:
+        _archive_watermark(path, current)
     draft = path.with_name(f"{path.name}.draft")
-    shutil.copyfile(best, draft)
+    shutil.copyfile(newest_path, draft)
     with draft.open("rb") as file:
         os.fsync(file.fileno())
     draft.rename(path)
     sync_directory(path.parent)
 
 
-def _set_aside(path: Path, header: Header) -> None:
-    """Keeps the marks of another store, to which the URL may lead again, under its own name."""
+def _archive_watermark(path: Path, header: Header) -> None:
+    """Rename another store's watermark after that store's id. The URL may lead to that store again."""
     scheme = path.name.partition("-")[0]
-    place = path.with_name(f"{scheme}-{header.store.hex()}{path.suffix}")
-    known = _header_of(place)
-    if known is not None and known.epoch >= header.epoch:
+    archive = path.with_name(f"{scheme}-{header.store.hex()}{path.suffix}")
+    archived = _header_of(archive)
+    if archived is not None and archived.write_epoch >= header.write_epoch:
         path.unlink()
     else:
-        path.rename(place)
+        path.rename(archive)
 
 
-def _refusal(
-    engine: Engine, watermark: Watermark, path: Path, url: str, unless: str = ""
+def _refuse_rollback(
+    engine: Engine, watermark: Watermark, path: Path, url: str, caveat: str = ""
 ) -> CorruptEntry:
-    """What to raise for a store that is older than these marks, which remember that it was refused."""
+    """Record in the watermark that its store was refused as rolled back, and return the error."""
     watermark.write_header(watermark.header._replace(clean=False))
-    groups = [short(group) for group in logs_of(engine, watermark.header.store, url)]
+    groups = [short(group) for group in _unreplaced_logs(engine, watermark.header.store, url)]
     return CorruptEntry(
         0,
-        "it is of an earlier time than this node's last opening of it: the server was restored from a "
-        "backup, replaced by a standby that lagged, or emptied. Bring back a newer one"
-        f"{_way_on(groups) if groups else _from_nothing(path)}{unless}",
+        (
+            "it is older than when this node last opened it: the server was restored from a "
+            "backup, replaced by a lagging standby, or emptied. Bring back a newer "
+            f"one{_remedy_for_logs(groups) if groups else _remedy_for_empty_store(path)}{caveat}"
+        ),
         url=url,
     )
 
 
-def _from_nothing(path: Path) -> str:
+def _remedy_for_empty_store(path: Path) -> str:
     return (
-        ", or put a backup there with `mosaik log restore`, without --data-dir. Or, if the group goes on "
-        f"without this node, remove {path} and run `mosaik log reset --data-dir {path.parent}`: it "
-        "begins with nothing, as a new replica"
+        ", or put a backup there with `mosaik log restore`, without --data-dir. Or, if "
+        f"the group still works without this node, remove {path} and run `mosaik log "
+        f"reset --data-dir {path.parent}`: the node then starts empty, as a new replica"
     )
 
 
-def _way_on(groups: Sequence[str]) -> str:
-    """What to do with logs that have gone back. They may be all that is left of a group."""
+def _remedy_for_logs(groups: Sequence[str]) -> str:
+    """Return the advice for rolled-back logs, which may be the last copies of their groups' data."""
     first, *others = groups
     then = f". After that, the same for {', '.join(others)}" if others else ""
     return (
-        f". If there is none, and group {first} goes on without this node, `mosaik log reset --group "
-        f"{first}` lets it join anew. If the group does not go on, RESET NOTHING, for this log may be all "
-        "that is left of it: stop all its nodes, and make a plan of all their stores with `mosaik recover "
-        f"plan --rolled-back --group {first}`{then}"
+        f". If there is none, and group {first} still works without this node, run "
+        f"`mosaik log reset --group {first}` to rejoin as a new member. If the group does "
+        "not work, RESET NOTHING, because this log may be all that is left of it: stop "
+        "all its nodes, and make a plan of all their stores with `mosaik recover plan "
+        f"--restored --group {first}`{then}"
     )
 
 
 def _header_of(path: Path) -> Header | None:
-    """What a watermark says of its store; None where there is none, or it cannot be read."""
+    """Return a watermark's header, or None if the file is missing or unreadable."""
     with suppress(StorageError):
         watermark = Watermark.open(path)
         if watermark is not None:
@@ -186,58 +203,69 @@ def _header_of(path: Path) -> Header | None:
     return None
 
 
-def _compare(engine: Engine, counts: Fenced, url: str, path: Path) -> None:
-    """Makes the watermark one that `claim` may rely on."""
+def _compare(engine: Engine, fenced: Fenced, url: str, path: Path) -> None:
+    """Refuse a rolled-back store. Otherwise leave a watermark at ``path`` that `claim` can rely on."""
     blob = engine.meta(STORE_KEY)
     store = store_record.decode(blob, url=url).store if blob is not None else None
     watermark = Watermark.open(path)
     if watermark is not None:
         with closing(watermark):
             header = watermark.header
-            # Of another store's openings these marks say nothing; see `mosaik.storage.store.rollback`.
+            # The epochs are comparable only if the watermark belongs to this store.
             if store in {None, header.store}:
-                # Somebody may have written to a store that was refused, and its count have caught up.
-                lacks = not header.clean and not is_complete(engine, watermark, url=url)
-                if counts.last_write_epoch in {header.epoch, header.opened} and not lacks:
+                # A store that was refused earlier may have been written since, so that its epoch
+                # has caught up.
+                is_incomplete = not header.clean and not is_complete(engine, watermark, url=url)
+                if (
+                    fenced.last_write_epoch in {header.write_epoch, header.open_epoch}
+                    and not is_incomplete
+                ):
                     return
-                if counts.last_write_epoch < header.epoch or lacks:
-                    raise _refusal(engine, watermark, path, url)
+                if fenced.last_write_epoch < header.write_epoch or is_incomplete:
+                    raise _refuse_rollback(engine, watermark, path, url)
                 path.unlink()
             else:
-                _set_aside(path, header)
+                _archive_watermark(path, header)
     if store is not None:
         Watermark.create(path, Header(store, SyncMode.FULL, bytes(16), clean=True)).close()
 
 
-def logs_of(engine: Engine, store: bytes, url: str) -> list[bytes]:
-    """The groups whose logs were not begun anew since the store has this id."""
-    return sorted(group for group, named in _stores(engine, url) if named in {None, store})
+def _unreplaced_logs(engine: Engine, store: bytes, url: str) -> list[bytes]:
+    """Return the groups whose logs have not been replaced since the store got the id ``store``."""
+    return sorted(group for group, store_id in _store_ids(engine, url) if store_id in {None, store})
 
 
 def successor_store(
     engine: Engine, record: StoreRecord, group: bytes, url: str
 ) -> tuple[bytes, StoreRecord]:
-    """What changes when a log is begun anew.
+    """Choose the store id for a log that is being replaced.
 
     Args:
-        record: the store's.
-        group: whose log it is.
+        engine: The store's engine.
+        record: The store's own record.
+        group: The log's group id.
+        url: The store's URL, for messages.
 
     Returns:
-        The store that the log's record is to name, and the store's own record from then on.
+        The store id for the log's new record, and the store's own record from then on. The store
+        adopts the new id with its last log.
     """
-    others = {named for held, named in _stores(engine, url) if held != group}
-    begun = others - {None, record.store}
-    heir = next(iter(begun), None) or os.urandom(STORE_ID_SIZE)
-    return heir, record if others - begun else msgspec.structs.replace(record, store=heir)
+    others = {store_id for other, store_id in _store_ids(engine, url) if other != group}
+    successors = others - {None, record.store}
+    successor = next(iter(successors), None) or os.urandom(STORE_ID_SIZE)
+    return successor, record if others - successors else msgspec.structs.replace(
+        record, store=successor
+    )
 
 
-def _stores(engine: Engine, url: str) -> list[tuple[bytes, bytes | None]]:
-    """Each log's group, and the store that its record names; None where that cannot be read."""
-    return [(group, _named(engine, group, url)) for group in engine.logs() if group != STORE_KEY]
+def _store_ids(engine: Engine, url: str) -> list[tuple[bytes, bytes | None]]:
+    """Return each log's group id and the store id in its record, or None if that is unreadable."""
+    return [
+        (group, _store_id_of(engine, group, url)) for group in engine.logs() if group != STORE_KEY
+    ]
 
 
-def _named(engine: Engine, group: bytes, url: str) -> bytes | None:
+def _store_id_of(engine: Engine, group: bytes, url: str) -> bytes | None:
     try:
         return log_record.decode(engine.meta(group) or b"", url=url).store
     except CorruptEntry:

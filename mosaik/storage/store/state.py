@@ -1,4 +1,4 @@
-"""What is known of a log without reading it: kept in memory, rebuilt at opening without a scan."""
+"""The state of a log that is kept in memory. Opening a log rebuilds it without a scan."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ _MAX: Final = 1 << 63
 
 
 class LogState(msgspec.Struct, frozen=True, kw_only=True):
-    """A log between two batches.
+    """The state of a log between two batches.
 
     Attributes:
-        hard_state, anchor, tail, term_starts, snapshot: see `GroupLog`.
-        last_time_ms: when the last entry was sealed, in its leader's milliseconds; 0 when unknown.
-        suspect: the range that is damaged beyond the watermark.
-        suspect_term: no entry of it was of a higher term; 0 without one.
-        damaged: the rows still hold damaged bytes beyond ``tail``; the next batch removes them.
-        revision: how often the log's record was written.
-        faulty_index: an entry that was acknowledged and is damaged, as long as its row is there; 0 without one.
+        hard_state, last_pruned, last_id, term_starts, snapshot, suspect, suspect_term: See
+        `GroupLog`.
+        last_time_ms: The timestamp of the last entry on its leader's clock, or 0 if it is unknown.
+        has_corrupt_tail: The segments still hold corrupt bytes after ``last_id``. The next append
+            removes or overwrites them.
+        revision: The number of times that the log's record has been written.
+        faulty_index: The index of a corrupt acknowledged entry whose segment is still stored, or 0.
     """
 
     hard_state: HardState
@@ -40,17 +40,17 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
     snapshot: SnapshotRef | None = None
     suspect: IndexRange | None = None
     suspect_term: int = 0
-    damaged: bool = False
+    has_corrupt_tail: bool = False
     revision: int = 0
     faulty_index: int = 0
 
     @property
     def mark(self) -> Mark:
-        """What the watermark is to say once this is acknowledged."""
+        """The mark that the watermark should hold once this state is acknowledged."""
         return Mark(self.last_id, self.revision)
 
     def record(self, store: bytes, identity: LogIdentity) -> LogRecord:
-        """What of this is stored; the tail is found in the last row."""
+        """Return the record to store. It omits ``last_id``, which is read from the last segment."""
         return LogRecord(
             store=store,
             identity=identity,
@@ -66,17 +66,17 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LogSlot:
-    """A log's place in an environment; what every `EngineLog` of it shares.
+    """The mutable state of an open log, shared by all of its `EngineLog` handles.
 
     Attributes:
-        identity: whose log it is.
-        state: as of the last commit.
-        deleted: the log was forgotten; its handles are of no more use.
-        read_only: for looking only; it takes no batch.
-        released: the group that opened the log last has stopped.
+        identity: The group and node that the log belongs to.
+        state: The state after the last commit.
+        deleted: The log was deleted, so its handles are unusable.
+        read_only: The log is only being inspected, and accepts no batches.
+        released: The group that opened the log last has stopped.
     """
 
-    __slots__ = ("identity", "deleted", "read_only", "released", "state")
+    __slots__ = ("deleted", "identity", "read_only", "released", "state")
 
     def __init__(self, identity: LogIdentity, state: LogState, *, read_only: bool = False) -> None:
         self.identity = identity
@@ -87,7 +87,7 @@ class LogSlot:
 
 
 def term_at(state: LogState, index: int) -> int | None:
-    """The term of an entry, of the anchor, or of index 0; None for any other index."""
+    """Return the term of an entry, of the last pruned entry or of index 0, and otherwise None."""
     if index == 0:
         return 0
     if index == state.last_pruned.index:
@@ -99,11 +99,11 @@ def term_at(state: LogState, index: int) -> int | None:
 
 
 def starts_before(starts: TermStarts, index: int) -> TermStarts:
-    """The term starts of the entries below ``index``."""
+    """Return the term starts of the entries below ``index``."""
     return starts[: bisect_right(starts, (index, -1))]
 
 
 def starts_from(starts: TermStarts, index: int) -> TermStarts:
-    """The term starts of the entries from ``index`` on, where there is at least one."""
+    """Return the term starts of the entries from ``index`` on. There must be at least one such entry."""
     position = bisect_right(starts, (index, _MAX)) - 1
     return ((index, starts[position][1]), *starts[position + 1 :])

@@ -1,14 +1,12 @@
-"""The built-in stores as classes that implement `Storage`.
+"""`LogStore`: the base class with which the built-in store classes implement `Storage`.
 
 Theory of operation
 -------------------
-Each class names a backend and a URL. mosaik opens an instance by that URL (`LogStore.url`), so the class
-and the URL give the same files, and the groups in the store share one sync.
-
-An application may also call the `Storage` methods itself, wrap an instance, or override a method in a
-subclass. The methods then keep the caller's opaque entries and state record in the same engine, under
-reserved log keys. That is not the layout of the URL, and each of the two refuses a store that the other
-one wrote.
+mosaik normally bypasses these methods and opens an instance through its URL (`native_url`). They
+run only if an application wraps an instance, overrides a method in a subclass, or calls them
+itself. They keep the caller's opaque entries and state record in the backend's engine, under
+reserved log keys. That differs from the layout that the URL produces, so each way of opening
+refuses a store that the other one wrote.
 """
 
 from __future__ import annotations
@@ -40,10 +38,10 @@ _ALL: Final = 1 << 62
 
 
 class LogStore:
-    """Implements `Storage` on an `Engine`. The base class of the built-in stores.
+    """An implementation of `Storage` on an `Engine`.
 
     Attributes:
-        url: the URL that names the same store.
+        url: The URL of the same store.
     """
 
     durable: bool = True
@@ -64,16 +62,16 @@ class LogStore:
     def plugin(self) -> EnginePlugin[Any]:
         """The backend that opens `url`."""
         module, name = self._plugin
-        found: EnginePlugin[Any] = getattr(import_module(module), name)
-        return found
+        plugin: EnginePlugin[Any] = getattr(import_module(module), name)
+        return plugin
 
     def open(self) -> None:
         """See `Storage.open`.
 
         Raises:
-            StorageMismatch: the store was written through its URL.
-            StorageLocked, StorageUnavailable: as for `open_storage`.
-            ConfigError: ``sync="os"`` was asked for, which `Storage.write` does not allow.
+            StorageMismatch: The store was written through its URL.
+            StorageLocked, StorageUnavailable: As for `open_storage`.
+            ConfigError: The URL has ``sync="os"``, which `Storage.write` does not allow.
         """
         with ExitStack() as resources:
             engine = self._connect(resources)
@@ -89,11 +87,11 @@ class LogStore:
 
     def state(self) -> bytes | None:
         """See `Storage.state`."""
-        return self._opened().meta(_STATE_KEY)
+        return self._require_open().meta(_STATE_KEY)
 
     def read(self, first: int, last: int) -> list[tuple[int, bytes]]:
         """See `Storage.read`."""
-        engine = self._opened()
+        engine = self._require_open()
         return [
             (index, data)
             for key, start, end in _windows(first, last)
@@ -108,11 +106,11 @@ class LogStore:
             for first, last in batch.delete
             for window in _windows(first, last)
         ]
-        rows: dict[bytes, list[tuple[int, bytes]]] = {}
+        segments: dict[bytes, list[tuple[int, bytes]]] = {}
         for index, data in batch.entries:
-            rows.setdefault(_key(index // WINDOW), []).append((index, data))
-        puts = [Change(log=key, segments=each) for key, each in rows.items()]
-        self._opened().commit([*deletions, *puts, Change(log=_STATE_KEY, meta=batch.state)])
+            segments.setdefault(_key(index // WINDOW), []).append((index, data))
+        puts = [Change(log=key, segments=each) for key, each in segments.items()]
+        self._require_open().commit([*deletions, *puts, Change(log=_STATE_KEY, meta=batch.state)])
 
     def close(self) -> None:
         """See `Storage.close`."""
@@ -134,7 +132,7 @@ class LogStore:
         resources.callback(engine.close)
         return engine
 
-    def _opened(self) -> Engine:
+    def _require_open(self) -> Engine:
         if self._engine is None:
             raise StorageClosed("the store is not open; call open() first", url=self.url.text())
         return self._engine
@@ -142,8 +140,12 @@ class LogStore:
     def _deletion(
         self, key: bytes, first: int, last: int, deleted: Sequence[tuple[int, int]]
     ) -> Change:
-        """An engine deletes a prefix or a suffix. For a range in the middle the rest is written again."""
-        engine = self._opened()
+        """Return the change that deletes a range of one engine log.
+
+        An engine can delete only a prefix or a suffix, so the entries after a range in the middle
+        are written again.
+        """
+        engine = self._require_open()
         if all(index >= first for index, _ in engine.segments(key, 0, 0, 1)):
             return Change(log=key, delete_below=last + 1)
         rest = [
@@ -158,7 +160,7 @@ class LogStore:
 
 
 def native_url(store: object) -> StorageURL | None:
-    """Returns the URL of a built-in store, or None if it is none or overrides a `Storage` method."""
+    """Return the URL of a built-in store, or None for other stores and if a method is overridden."""
     if isinstance(store, LogStore) and all(
         getattr(getattr(store, name), "__func__", None) is getattr(LogStore, name)
         for name in METHODS
@@ -172,6 +174,6 @@ def _key(window: int) -> bytes:
 
 
 def _windows(first: int, last: int) -> Iterator[tuple[bytes, int, int]]:
-    """Splits a range by engine log. With one log per window, mosaik deletes only prefixes and suffixes."""
+    """Split a range by engine log. With one log per window, mosaik deletes only prefixes and suffixes."""
     for window in range(first // WINDOW, last // WINDOW + 1):
         yield _key(window), max(first, window * WINDOW), min(last, (window + 1) * WINDOW - 1)

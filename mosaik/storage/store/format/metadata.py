@@ -1,9 +1,11 @@
-"""What an engine keeps beside the rows: one record for the store, one for each log.
+"""The records that are stored as an engine's metas: one for the store and one for each log.
 
-A record is ``format version (2 bytes) ‖ CRC-32 (4 bytes) ‖ MessagePack``. The version stands outside the
-encoding so that a newer one is recognised whatever it changed; the checksum is ours because not every
-engine has one. It begins from the version, so that a changed bit there is damage and no newer format; for
-format 1 that makes no difference.
+A record consists of the format version (2 bytes), a CRC-32 (4 bytes) and a MessagePack body. The
+version is outside the body, so that a newer format is recognized whatever it changes. The checksum
+is needed because not every engine has its own. It is seeded with the version, so that a flipped bit
+in the version is reported as corruption and not as a newer format. For format 1 the seed is zero.
+
+The records are encoded as arrays: never reorder their fields.
 """
 
 from __future__ import annotations
@@ -29,9 +31,9 @@ __all__ = [
     "store_record",
 ]
 
-#: The version of everything that this package writes: rows, records, watermark.
+#: The version of all stored formats: segments, records and the watermark.
 FORMAT: Final = 1
-#: The store's own record lies where a log's would; no group has this id.
+#: The log key under which the store's own record is kept. No group has this id.
 STORE_KEY: Final = bytes(32)
 
 T = TypeVar("T")
@@ -39,12 +41,12 @@ _HEAD: Final = struct.Struct(">HI")
 
 
 class StoreRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Whose store this is.
+    """The identity of a store.
 
     Attributes:
-        store: 16 random bytes, made with the store.
-        peer: the node that it belongs to.
-        url: where it was made, for people.
+        store: The store's id: 16 random bytes, chosen when it is created.
+        peer: The id of the node that owns it.
+        url: The URL at which it was created. This is only informational.
     """
 
     store: bytes
@@ -53,20 +55,21 @@ class StoreRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LogRecord(msgspec.Struct, frozen=True, array_like=True):
-    """One log, without its entries.
+    """Everything that is stored about a log apart from its entries.
 
     Attributes:
-        store: the id of the store that it was written in.
-        identity: whose log it is.
-        hard_state: what its replica must remember.
-        anchor: where the log begins.
-        term_starts: ``(first index, term)`` of each run of equal terms.
-        snapshot: the newest.
-        suspect: the last index of a damaged tail that was only partly overwritten since; 0 without one.
-        suspect_term: the highest term that an entry of such a tail may have had.
-        revision: how often it was written; with it the watermark tells a record that is an old one. What
-            was written before there was this field reads as 0.
-        faulty_index: an entry that was acknowledged and is damaged: it and all after it are suspect; or 0.
+        store: The id of the store in which the record was written.
+        identity: The group and node that the log belongs to.
+        hard_state: The replica's hard state.
+        last_pruned: The entry after which the log begins.
+        term_starts: The ``(first index, term)`` of each run of entries with the same term.
+        snapshot: The most recent snapshot.
+        suspect: The last index of a corrupt tail that is not yet fully overwritten, or 0.
+        suspect_term: The highest term that an entry of that tail may have had.
+        revision: The number of times that the record has been written. The watermark uses it to
+            detect a stale record. It is 0 in records from before this field existed.
+        faulty_index: The index of a corrupt acknowledged entry, or 0. That entry and all later ones
+            are suspect.
     """
 
     store: bytes
@@ -82,21 +85,23 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RecordCodec(Generic[T]):
-    """Writes and reads records of one type."""
+    """The encoder and decoder of one type of record."""
 
     def __init__(self, of: type[T], name: str) -> None:
         self._codec: Codec[T] = Codec(of, limit=32 * 1024 * 1024)
         self._name: Final = name
 
     def encode(self, record: T) -> bytes:
+        """Encode a record with the current format version and a checksum."""
         body = self._codec.encode(record)
         return _HEAD.pack(FORMAT, _checksum(FORMAT, body)) + body
 
     def decode(self, blob: bytes, *, url: str) -> T:
-        """The record.
+        """Decode a record.
 
         Raises:
-            StorageFormatTooNew: a newer mosaik wrote it. `CorruptEntry`: nobody did.
+            StorageFormatTooNew: A newer version of mosaik wrote it.
+            CorruptEntry: It is truncated, fails its checksum or cannot be decoded.
         """
         if len(blob) < _HEAD.size:
             raise CorruptEntry(0, f"the record of the {self._name} is cut short", url=url)

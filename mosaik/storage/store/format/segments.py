@@ -1,10 +1,12 @@
-"""Rows: how entries lie in an engine, and how one is found in a row.
+"""The format of a segment, and the functions that read entries from segments.
 
-A row is a head and the concatenation of consecutive sealed entries. The head names the first and the last
-of them under a checksum: an engine whose own structures rot may hand out a row that ends early, even at
-the end of an entry, and nothing else would tell. To find an entry the length fields are followed from the
-row's start, which costs a fifth of verifying everything on the way; what is handed out is verified. When
-the walk meets something impossible the whole row is verified, to name the right entry.
+A segment is a head followed by consecutive sealed entries. The head holds the last index, and a
+checksum of the first and last index. It is needed because a corrupt engine may return a truncated
+value. If that value ended on an entry boundary, nothing else would reveal the loss.
+
+To find an entry, the reader follows the length fields from the start of the segment, which costs a
+fifth of verifying each entry on the way. Every entry that is returned is verified. If the walk
+meets an impossible header, the whole segment is verified so that the error names the right entry.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from mosaik.storage.engine import SEGMENT_SIZE
 
 __all__ = [
     "HEAD_SIZE",
-    "Found",
+    "EntryLocation",
     "ReadSegments",
     "Segment",
     "all_segments",
@@ -42,39 +44,39 @@ __all__ = [
     "split_segment",
 ]
 
-#: ``Engine.segments`` of one log: (first, last, limit) -> rows.
+#: `Engine.segments` bound to one log. The arguments are ``first``, ``last`` and ``limit``.
 ReadSegments = Callable[[int, int, int], list[tuple[int, bytes]]]
 
-#: A row's head: its last index, and the checksum of that and of its first.
+#: A segment's head: its last index, and the checksum of its first and last index.
 _HEAD: Final = struct.Struct(">QI")
-#: Bytes of it.
+#: The size of the head in bytes.
 HEAD_SIZE: Final = _HEAD.size
-#: Entries of a row, at most.
-_MOST: Final = (SEGMENT_SIZE - _HEAD.size) // HEADER_SIZE
+#: The maximum number of entries in a segment.
+_MAX_ENTRIES: Final = (SEGMENT_SIZE - _HEAD.size) // HEADER_SIZE
 _ENDS: Final = struct.Struct(">QQ")
-#: Payload length and index of a sealed header.
+#: The payload length and the index in a sealed entry's header.
 _WALK: Final = struct.Struct(">4xIQ")
-#: Rows are fetched from the engine in runs of about this many bytes.
+#: The approximate number of bytes to fetch from the engine at a time.
 _READ_SIZE: Final = 1 << 20
-_LAST: Final = (1 << 63) - 1
+_MAX_INDEX: Final = (1 << 63) - 1
 
 
 class Segment(NamedTuple):
-    """A row to be written: the indices of its first and last entry, and its bytes."""
+    """A segment to be written: its first and last index, and its bytes."""
 
     first: int
     last: int
     blob: bytes
 
 
-class Found(NamedTuple):
-    """An entry in its row.
+class EntryLocation(NamedTuple):
+    """An entry and its position in a segment.
 
     Attributes:
-        first: the index of the row's first entry.
-        blob: the row.
-        end: where in it the entry ends.
-        entry: the entry, verified.
+        first: The segment's first index.
+        blob: The segment's bytes.
+        end: The offset at which the entry ends.
+        entry: The verified entry.
     """
 
     first: int
@@ -82,16 +84,8 @@ class Found(NamedTuple):
     end: int
     entry: Entry[Any]
 
-    def rest(self) -> list[Entry[Any]]:
-        """What comes after the entry in its row.
-
-        Raises:
-            Damage: not all of that can be read.
-        """
-        return split_sealed(self.blob[self.end :], first=self.entry.index + 1)
-
-    def row(self) -> Segment:
-        """The row without what comes after the entry."""
+    def truncated_segment(self) -> Segment:
+        """Return the segment, truncated after this entry."""
         last = self.entry.index
         return Segment(self.first, last, _head(self.first, last) + self.blob[HEAD_SIZE : self.end])
 
@@ -101,29 +95,32 @@ def _head(first: int, last: int) -> bytes:
 
 
 def _last_of(first: int, blob: bytes) -> int:
-    """The last index of a row, as its head says.
+    """Return a segment's last index according to its head.
 
     Raises:
-        Damage: the head is not what was written.
+        Corruption: The head is corrupt.
     """
     if len(blob) >= HEAD_SIZE:
         last, checksum = _HEAD.unpack_from(blob)
         if checksum == crc32(_ENDS.pack(first, last)):
             return int(last)
-    raise Corruption(first, "the head of its row is damaged")
+    raise Corruption(first, "the head of its segment is corrupt")
 
 
-def segment_suffix(row: int, blob: bytes, offset: int, index: int) -> Segment | None:
-    """What a row still holds from an offset on, where the entry ``index`` begins.
+def segment_suffix(first: int, blob: bytes, offset: int, index: int) -> Segment | None:
+    """Return the rest of a segment as a segment of its own, without verifying it.
 
     Args:
-        row: the row's first index.
+        first: The segment's first index.
+        blob: The segment's bytes.
+        offset: The offset at which the rest begins.
+        index: The index of the entry at that offset.
 
     Returns:
-        That as a row of its own, damaged or not; None when the row does not reach so far.
+        The new segment, or None if the old one ends before that entry or its head is corrupt.
     """
     try:
-        last = _last_of(row, blob)
+        last = _last_of(first, blob)
     except Corruption:
         return None
     rest = blob[offset:]
@@ -131,38 +128,40 @@ def segment_suffix(row: int, blob: bytes, offset: int, index: int) -> Segment | 
 
 
 def pack(entries: Sequence[Entry[Any]], sealed: list[bytes]) -> list[Segment]:
-    """Cuts a run of entries into rows.
+    """Pack consecutive entries into segments.
 
     Args:
-        sealed: the entries' sealed bytes, which the caller has at hand.
+        entries: The entries.
+        sealed: Their sealed bytes, which the caller has collected already.
     """
     first = entries[0].index
     ends = list(accumulate(map(len, sealed)))
-    room = SEGMENT_SIZE - HEAD_SIZE
-    if ends[-1] <= room:
-        return [_packed(first, sealed)]
-    rows: list[Segment] = []
+    capacity = SEGMENT_SIZE - HEAD_SIZE
+    if ends[-1] <= capacity:
+        return [_make_segment(first, sealed)]
+    segments: list[Segment] = []
     start, offset = 0, 0
     while start < len(sealed):
-        stop = max(start + 1, bisect_right(ends, offset + room))
-        # Segment by row, not sliced from one large string, whose memory would be mapped and unmapped.
-        rows.append(_packed(first + start, sealed[start:stop]))
+        stop = max(start + 1, bisect_right(ends, offset + capacity))
+        # Each segment is joined separately. One large string would cost an mmap and a munmap per
+        # batch.
+        segments.append(_make_segment(first + start, sealed[start:stop]))
         start, offset = stop, ends[stop - 1]
-    return rows
+    return segments
 
 
-def _packed(first: int, sealed: list[bytes]) -> Segment:
+def _make_segment(first: int, sealed: list[bytes]) -> Segment:
     last = first + len(sealed) - 1
     return Segment(first, last, b"".join([_head(first, last), *sealed]))
 
 
 def segment_of_entry(index: int, sealed: bytes) -> bytes:
-    """Returns the row that holds one entry. The entry is not verified."""
+    """Return the segment that holds a single entry. The entry is not verified."""
     return _head(index, index) + sealed
 
 
 def split_segment(first: int, blob: bytes) -> list[bytes]:
-    """Returns the sealed entries of a row that `pack` or `segment_of_entry` made, without verifying them."""
+    """Return the sealed entries of a newly packed segment, without verifying them."""
     entries: list[bytes] = []
     offset = HEAD_SIZE
     for _ in range(first, _last_of(first, blob)):
@@ -173,10 +172,10 @@ def split_segment(first: int, blob: bytes) -> list[bytes]:
 
 
 def _offset(blob: bytes, first: int, index: int) -> int:
-    """Where in a row that begins with ``first`` the entry ``index`` begins.
+    """Return the offset of the entry ``index`` in a segment that begins with the entry ``first``.
 
     Raises:
-        Damage: a header on the way, or the one it arrives at, is not what it must be.
+        Corruption: The header of this entry or of an earlier one is invalid.
     """
     _last_of(first, blob)
     offset, at, size = HEAD_SIZE, first, len(blob)
@@ -188,49 +187,54 @@ def _offset(blob: bytes, first: int, index: int) -> int:
             return offset
         offset += HEADER_SIZE + length
         at += 1
-    split_sealed(blob[HEAD_SIZE:], first=first)  # raises at the entry that is to blame
+    split_sealed(blob[HEAD_SIZE:], first=first)  # Raises for the first corrupt entry.
     raise Corruption(at, "it is missing")
 
 
-def find(rows: ReadSegments, index: int) -> Found:
-    """The entry and the row that holds it.
+def find(segments: ReadSegments, index: int) -> EntryLocation:
+    """Return an entry together with its segment.
 
     Raises:
-        Damage: it is missing or not what was sealed.
+        Corruption: The entry is missing or corrupt.
     """
-    for first, blob in rows(index, index, 1)[:1]:
+    for first, blob in segments(index, index, 1)[:1]:
         if first <= index:
             start = _offset(blob, first, index)
             entry: Entry[Any] = unseal(blob, start, expected=index)
-            return Found(first, blob, start + len(entry.sealed), entry)
+            return EntryLocation(first, blob, start + len(entry.sealed), entry)
     raise Corruption(index, "it is missing")
 
 
 def read(
-    rows: ReadSegments,
+    segments: ReadSegments,
     first: int,
     last: int,
     limit: int,
     decode: Callable[[bytes], Any] | None,
 ) -> Iterator[Entry[Any]]:
-    """The entries from ``first`` to ``last``, each verified, consecutive, each continuing the one before.
+    """Yield the entries from ``first`` to ``last``, verifying each one and its link to the previous
+    one.
 
-    Stops once ``limit`` sealed bytes were given; gives at least one.
+    Stops after ``limit`` sealed bytes, but yields at least one entry.
 
     Raises:
-        Damage: at the first that is missing or not what was sealed.
+        Corruption: For the first entry that is missing or corrupt.
     """
-    expected, given = first, 0
+    expected, size = first, 0
     before: Entry[Any] | None = None
     while expected <= last:
-        # The first row may begin well before `expected`, hence one row more than is wanted.
-        found = rows(expected, last, min(limit - given, _READ_SIZE) + SEGMENT_SIZE)
+        # The first segment may begin well before `expected`, so ask for one segment more than is
+        # needed.
+        found = segments(expected, last, min(limit - size, _READ_SIZE) + SEGMENT_SIZE)
         if not found or found[0][0] > expected:
             raise Corruption(expected, "it is missing")
-        for row_first, blob in found:
-            if row_first > expected:
+        for segment_first, blob in found:
+            if segment_first > expected:
                 raise Corruption(expected, "it is missing")
-            offset, end = _offset(blob, row_first, expected), min(last, _last_of(row_first, blob))
+            offset, end = (
+                _offset(blob, segment_first, expected),
+                min(last, _last_of(segment_first, blob)),
+            )
             while expected <= end:
                 entry = unseal(blob, offset, expected=expected, decode=decode)
                 _check_link(before, entry)
@@ -238,17 +242,18 @@ def read(
                 before = entry
                 expected += 1
                 offset += len(entry.sealed)
-                given += len(entry.sealed)
-                if given >= limit:
+                size += len(entry.sealed)
+                if size >= limit:
                     return
 
 
-def read_valid(rows: ReadSegments, first: int, last: int) -> Iterator[Entry[Any]]:
-    """Those of the entries that can be read, whatever is damaged between them."""
+def read_valid(segments: ReadSegments, first: int, last: int) -> Iterator[Entry[Any]]:
+    """Yield the readable entries of a range, and skip the corrupt ones."""
     while first <= last:
         try:
-            _ = find(rows, first)  # so that only one row is fetched for each that cannot
-            for entry in read(rows, first, last, sys.maxsize, None):
+            # With this check, each corrupt entry costs only one segment read.
+            _ = find(segments, first)
+            for entry in read(segments, first, last, sys.maxsize, None):
                 first = entry.index + 1
                 yield entry
         except Corruption:
@@ -264,32 +269,40 @@ def _check_link(before: Entry[Any] | None, entry: Entry[Any]) -> None:
         raise Corruption(entry.index, "its term or time goes back")
 
 
-def all_segments(rows: ReadSegments) -> Iterator[list[tuple[int, bytes]]]:
-    """Every row of a log, as it is, in runs of about a megabyte."""
+def all_segments(segments: ReadSegments) -> Iterator[list[tuple[int, bytes]]]:
+    """Yield all segments of a log, unverified, in lists of about a megabyte."""
     first = skipped = 0
-    # An engine begins with the row that may hold `first`: the last one again, which may be a large one.
-    while found := [row for row in rows(first, _LAST, _READ_SIZE + skipped) if row[0] >= first]:
+    # The engine starts with the segment that may hold `first`. That is the previous segment again,
+    # which may be large, so its size is added to the limit.
+    while found := [
+        segment
+        for segment in segments(first, _MAX_INDEX, _READ_SIZE + skipped)
+        if segment[0] >= first
+    ]:
         yield found
         first, skipped = found[-1][0] + 1, len(found[-1][1])
 
 
 def valid_prefix(first: int, blob: bytes, pruned: int = 0) -> tuple[Entry[Any] | None, int]:
-    """What of a row can be read.
+    """Find the last valid entry of a segment.
 
     Args:
-        pruned: entries up to this one may be damaged, as nobody needs them any more.
+        first: The segment's first index.
+        blob: The segment's bytes.
+        pruned: The last pruned index. Corruption up to this entry is ignored.
 
     Returns:
-        The last entry before any damage, if there is one; and the greatest index that the row may
-        have held, which is what its head says. Where the head itself is damaged, nothing of the row counts
-        as good, for it may have been cut, and it is assumed to have held the most that a row can: too
-        much delays a replica, too little would make it forget.
+        The last entry before any corruption (or None), and the highest index that the segment may
+        have held according to its head. If the head is corrupt, the segment may have been
+        truncated. No entry is valid then, and the segment is assumed to have held the maximum
+        number of entries. An overestimate only delays the replica, but an underestimate would make
+        it forget acknowledged entries.
     """
     try:
         last = _last_of(first, blob)
     except Corruption:
-        return None, first - 1 + _MOST
-    good: Entry[Any] | None = None
+        return None, first - 1 + _MAX_ENTRIES
+    valid: Entry[Any] | None = None
     offset, index = HEAD_SIZE, first
     if first <= pruned < last:
         index = pruned + 1
@@ -300,10 +313,10 @@ def valid_prefix(first: int, blob: bytes, pruned: int = 0) -> tuple[Entry[Any] |
     while index <= last:
         try:
             entry: Entry[Any] = unseal(blob, offset, expected=index)
-            _check_link(good, entry)
+            _check_link(valid, entry)
         except Corruption:
             break
-        good = entry
+        valid = entry
         index += 1
         offset += len(entry.sealed)
-    return good, last
+    return valid, last

@@ -1,23 +1,26 @@
-"""The watermark: what was acknowledged, written where the engine cannot forget it.
+"""The watermark: a file outside the engine that records what was acknowledged.
 
 Theory of operation
 -------------------
-An engine that recovers from damage by dropping what it cannot read calls itself sound afterwards. So the
-last acknowledged position of every log is kept in a small file of our own, and a log that ends before
-it, or differs at it, is refused (rule 5). A lost vote or truncation leaves the log as long as it was, or
-longer. So the revision of the log's record is kept, too, and a record of an earlier one is refused.
+Some engines recover from corruption by silently dropping what they cannot read. To detect that, the
+watermark keeps a *mark* for each log, with the id of its last acknowledged entry. A log that ends
+before that entry, or has another entry there, is refused. A lost vote or truncation does not
+shorten the log, so the mark also has the revision of the log's record, and an older record is
+refused.
 
-The file is a row of pairs of slots. Pair 0 describes the store, each other pair one log; the two slots
-of a pair are written in turn, each with a sequence number and a checksum, so a torn write spoils one and
-the other holds the value before. A slot fits one sector and is overwritten in place.
+The file is a sequence of pairs of slots. Pair 0 is the header, which describes the store. Every
+other pair holds the mark of one log. A slot fits in one sector and is overwritten in place. The two
+slots of a pair are written alternately, each with a sequence number and a checksum. A torn write
+destroys at most one of them, and the other still holds the previous value.
 
-Marks run *behind* the acknowledgements. `acknowledge` notes a mark in memory; `flush` writes what
-was noted, with one sync, when the writer is idle or the oldest note is `MAX_LAG` seconds old. Too
-low a mark protects less, by that bound. Too high a mark would be a false alarm, so a mark is lowered
-durably *before* a transaction that removes entries below it: a crash in between leaves it low.
+Marks lag behind the acknowledgements, so that a commit needs no second sync.
+`Watermark.acknowledge` sets a mark in memory. `Watermark.flush` writes the pending marks with one
+sync, when the writer is idle or the oldest one has waited `MAX_LAG` seconds. A mark that is too low
+only detects less. A mark that is too high would cause a false alarm, so it is lowered durably
+*before* a transaction that removes entries below it.
 
-The store's slot also says what a process that did not sync left behind: the boot id under which it
-ran, and whether it closed cleanly (rule 1).
+For a store with ``sync=os``, the header also records the boot id and whether the store was closed
+cleanly; see `mosaik.storage.store.ownership`.
 """
 
 from __future__ import annotations
@@ -41,55 +44,60 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.storage.contract import SyncMode
 from mosaik.storage.store.format.metadata import FORMAT
 
-__all__ = ["MAX_LAG", "Header", "Mark", "Watermark"]
+__all__ = ["MAX_LOGS", "MAX_LAG", "Header", "Mark", "Watermark"]
 
-#: Seconds that a mark is late, at most.
+#: The maximum number of seconds by which a mark lags behind the acknowledgements.
 MAX_LAG: Final = 1.0
 SLOT_SIZE: Final = 128
-#: More logs than this in one store are refused; it bounds the file that is read at opening.
+#: The maximum number of logs in one store. It bounds the size of the file, which is read at every
+#: open.
 MAX_LOGS: Final = 1_000_000
 
 _FREE, _HEADER, _LOG = 0, 1, 2
-_SLOT: Final = struct.Struct(">IBxxxQ")  # checksum, kind, sequence
-_HEADER_BODY: Final = struct.Struct(
-    ">4sH16sB16sBQQ32s"
-)  # magic, format, store, sync, boot, clean, epoch, opened, peer
-# log, term, index, checksum, revision; the last is 0 in slots that were written before there was one
+_SLOT: Final = struct.Struct(">IBxxxQ")  # Checksum, kind, sequence number.
+# Magic, format, store id, unsynced, boot id, clean, write epoch, open epoch, peer.
+_HEADER_BODY: Final = struct.Struct(">4sH16sB16sBQQ32s")
+# Log key, term, index, checksum, revision. The revision is 0 in slots from before that field
+# existed.
 _LOG_BODY: Final = struct.Struct(">32sQQIQ")
 _MAGIC: Final = b"MSKW"
 _EMPTY: Final = bytes(SLOT_SIZE)
-#: No slot is written as often. One that says so is damaged, and could not be followed by another.
+#: No slot is written this often. A slot with such a number is corrupt, and could not be superseded.
 _MAX_SEQUENCE: Final = 1 << 63
 
 
 class Header(NamedTuple):
-    """The store's own slot.
+    """The watermark's description of its store.
 
     Attributes:
-        store: the store's id, 16 bytes: tells a watermark that belongs to another store.
-        sync: how the last opening wrote.
-        boot: the machine's boot id at that time.
-        clean: that opening was closed, with everything on disk.
-        epoch: of a store on a server: the last opening that is known to have written; 0 for one in files.
-        opened: the opening that kept this watermark last. It may have written, too.
-        peer: the node that the store belongs to; all zero in slots that were written before it was kept.
+        store: The store's id, 16 bytes. It reveals a watermark that belongs to another store.
+        sync: The sync mode with which the store was last opened.
+        boot: The machine's boot id at that time.
+        clean: The store was then closed with everything synced. For a remote store, False means
+            that it was refused as rolled back.
+        write_epoch: The last epoch in which a remote store is known to have been written. 0 for a
+            local store.
+        open_epoch: The epoch in which this watermark was last used. The store may have been written
+            in it too.
+        peer: The id of the node that owns the store. All zero in headers from before that field
+            existed.
     """
 
     store: bytes
     sync: SyncMode
     boot: bytes
     clean: bool
-    epoch: int = 0
-    opened: int = 0
+    write_epoch: int = 0
+    open_epoch: int = 0
     peer: bytes = bytes(32)
 
 
 class Mark(NamedTuple):
-    """What of a log is known to have been acknowledged; nothing, by default.
+    """What is known to have been acknowledged of one log. The default is nothing.
 
     Attributes:
-        tail: its last entry.
-        revision: of its record.
+        last_id: The last acknowledged entry.
+        revision: The acknowledged revision of the log's record.
     """
 
     last_id: LogId = LogId()
@@ -97,7 +105,7 @@ class Mark(NamedTuple):
 
 
 class _Pair:
-    """Two slots and which of them is current."""
+    """A pair of slots and its current value."""
 
     __slots__ = ("body", "kind", "position", "sequence")
 
@@ -108,23 +116,23 @@ class _Pair:
         self.body = b""
 
     def next_slot(self, kind: int, body: bytes) -> tuple[int, bytes]:
-        """The offset and bytes of the write that makes this the pair's value; then it is to `take` it."""
+        """Return the offset and bytes of the write that sets a new value. Call `advance` after the write."""
         sequence = self.sequence + 1
         tail = _SLOT.pack(0, kind, sequence)[4:] + body.ljust(SLOT_SIZE - _SLOT.size, b"\0")
         offset = (2 * self.position + sequence % 2) * SLOT_SIZE
         return offset, struct.pack(">I", crc32(tail)) + tail
 
-    def take(self, kind: int, body: bytes) -> None:
-        """Notes that the next slot was written."""
+    def advance(self, kind: int, body: bytes) -> None:
+        """Record that the next slot was written."""
         self.sequence += 1
         self.kind, self.body = kind, body
 
 
 class Watermark:
-    """The open file. Used by one thread at a time.
+    """An open watermark file. Only one thread at a time may use it.
 
     Attributes:
-        header: what the store's slot says.
+        header: The current header.
     """
 
     def __init__(self, path: Path, descriptor: int, pairs: list[_Pair], header: Header) -> None:
@@ -134,16 +142,16 @@ class Watermark:
         self._logs: dict[bytes, _Pair] = {}
         self._marks: dict[bytes, Mark] = {}
         self._free: list[_Pair] = []
-        self._dirty: dict[bytes, Mark] = {}
-        self._dirty_since = 0.0
+        self._pending: dict[bytes, Mark] = {}
+        self._pending_since = 0.0
         self._committed = False
         self._unsynced = False
         self._count = len(pairs)
         self.header = header
         for pair in pairs[1:]:
-            self._learn(pair)
+            self._load_pair(pair)
 
-    def _learn(self, pair: _Pair) -> None:
+    def _load_pair(self, pair: _Pair) -> None:
         if pair.kind != _LOG:
             self._free.append(pair)
             return
@@ -153,48 +161,50 @@ class Watermark:
 
     @classmethod
     def create(cls, path: Path, header: Header) -> Self:
-        """Makes a watermark without marks, in the place of any that is there.
+        """Create a watermark without marks, atomically replacing any existing file.
 
         Raises:
-            StorageFull, StorageUnavailable: it cannot be written.
+            StorageFull, StorageUnavailable: The file cannot be written.
         """
         pair = _Pair(0)
         body = _header_body(header)
         image = bytearray(2 * SLOT_SIZE)
-        for _ in range(
-            2
-        ):  # both slots, so that the header of a new store survives the loss of either
+        for _ in range(2):  # Write both slots, so that the header survives the loss of either.
             offset, slot = pair.next_slot(_HEADER, body)
             image[offset : offset + SLOT_SIZE] = slot
-            pair.take(_HEADER, body)
-        fresh = path.with_name(path.name + ".new")
+            pair.advance(_HEADER, body)
+        temporary = path.with_name(path.name + ".new")
         descriptor = -1
         try:
-            fresh.unlink(missing_ok=True)
-            descriptor = os.open(fresh, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+            temporary.unlink(missing_ok=True)
+            descriptor = os.open(
+                temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600
+            )
             os.pwrite(descriptor, image, 0)
             os.fsync(descriptor)
-            fresh.rename(path)
+            temporary.rename(path)
             sync_directory(path.parent)
         except OSError as error:
             if descriptor >= 0:
                 os.close(descriptor)
-            raise _refusal(path, error) from error
+            raise _storage_error(path, error) from error
         return cls(path, descriptor, [pair], header)
 
     @classmethod
     def open(cls, path: Path) -> Self | None:
-        """Reads the watermark; None when there is no such file.
+        """Open a watermark, or return None if the file does not exist.
 
         Raises:
-            CorruptEntry: a pair has no good slot. `StorageFormatTooNew`, `StorageUnavailable`.
+            CorruptEntry: Both slots of a pair are corrupt, or the file is not a watermark.
+            StorageFormatTooNew: A newer version of mosaik wrote it.
+            StorageUnavailable: The file cannot be opened.
         """
         try:
             descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         except FileNotFoundError:
             return None
         except OSError as error:
-            raise _refusal(path, error) from error
+            raise _storage_error(path, error) from error
         try:
             content = _read_all(descriptor, path)
             pairs = [
@@ -202,98 +212,103 @@ class Watermark:
                 for position in range(max(1, len(content) // (2 * SLOT_SIZE)))
             ]
             header = _read_header(pairs[0], path)
-        except BaseException:  # whatever it was, the file is closed
+        except BaseException:
             os.close(descriptor)
             raise
         return cls(path, descriptor, pairs, header)
 
     def sync(self) -> None:
-        """Makes durable what the file shows: whoever was killed, or could not sync, may have left marks in
-        the kernel's cache alone, and `lower` goes by them.
+        """Make the file's current contents durable.
+
+        A process that was killed, or whose sync failed, may have left marks only in the kernel's
+        cache. `lower` relies on the marks that were read being on the disk.
 
         Raises:
-            OSError: it could not.
+            OSError: The write or the sync failed.
         """
-        # Written anew, since after a sync that failed the kernel takes pages for written that are not.
+        # Rewrite the file: after a failed sync, the kernel may consider pages clean that are not on
+        # the disk.
         os.pwrite(self._descriptor, _read_all(self._descriptor, self._path), 0)
         os.fdatasync(self._descriptor)
 
     @property
     def has_marks(self) -> bool:
-        """Whether anything was ever acknowledged and is still expected."""
+        """True if any log has a mark that is not empty."""
         return any(mark != Mark() for mark in self._marks.values())
 
     @property
     def logs(self) -> list[bytes]:
-        """The logs that have a mark."""
+        """The keys of the logs that have a mark."""
         return list(self._marks)
 
     def mark(self, log: bytes) -> Mark:
-        """What of a log is known to have been acknowledged."""
+        """Return a log's mark as last written to the file."""
         return self._marks.get(log, Mark())
 
     def acknowledge(self, log: bytes, mark: Mark) -> None:
-        """Notes that the log was acknowledged up to here. Writes nothing."""
-        if not self._dirty:
-            self._dirty_since = time.monotonic()
-        self._dirty[log] = mark
+        """Set a log's mark in memory. The next `flush` writes it."""
+        if not self._pending:
+            self._pending_since = time.monotonic()
+        self._pending[log] = mark
 
     def record_commit(self) -> None:
-        """Notes that this opening wrote to a store on a server. Writes nothing."""
-        if self.header.epoch != self.header.opened:
+        """Record in memory that a remote store was written in the current epoch."""
+        if self.header.write_epoch != self.header.open_epoch:
             self._committed = True
 
     @property
     def is_overdue(self) -> bool:
-        """A note is older than `MAX_LAG`."""
-        return bool(self._dirty) and time.monotonic() - self._dirty_since >= MAX_LAG
+        """True if a pending mark has waited for `MAX_LAG` seconds."""
+        return bool(self._pending) and time.monotonic() - self._pending_since >= MAX_LAG
 
     def flush(self) -> None:
-        """Writes what was noted, with one sync.
+        """Write the pending marks with one sync.
 
         Raises:
-            OSError: it could not; the marks that the file holds are older ones.
+            OSError: The write or the sync failed. The marks stay pending.
         """
         if self._committed:
-            self.write_header(self.header._replace(epoch=self.header.opened))
+            self.write_header(self.header._replace(write_epoch=self.header.open_epoch))
             self._committed = False
-        noted, self._dirty = self._dirty, {}
-        noted = {log: mark for log, mark in noted.items() if mark != self._marks.get(log)}
-        if not noted:
+        pending, self._pending = self._pending, {}
+        pending = {log: mark for log, mark in pending.items() if mark != self._marks.get(log)}
+        if not pending:
             return
         try:
-            for log, mark in noted.items():
+            for log, mark in pending.items():
                 self._put(self._pair(log), _LOG, _log_body(log, mark))
             self._sync()
-        except BaseException:  # whatever it was, the marks are still to be written
-            self._dirty = {**noted, **self._dirty}
+        except BaseException:
+            self._pending = {**pending, **self._pending}
             raise
-        self._marks.update(noted)
+        self._marks.update(pending)
 
     def lower(self, log: bytes, to: Mark) -> None:
-        """Makes the mark's end no higher than that of ``to``, durably, before entries above it are removed.
+        """Lower a log's mark durably. Call this before removing entries that the mark covers.
 
         Args:
-            to: what remains of the log, with the revision that its record still has: one that is yet to be
-                written would be a false alarm if it never is.
+            log: The log's key.
+            to: The last entry that will remain, with the record's current revision. The next
+                revision would cause a false alarm if the transaction never commits.
 
         Raises:
-            OSError: it could not.
+            OSError: The write or the sync failed.
         """
-        if log in self._dirty:
-            self._dirty[log] = to
-        if self._shown(log) > to.last_id.index:
+        if log in self._pending:
+            self._pending[log] = to
+        if self._index_in_file(log) > to.last_id.index:
             self._put(self._pair(log), _LOG, _log_body(log, to))
-            self._marks[log] = to  # before the sync: should that fail, this is what the file shows
+            self._marks[log] = to  # Before the sync: the file has this mark even if the sync fails.
         elif not self._unsynced:
             return
         self._sync()
 
     def remove(self, log: bytes) -> None:
-        """Removes a log's mark, durably.
+        """Remove a log's mark durably.
 
         Raises:
-            OSError: it could not. The log keeps its place, which nothing else would ever make free.
+            OSError: The write or the sync failed. The log keeps its pair of slots, so that a retry
+                can free it.
         """
         pair = self._logs.get(log)
         if pair is not None:
@@ -302,12 +317,12 @@ class Watermark:
             self._sync()
             del self._logs[log]
             self._free.append(pair)
-        self._dirty.pop(log, None)
+        self._pending.pop(log, None)
 
     def write_header(self, header: Header) -> None:
-        """Replaces the store's slot; synced whatever the sync mode, for it says what that mode left."""
+        """Replace the header. It is synced in every sync mode, because it records unsynced use."""
         if self._unsynced:
-            # Otherwise a slot that calls the store clean might reach the disk before the marks do.
+            # A header that says "clean" must not reach the disk before the marks do.
             os.fdatasync(self._descriptor)
         self._put(self._header_pair, _HEADER, _header_body(header))
         os.fdatasync(self._descriptor)
@@ -315,13 +330,13 @@ class Watermark:
         self.header = header
 
     def close(self) -> None:
-        """Closes the file; what was only noted is lost. Closing twice does nothing."""
+        """Close the file and discard the pending marks. Calling this again does nothing."""
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
 
-    def _shown(self, log: bytes) -> int:
-        """The end that a log's mark has in the file, or may have: an interrupted `flush` wrote some marks."""
+    def _index_in_file(self, log: bytes) -> int:
+        """Return the index of a log's mark in the file, including one that a failed `flush` has written."""
         pair = self._logs.get(log)
         return _LOG_BODY.unpack_from(pair.body)[2] if pair is not None and pair.body else 0
 
@@ -341,7 +356,7 @@ class Watermark:
     def _put(self, pair: _Pair, kind: int, body: bytes) -> None:
         offset, slot = pair.next_slot(kind, body)
         os.pwrite(self._descriptor, slot, offset)
-        pair.take(kind, body)
+        pair.advance(kind, body)
         self._unsynced = True
 
     def _sync(self) -> None:
@@ -363,8 +378,8 @@ def _header_body(header: Header) -> bytes:
         unsynced,
         header.boot,
         header.clean,
-        header.epoch,
-        header.opened,
+        header.write_epoch,
+        header.open_epoch,
         header.peer,
     )
 
@@ -380,8 +395,10 @@ def _read_all(descriptor: int, path: Path) -> bytes:
 
 
 def _read_pair(content: bytes, position: int, path: Path) -> _Pair:
-    """The newer good slot of a pair. A pair of which one slot is bad and one untouched was torn when it
-    was first written: nothing had been acknowledged by it."""
+    """Read a pair, whose value is that of its newer valid slot.
+
+    A pair with one invalid and one blank slot was torn at its first write, so it counts as free.
+    """
     pair = _Pair(position)
     blank = 0
     for number in range(2):
@@ -394,8 +411,10 @@ def _read_pair(content: bytes, position: int, path: Path) -> _Pair:
     if not pair.sequence and not blank:
         raise CorruptEntry(
             0,
-            f"both copies of a mark in {path} are damaged, so what was acknowledged cannot be told; "
-            f"remove the store and run `mosaik log reset --data-dir DIR`",
+            (
+                f"both copies of a mark in {path} are corrupt, so it is unknown what was "
+                "acknowledged; remove the store and run `mosaik log reset --data-dir DIR`"
+            ),
         )
     return pair
 
@@ -403,18 +422,18 @@ def _read_pair(content: bytes, position: int, path: Path) -> _Pair:
 def _read_header(pair: _Pair, path: Path) -> Header:
     if pair.kind != _HEADER:
         raise CorruptEntry(0, f"the watermark {path} has no header")
-    magic, version, store, unsynced, boot, clean, epoch, opened, peer = _HEADER_BODY.unpack_from(
-        pair.body
+    magic, version, store, unsynced, boot, clean, write_epoch, open_epoch, peer = (
+        _HEADER_BODY.unpack_from(pair.body)
     )
     if magic != _MAGIC:
         raise CorruptEntry(0, f"{path} is not a watermark")
     if version > FORMAT:
         raise StorageFormatTooNew(f"{path} has format {version}; this mosaik reads up to {FORMAT}")
     sync = SyncMode.OS if unsynced else SyncMode.FULL
-    return Header(store, sync, boot, bool(clean), epoch, opened, peer)
+    return Header(store, sync, boot, bool(clean), write_epoch, open_epoch, peer)
 
 
-def _refusal(path: Path, error: OSError) -> StorageUnavailable | StorageFull:
+def _storage_error(path: Path, error: OSError) -> StorageUnavailable | StorageFull:
     if error.errno in {errno.ENOSPC, errno.EDQUOT}:
         return StorageFull(f"no space for the watermark {path}")
     return StorageUnavailable(f"the watermark {path}: {error.strerror or error}")

@@ -7,7 +7,7 @@ from queue import Empty
 from typing import Final
 
 from mosaik.storage.contract import Store
-from mosaik.storage.writer import IDLE, Job, Stop, Worker, Write
+from mosaik.storage.writer import IDLE_DELAY, Job, Stop, Worker, Write
 from mosaik.testing.simulation.world.disk import SimEnvironment
 from mosaik.testing.simulation.world.scheduler import Scheduler
 
@@ -55,7 +55,7 @@ class SimWorker(Worker):
                 item = self.queue.get_nowait()
             except Empty:
                 self._busy, self._worked = False, self._scheduler.now
-                self._scheduler.after(IDLE, partial(self._rest, self._worked))
+                self._scheduler.after(IDLE_DELAY, partial(self._rest, self._worked))
                 return
         if isinstance(item, Stop):
             self.dead = True
