@@ -55,7 +55,7 @@ async def test_a_node_is_asked_and_backed_up_while_it_works(tmp_path: Path) -> N
         found = await mosaik("node", "inspect", "--data-dir", place)
         assert (found["peer"], found["group"]["role"]) == (str(node.peer), "leader")
         assert found["group"]["commit_index"] >= last
-        assert "a store has one opener" in await mosaik(
+        assert "only one process can open a store" in await mosaik(
             "log", "inspect", "sqlite", "--data-dir", place, status=1
         )
 

@@ -159,7 +159,7 @@ def test_an_open_store_is_given_back() -> None:
 def test_a_directory_without_permission_is_named(install: Install, tmp_path: Path) -> None:
     install("toy-store", "toy_f")
     tmp_path.joinpath("file").write_text("in the way")
-    with pytest.raises(StorageUnavailable, match="cannot be made"):
+    with pytest.raises(StorageUnavailable, match="cannot be created"):
         open_storage(f"toy://{tmp_path}/file/store", peer=PEER)
 
 

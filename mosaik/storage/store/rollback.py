@@ -164,7 +164,7 @@ def _refuse_rollback(
     return CorruptEntry(
         0,
         (
-            "it is older than when this node last opened it: the server was restored from a "
+            "it was rolled back after this node last opened it: the server was restored from a "
             "backup, replaced by a lagging standby, or emptied. Bring back a newer "
             f"one{_remedy_for_logs(groups) if groups else _remedy_for_empty_store(path)}{caveat}"
         ),
@@ -189,7 +189,7 @@ def _remedy_for_logs(groups: Sequence[str]) -> str:
         f"`mosaik log reset --group {first}` to rejoin as a new member. If the group does "
         "not work, RESET NOTHING, because this log may be all that is left of it: stop "
         "all its nodes, and make a plan of all their stores with `mosaik recover plan "
-        f"--restored --group {first}`{then}"
+        f"--rolled-back --group {first}`{then}"
     )
 
 

@@ -133,7 +133,7 @@ def test_a_destination_that_forgets_is_refused(tmp_path: Path, capsys: Capsys) -
 def test_a_destination_that_cannot_be_made_says_why(tmp_path: Path, capsys: Capsys) -> None:
     (tmp_path / "file").touch()
     message = refused(capsys, made("sqlite", tmp_path), f"lmdb://{tmp_path}/file/store")
-    assert "cannot be made" in message
+    assert "cannot be created" in message
     assert "is incomplete" not in message
 
 

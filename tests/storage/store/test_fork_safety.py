@@ -142,7 +142,7 @@ def test_a_child_has_writers_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None
 
     def work() -> object:
         Worker.start = start  # type: ignore[method-assign]  # undoes what the parent has put in its place
-        with pytest.raises(StorageClosed, match="does not pass to a forked process"):
+        with pytest.raises(StorageClosed, match="cannot be used in a forked process"):
             asyncio.run(use(old))
         return asyncio.run(use(Writer(open_storage("memory", peer=PEER), owned=True)))
 

@@ -141,7 +141,7 @@ def test_somebody_elses_database_is_left_as_it_is(tmp_path: Path) -> None:
     theirs.close()
     before = path.read_bytes()
     for _ in range(2):
-        with pytest.raises(StorageUnavailable, match="not of a store of mosaik"):
+        with pytest.raises(StorageUnavailable, match="does not belong to a store of mosaik"):
             open_storage(f"sqlite://{path}", peer=PEER)
     assert path.read_bytes() == before
     assert [each.name for each in tmp_path.iterdir()] == ["app.db"]

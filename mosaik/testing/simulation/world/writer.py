@@ -49,7 +49,7 @@ class SimWorker(Worker):
     def _next_item(self) -> None:
         if self.dead:
             return
-        item, self.left = self.left, None
+        item, self.carried_over = self.carried_over, None
         if item is None:
             try:
                 item = self.queue.get_nowait()
@@ -65,9 +65,9 @@ class SimWorker(Worker):
             self.writing = self.gather(item)
             self._scheduler.after(self._node.disk_delay(), self._landed)
 
-    def _break(self, error: Exception) -> None:
+    def _fail(self, error: Exception) -> None:
         """A store may fail as its disk does, and in no other way."""
-        super()._break(error)
+        super()._fail(error)
         self._node.simulation.failed(error, f"the store of {self._node.name}")
 
     def _done(self, job: Job) -> None:

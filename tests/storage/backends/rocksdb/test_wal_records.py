@@ -263,7 +263,7 @@ def test_open_refuses_foreign_database_without_modifying_it(tmp_path: Path) -> N
     theirs.put(b"their", b"value")
     theirs.close()
     before = {path.name: path.read_bytes() for path in place.iterdir()}
-    with pytest.raises(StorageUnavailable, match="not of a store of mosaik"):
+    with pytest.raises(StorageUnavailable, match="does not belong to a store of mosaik"):
         open_storage(f"rocksdb://{place}", peer=PEER)
     assert {path.name: path.read_bytes() for path in place.iterdir()} == before
 

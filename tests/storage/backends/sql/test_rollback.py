@@ -138,7 +138,7 @@ def test_restored_server_is_refused_on_every_open(node: Node) -> None:
         node.writes()
     node.restores()
     for _ in range(5):
-        with pytest.raises(CorruptEntry, match=r"of an earlier time .* RESET NOTHING"):
+        with pytest.raises(CorruptEntry, match=r"was rolled back after .* RESET NOTHING"):
             node.last()
     [notes] = node.place.glob("*.watermark")
     notes.unlink()
@@ -157,7 +157,7 @@ def test_current_server_is_accepted_after_a_stale_one_was_refused(
     node.writes()
     node.backs_up("new")
     node.restores()
-    with pytest.raises(CorruptEntry, match="of an earlier time"):
+    with pytest.raises(CorruptEntry, match="was rolled back after"):
         node.last()
     node.restores("new")
     for _ in range(meanwhile):
@@ -186,7 +186,7 @@ def test_emptied_server_is_refused(node: Node) -> None:
     node.say("DELETE FROM mosaik_rows WHERE log BETWEEN :low AND :high")
     node.say("DELETE FROM mosaik_meta WHERE log BETWEEN :low AND :high")
     node.say("DELETE FROM mosaik_stores WHERE number = :number")
-    with pytest.raises(CorruptEntry, match="of an earlier time"):
+    with pytest.raises(CorruptEntry, match="was rolled back after"):
         node.last()
 
 
@@ -232,7 +232,7 @@ def test_read_only_opens_do_not_make_a_restored_server_look_current(node: Node) 
     node.restores()
     for _ in range(5):
         node.looks(remembers=False)
-    with pytest.raises(CorruptEntry, match="of an earlier time"):
+    with pytest.raises(CorruptEntry, match="was rolled back after"):
         node.last()
 
 
@@ -311,10 +311,10 @@ def test_old_primary_is_refused_after_writes_to_its_replacement(node: Node) -> N
     node.writes()
     node.restores()
     node.is_called_otherwise()
-    with pytest.raises(CorruptEntry, match="of an earlier time"):
+    with pytest.raises(CorruptEntry, match="was rolled back after"):
         node.last()
     with pytest.raises(
-        CorruptEntry, match="only of a copy on which somebody tried something"
+        CorruptEntry, match="only a copy of the store that was used for a test"
     ) as refused:
         node.last()
     Path(str(refused.value).partition("But if ")[2].split(" knows ")[0]).unlink()
@@ -336,7 +336,7 @@ def test_restored_store_is_accepted_once_all_its_logs_are_reset(node: Node) -> N
     node.writes()
     node.restores()
     for each in (identity(peer=PEER), *groups):
-        with pytest.raises(CorruptEntry, match=f"of an earlier time.*{short(each.group)}"):
+        with pytest.raises(CorruptEntry, match=f"was rolled back after.*{short(each.group)}"):
             node.last()
         with open_offline(node.url) as store:
             reset_log(as_engine_store(store), each.group)
@@ -347,7 +347,7 @@ def test_restored_store_is_accepted_once_all_its_logs_are_reset(node: Node) -> N
         node.last()
     node.restores("again")
     for _ in range(2):
-        with pytest.raises(CorruptEntry, match="of an earlier time"):
+        with pytest.raises(CorruptEntry, match="was rolled back after"):
             node.last()
 
 
@@ -381,17 +381,17 @@ def test_archiving_a_watermark_keeps_the_one_with_the_highest_epoch(
     tmp_path: Path, known: int, kept: int
 ) -> None:
     """Two URLs led to one store, and now both lead to another."""
-    header = Header(b"x" * 16, SyncMode.FULL, bytes(16), clean=True, epoch=known)
+    header = Header(b"x" * 16, SyncMode.FULL, bytes(16), clean=True, write_epoch=known)
     place = tmp_path / f"postgresql-{header.store.hex()}.watermark"
     Watermark.create(place, header).close()
     path = tmp_path / "postgresql-one.watermark"
-    Watermark.create(path, header._replace(epoch=5)).close()
-    rollback._set_aside(path, header._replace(epoch=5))
+    Watermark.create(path, header._replace(write_epoch=5)).close()
+    rollback._archive_watermark(path, header._replace(write_epoch=5))
     assert not path.exists()
     found = Watermark.open(place)
     assert found is not None
     found.close()
-    assert found.header.epoch == kept
+    assert found.header.write_epoch == kept
 
 
 def test_watermark_is_found_by_store_id_rather_than_file_name(node: Node) -> None:

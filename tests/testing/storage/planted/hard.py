@@ -40,15 +40,21 @@ def _anyway(draft: _Draft, new: HardState) -> None:
 forgiven("HARD-03", "a batch with a second vote", REPLACE, "a second vote", _anyway)
 forgiven("HARD-03", "a batch with a vote taken back", REPLACE, ": None after", _anyway)
 forgiven("HARD-04", "a batch with an earlier term", REPLACE, "the term goes back", _anyway)
-forgiven("HARD-04", "a batch with an earlier life", REPLACE, "life goes back", _anyway)
+forgiven("HARD-04", "a batch with an earlier life", REPLACE, "incarnation goes back", _anyway)
 forgiven(
-    "HARD-04", "a batch with a new life over old entries", REPLACE, "a new life begins", _anyway
+    "HARD-04",
+    "a batch with a new life over old entries",
+    REPLACE,
+    "a new incarnation begins",
+    _anyway,
 )
 forgiven(
-    "HARD-04", "a batch with a second history in a life", REPLACE, "is bound to history", _anyway
+    "HARD-04", "a batch with a second history in a life", REPLACE, "is bound to cluster", _anyway
 )
 forgiven("HARD-04", "a batch with no store id", REPLACE, "has no store id", _anyway)
-forgiven("HARD-05", "a batch with a new store id over old entries", REPLACE, "a new life", _anyway)
+forgiven(
+    "HARD-05", "a batch with a new store id over old entries", REPLACE, "a new incarnation", _anyway
+)
 
 
 @found_by("HARD-03", "it has voted already", REPLACE)
