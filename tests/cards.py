@@ -30,7 +30,14 @@ from mosaik.testing.storage import (
     check_backend,
 )
 from tests.storage.backends import example_plugin
-from tests.storage.backends.sql.servers import KINDS, Kind, NoServer, Own, ServerSubject, start_own
+from tests.storage.backends.sql.servers import (
+    KINDS,
+    Kind,
+    NoServer,
+    PrivateServer,
+    ServerUnderTest,
+    start_private_server,
+)
 
 __all__ = ["SERVERS", "SUBJECTS", "card_of", "main", "table"]
 
@@ -76,15 +83,15 @@ def card_of(name: str) -> ReportCard | str:
     if name in SUBJECTS:
         return check_backend(BackendUnderTest(SUBJECTS[name]))
     kind = SERVERS[name]
-    own: Own | None = None
+    own: PrivateServer | None = None
     try:
-        own = start_own(kind)
+        own = start_private_server(kind)
         url = own.url
     except NoServer as why:
         url = os.environ.get(kind.variable, "")
         if not url:
             return f"{kind.variable} is not set; {why}"
-    subject = ServerSubject(kind, url, own)
+    subject = ServerUnderTest(kind, url, own)
     try:
         return msgspec.structs.replace(check_backend(subject), url=kind.scheme)
     finally:

@@ -40,15 +40,8 @@ from blake3 import blake3
 
 from mosaik._util.fs import sync_directory
 from mosaik._version import __version__
-from mosaik.admin.copy import (
-    LogHeader,
-    ProgressCallback,
-    intact_header,
-    read_header,
-    require_finished,
-    verify_run,
-)
-from mosaik.admin.progress import ProgressTracker, log_warning, no_progress
+from mosaik.admin.copy import LogHeader, intact_header, read_header, require_finished, verify_run
+from mosaik.admin.progress import ProgressCallback, ProgressTracker, log_warning, no_progress
 from mosaik.errors import (
     CodecError,
     ConfigError,
@@ -71,13 +64,13 @@ from mosaik.storage.store.maintenance import (
 from mosaik.storage.store.store import EngineStore
 
 __all__ = [
-    "BackupResult",
-    "back_up_store",
     "BACKUP_FORMAT",
     "BackupContents",
     "BackupHeader",
+    "BackupResult",
     "BackupTrailer",
     "BlockingRunner",
+    "back_up_store",
     "backup_path",
     "check_backup",
     "is_backup",

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from mosaik.admin.progress import ProgressTracker, log_warning, no_progress
+from mosaik.admin.progress import ProgressCallback, ProgressTracker, log_warning, no_progress
 from mosaik.errors import ConfigError, CorruptEntry, StorageError, StorageMismatch
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
@@ -33,51 +33,26 @@ from mosaik.storage.registry import open_storage
 
 __all__ = [
     "CopyResult",
-    "copy_store",
-    "require_durable",
-    "warn_if_incomplete",
     "LogHeader",
-    "ProgressCallback",
     "activate_logs",
     "begin_log",
     "complete_log",
     "copy_log",
+    "copy_store",
     "fill_log",
-    "verify_run",
-    "ignore_progress",
-    "index_reporter",
     "intact_header",
     "read_entries",
     "read_header",
+    "require_durable",
     "require_empty",
     "require_equal",
     "require_finished",
+    "verify_run",
+    "warn_if_incomplete",
 ]
 
 #: Bytes of entries that are read at a time, and written in one transaction.
 _SLICE: Final = 1 << 20
-#: A function that is called with the amount of work done since its last call, usually in entries.
-ProgressCallback = Callable[[int], None]
-
-
-def ignore_progress(_: int) -> None:
-    """Discard progress reports."""
-
-
-def index_reporter(start: int, report: ProgressCallback) -> Callable[[int], None]:
-    """Adapt ``report`` to a function that reports the index it has reached, such as `Store.verify`.
-
-    Args:
-        start: The index before the first entry.
-        report: Called with the number of entries since the last call.
-    """
-
-    def reached(index: int) -> None:
-        nonlocal start
-        report(index - start)
-        start = index
-
-    return reached
 
 
 class LogHeader(msgspec.Struct, frozen=True, array_like=True):

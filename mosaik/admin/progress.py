@@ -7,7 +7,17 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol
 
-__all__ = ["ProgressTracker", "log_warning", "no_progress"]
+__all__ = [
+    "ProgressCallback",
+    "ProgressTracker",
+    "ignore_progress",
+    "index_reporter",
+    "log_warning",
+    "no_progress",
+]
+
+#: A function that is called with the amount of work done since its last call, usually in entries.
+ProgressCallback = Callable[[int], None]
 
 
 class ProgressTracker(Protocol):
@@ -15,7 +25,7 @@ class ProgressTracker(Protocol):
 
     def __call__(
         self, label: str, total: int | None, unit: str = ..., /
-    ) -> AbstractContextManager[Callable[[int], None]]:
+    ) -> AbstractContextManager[ProgressCallback]:
         """Return a context manager that spans one phase.
 
         It yields a function that takes the number of units completed since the previous call.
@@ -30,9 +40,29 @@ class ProgressTracker(Protocol):
 
 def no_progress(
     label: str, total: int | None, unit: str = "entries", /
-) -> AbstractContextManager[Callable[[int], None]]:
+) -> AbstractContextManager[ProgressCallback]:
     """Ignore all progress. This is the default `ProgressTracker`."""
-    return nullcontext(lambda _: None)
+    return nullcontext(ignore_progress)
+
+
+def ignore_progress(_: int) -> None:
+    """Discard progress reports."""
+
+
+def index_reporter(start: int, report: ProgressCallback) -> Callable[[int], None]:
+    """Adapt ``report`` to a function that reports the index it has reached, such as `Store.verify`.
+
+    Args:
+        start: The index before the first entry.
+        report: Called with the number of entries since the last call.
+    """
+
+    def reached(index: int) -> None:
+        nonlocal start
+        report(index - start)
+        start = index
+
+    return reached
 
 
 def log_warning(message: str) -> None:

@@ -24,7 +24,7 @@ from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.offline import as_engine_store, open_offline
 from mosaik.storage.url import StorageURL
 
-__all__ = ["RebindResult", "rebind_store", "rebind"]
+__all__ = ["RebindResult", "rebind", "rebind_store"]
 
 #: How many of a log's newest entries a new state machine must be able to decode.
 _CHECKED_ENTRIES: Final = 1000

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from typing import Final, NamedTuple
 
-from mosaik.admin.copy import ProgressCallback, index_reporter
+from mosaik.admin.progress import ProgressCallback, index_reporter
 from mosaik.errors import CorruptEntry
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE

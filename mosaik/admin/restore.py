@@ -35,17 +35,21 @@ import msgspec
 from mosaik.admin.backup import BackupContents, read_runs
 from mosaik.admin.copy import (
     LogHeader,
-    ProgressCallback,
     activate_logs,
     begin_log,
     complete_log,
     fill_log,
-    index_reporter,
     require_durable,
     require_empty,
     warn_if_incomplete,
 )
-from mosaik.admin.progress import ProgressTracker, log_warning, no_progress
+from mosaik.admin.progress import (
+    ProgressCallback,
+    ProgressTracker,
+    index_reporter,
+    log_warning,
+    no_progress,
+)
 from mosaik.admin.selection import select_groups
 from mosaik.errors import ConfigError, UnexpectedStore
 from mosaik.primitives.entry import Entry, EntryKind, seal
@@ -69,12 +73,12 @@ from mosaik.transport.identity import Identity
 
 __all__ = [
     "RestoreResult",
-    "restore_store",
-    "select_new_clusters",
     "as_new_replica",
     "force_new_cluster",
     "is_bootstrapped",
     "restore_log",
+    "restore_store",
+    "select_new_clusters",
 ]
 
 

@@ -7,8 +7,7 @@ from typing import Final
 
 import msgspec
 
-from mosaik.admin.copy import index_reporter
-from mosaik.admin.progress import ProgressTracker, no_progress
+from mosaik.admin.progress import ProgressTracker, index_reporter, no_progress
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.ids import short
 from mosaik.storage.offline import as_engine_store, open_offline

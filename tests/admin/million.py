@@ -65,19 +65,19 @@ def around(directory: Path, length: int = LENGTH) -> Mapping[str, int]:
         ring = [*subjects, FILES[0]]
         urls = [subjects[name].url(directory / f"{at}-{name}") for at, name in enumerate(ring)]
         took = _seconds(_fill, urls[0], length)
-        _say(ring[0], f"{length:,} entries written in {took:.1f} s")
-        late: list[str] = []
+        _report(ring[0], f"{length:,} entries written in {took:.1f} s")
+        slow: list[str] = []
         for before, name, url in zip(["", *urls], ring, urls, strict=False):
             if before:
-                _say(name, f"copied in {_seconds(_copy, before, url):.1f} s")
+                _report(name, f"copied in {_seconds(_copy, before, url):.1f} s")
             _verify(name, url, length)
             empty = subjects[name].url(directory / f"empty-{name}")
-            if _opens_late(name, url, empty, length):
-                late.append(name)
+            if _opens_too_slowly(name, url, empty, length):
+                slow.append(name)
         for one, other in [*pairwise(urls), (urls[0], urls[-1])]:
             _compare(one, other)
-    _say("ring", "every copy is equal to its source, and the last to the first")
-    assert not late, f"too slow to open: {', '.join(late)}"
+    _report("ring", "every copy is equal to its source, and the last to the first")
+    assert not slow, f"too slow to open: {', '.join(slow)}"
     shutil.rmtree(directory)
     return {"entries": length * len(ring)}
 
@@ -89,9 +89,9 @@ def _subjects() -> Generator[Mapping[str, BackendUnderTest]]:
         servers: dict[str, BackendUnderTest] = {}
         for name in ("postgres", "mariadb"):
             if url := os.environ.get(f"MOSAIK_TEST_{name.upper()}_URL"):
-                from tests.storage.backends.sql.servers import KINDS, ServerSubject
+                from tests.storage.backends.sql.servers import KINDS, ServerUnderTest
 
-                servers[name] = subject = ServerSubject(KINDS[name], url)
+                servers[name] = subject = ServerUnderTest(KINDS[name], url)
                 opened.callback(subject.close)
         yield {**{name: BackendUnderTest(f"{name}://{{dir}}/store") for name in FILES}, **servers}
 
@@ -130,29 +130,29 @@ def _verify(name: str, url: str, length: int) -> None:
         took = _seconds(environment.verify, log, seen.append)
     assert seen == sorted(set(seen)), "the reported progress decreased"
     assert seen[-1] == length, "verification stopped before the end"
-    _say(name, f"verified in {took:.1f} s, with {len(seen)} reports of progress")
+    _report(name, f"verified in {took:.1f} s, with {len(seen)} reports of progress")
 
 
 # -- open time
 # --------------------------------------------------------------------------------------
 
 
-def _opens_late(name: str, url: str, empty: str, length: int) -> bool:
+def _opens_too_slowly(name: str, url: str, empty: str, length: int) -> bool:
     """Return whether the median open time is too long, compared with an empty store of the same backend."""
     _open_in_process(empty, "close", 0)
-    floor = _median(lambda: _open_in_process(empty, "close", 0))
+    baseline = _median(lambda: _open_in_process(empty, "close", 0))
     closed = _median(lambda: _open_in_process(url, "close", length))
     _open_in_process(url, "kill", length)  # every later open follows a SIGKILL
     killed = _median(lambda: _open_in_process(url, "kill", length))
     _open_in_process(url, "close", length)
-    bound = max(BOUND, _BUSY * floor)
-    late = name not in READS_ALL and max(closed, killed) > bound
-    _say(
+    bound = max(BOUND, _BUSY * baseline)
+    slow = name not in READS_ALL and max(closed, killed) > bound
+    _report(
         name,
-        f"opens in {closed:.1f} ms, after SIGKILL in {killed:.1f} ms; an empty one in {floor:.1f} ms"
-        + f": more than {bound:.0f} ms" * late,
+        f"opens in {closed:.1f} ms, after SIGKILL in {killed:.1f} ms; an empty one in {baseline:.1f} ms"
+        + f": more than {bound:.0f} ms" * slow,
     )
-    return late
+    return slow
 
 
 def _median(measure: Callable[[], float]) -> float:
@@ -202,7 +202,7 @@ def _seconds(work: Callable[..., None], *arguments: Any) -> float:
     return time.perf_counter() - started
 
 
-def _say(name: str, line: str) -> None:
+def _report(name: str, line: str) -> None:
     print(f"  {name}: {line}", flush=True)
 
 

@@ -51,10 +51,10 @@ from tests.storage.support import OTHER, PEER, entries, identity
 T = TypeVar("T")
 
 IDENTITY = identity(speed="1")
-HISTORY = b"h" * 32
+CLUSTER_ID = b"h" * 32
 ME = Replica(PEER, b"first store id..", 3)
 OTHERS = (Replica(OTHER, b"other store id..", 0), Replica(b"z" * 32, b"third store id..", 1))
-HEAD = BackupHeader(1_790_000_000_000, "0.1.0", "memory", PEER, hot=False)
+HEADER = BackupHeader(1_790_000_000_000, "0.1.0", "memory", PEER, hot=False)
 
 
 def bootstrapped(store: Store, count: int = 1000) -> GroupLog[Any]:
@@ -73,7 +73,7 @@ def bootstrapped(store: Store, count: int = 1000) -> GroupLog[Any]:
         voted_for=ME,
         store=ME.store,
         incarnation=ME.incarnation,
-        cluster_id=HISTORY,
+        cluster_id=CLUSTER_ID,
         configs=(1,),
         bootstrapped=2,
         first_command=3,
@@ -85,15 +85,15 @@ def bootstrapped(store: Store, count: int = 1000) -> GroupLog[Any]:
     return log
 
 
-async def now(work: Callable[[], T]) -> T:
+async def run_inline(work: Callable[[], T]) -> T:
     return work()
 
 
 def stream(
     *logs: tuple[LogHeader, GroupLog[Any]],
-    call: Callable[[Callable[[], Any]], Awaitable[Any]] = now,
+    call: Callable[[Callable[[], Any]], Awaitable[Any]] = run_inline,
 ) -> AsyncIterator[bytes]:
-    return stream_backup(HEAD, logs, call)
+    return stream_backup(HEADER, logs, call)
 
 
 @pytest.fixture
@@ -121,13 +121,13 @@ def test_copy_keeps_replica_id_and_is_quarantined_until_activated(
         if attempt == "there":
             require_empty(destination)
             done: list[int] = []
-            head = copy_log(source, destination, IDENTITY, done.append)
+            header = copy_log(source, destination, IDENTITY, done.append)
             assert sum(done) == 998
             require_equal(source, destination, IDENTITY)
             assert destination.log(IDENTITY).hard_state.quarantine, (
                 "a copy is compared before it is activated"
             )
-            activate_logs(destination, [head])
+            activate_logs(destination, [header])
         require_equal(source, destination, IDENTITY)
         copy = destination.log(IDENTITY)
         assert copy.hard_state == log.hard_state
@@ -139,9 +139,9 @@ def test_copy_keeps_replica_id_and_is_quarantined_until_activated(
 
 
 def test_interrupted_copy_stays_quarantined(source: Store, destination: Store) -> None:
-    head = read_header(IDENTITY, bootstrapped(source))
-    log = begin_log(destination, head)
-    run = next(read_entries(source.log(IDENTITY), head))
+    header = read_header(IDENTITY, bootstrapped(source))
+    log = begin_log(destination, header)
+    run = next(read_entries(source.log(IDENTITY), header))
     log.append(run[:10])
     assert log.hard_state == HardState(store=ME.store, incarnation=ME.incarnation, quarantine=True)
     with pytest.raises(StorageError, match="differs from its source"):
@@ -159,9 +159,9 @@ def test_require_equal_detects_difference(
         log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=6)))
     elif difference == "parts":
         log.delete()
-        head = read_header(IDENTITY, source.log(IDENTITY))
+        header = read_header(IDENTITY, source.log(IDENTITY))
         other = identity(speed="2")
-        begin_log(destination, msgspec.structs.replace(head, identity=other))
+        begin_log(destination, msgspec.structs.replace(header, identity=other))
     else:
         at = log.last_id.index
         log.truncate(at)
@@ -176,22 +176,22 @@ def test_require_equal_detects_difference(
 
 async def make_backup(source: Store, path: Path) -> LogHeader:
     log = source.log(IDENTITY)
-    head = read_header(IDENTITY, log)
+    header = read_header(IDENTITY, log)
     written: list[int] = []
-    size = await write_backup(path, stream((head, log)), written.append)
+    size = await write_backup(path, stream((header, log)), written.append)
     assert size == path.stat().st_size == sum(written)
-    return head
+    return header
 
 
 async def test_backup_contains_header_and_all_entries(source: Store, tmp_path: Path) -> None:
     log = bootstrapped(source)
     path = tmp_path / "log.backup"
-    head = await make_backup(source, path)
+    header = await make_backup(source, path)
     assert is_backup(path)
     assert path.stat().st_mode & 0o777 == 0o600
     found = check_backup(path)
-    assert found.header == HEAD
-    assert found.logs == (head,)
+    assert found.header == HEADER
+    assert found.logs == (header,)
     runs = [piece for piece in read_backup(path) if isinstance(piece, list)]
     assert [entry for run in runs for entry in run] == log.get_range(0, 9999)
 
@@ -201,15 +201,15 @@ async def test_backup_holds_and_restores_two_logs(
 ) -> None:
     first, second = bootstrapped(source), source.log(identity("other"))
     second.append(entries(5))
-    heads = [
+    headers = [
         (read_header(IDENTITY, first), first),
         (read_header(identity("other"), second), second),
     ]
     path = tmp_path / "log.backup"
-    await write_backup(path, stream(*heads))
-    assert check_backup(path).logs == tuple(head for head, _ in heads)
-    for head, _ in heads:
-        restore_log(destination, path, head, PEER)
+    await write_backup(path, stream(*headers))
+    assert check_backup(path).logs == tuple(header for header, _ in headers)
+    for header, _ in headers:
+        restore_log(destination, path, header, PEER)
     assert destination.log(IDENTITY).get_range(0, 9999) == first.get_range(0, 9999)
 
 
@@ -220,12 +220,12 @@ async def test_backup_with_truncated_header_ends_at_that_entry(
     whole = read_header(IDENTITY, log)
     entry = log.get(500)
     assert entry is not None
-    head = truncate_header(whole, LogId(entry.term, 500, entry.checksum))
-    assert head.term_starts == whole.term_starts
+    header = truncate_header(whole, LogId(entry.term, 500, entry.checksum))
+    assert header.term_starts == whole.term_starts
     assert truncate_header(whole, LogId()).hard_state.configs == ()
     path = tmp_path / "log.backup"
-    await write_backup(path, stream((head, log)))
-    assert check_backup(path).logs == (head,)
+    await write_backup(path, stream((header, log)))
+    assert check_backup(path).logs == (header,)
 
 
 @pytest.mark.slow
@@ -284,9 +284,9 @@ async def test_failed_backup_overwrites_nothing_and_leaves_no_file(
         log.prune_prefix(900)
         return work()
 
-    head = read_header(IDENTITY, log)
+    header = read_header(IDENTITY, log)
     with pytest.raises(CorruptEntry, match="missing"):
-        await write_backup(path, stream((head, log), call=pruned))
+        await write_backup(path, stream((header, log), call=pruned))
     assert not list(tmp_path.iterdir())
     with pytest.raises(StorageUnavailable, match="cannot be written"):
         await make_backup(source, tmp_path / "nowhere" / "log.backup")
@@ -335,11 +335,11 @@ async def test_restored_log_gets_new_store_id_and_no_vote(
     source: Store, durable_backend: str, tmp_path: Path
 ) -> None:
     log = bootstrapped(source)
-    head = await make_backup(source, tmp_path / "backup")
+    header = await make_backup(source, tmp_path / "backup")
     for attempt in ("there", "reopened"):
         store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
         if attempt == "there":
-            activate_logs(store, [restore_log(store, tmp_path / "backup", head, PEER)])
+            activate_logs(store, [restore_log(store, tmp_path / "backup", header, PEER)])
         restored = store.log(IDENTITY)
         hard_state = restored.hard_state
         assert hard_state.store != ME.store
@@ -347,7 +347,7 @@ async def test_restored_log_gets_new_store_id_and_no_vote(
         assert hard_state == HardState(
             term=5,
             store=hard_state.store,
-            cluster_id=HISTORY,
+            cluster_id=CLUSTER_ID,
             configs=(1,),
             bootstrapped=2,
             first_command=3,
@@ -362,9 +362,9 @@ async def test_restored_log_gets_new_store_id_and_no_vote(
 
 async def test_restore_can_assign_the_log_to_another_peer(source: Store, tmp_path: Path) -> None:
     bootstrapped(source)
-    head = await make_backup(source, tmp_path / "backup")
+    header = await make_backup(source, tmp_path / "backup")
     with closing(open_storage("memory", peer=OTHER)) as store:
-        made = restore_log(store, tmp_path / "backup", head, OTHER)
+        made = restore_log(store, tmp_path / "backup", header, OTHER)
         assert store.logs() == [made.identity]
         assert made.identity.peer == OTHER
 
@@ -375,8 +375,8 @@ async def test_log_that_was_never_bootstrapped_is_restored_empty(
     log = bootstrapped(source)
     log.truncate(2)
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, bootstrapped=0)))
-    head = await make_backup(source, tmp_path / "backup")
-    activate_logs(destination, [restore_log(destination, tmp_path / "backup", head, PEER)])
+    header = await make_backup(source, tmp_path / "backup")
+    activate_logs(destination, [restore_log(destination, tmp_path / "backup", header, PEER)])
     restored = destination.log(IDENTITY)
     assert restored.last() == (0, 0)
     assert restored.hard_state == HardState(
@@ -384,7 +384,7 @@ async def test_log_that_was_never_bootstrapped_is_restored_empty(
     )
     with closing(open_storage("memory", peer=PEER)) as empty:
         with pytest.raises(ConfigError, match="never bootstrapped"):
-            restore_log(empty, tmp_path / "backup", head, PEER, new_cluster=True)
+            restore_log(empty, tmp_path / "backup", header, PEER, new_cluster=True)
         assert not empty.logs()
 
 
@@ -392,11 +392,11 @@ async def test_restore_as_new_cluster_makes_the_replica_the_only_voter(
     source: Store, destination: Store, tmp_path: Path
 ) -> None:
     log = bootstrapped(source)
-    head = await make_backup(source, tmp_path / "backup")
-    restore_log(destination, tmp_path / "backup", head, PEER, new_cluster=True)
+    header = await make_backup(source, tmp_path / "backup")
+    restore_log(destination, tmp_path / "backup", header, PEER, new_cluster=True)
     restored = destination.log(IDENTITY)
     hard_state = restored.hard_state
-    assert hard_state.cluster_id not in (b"", HISTORY)
+    assert hard_state.cluster_id not in (b"", CLUSTER_ID)
     assert hard_state.configs == (1, 1001)
     assert (hard_state.bootstrapped, hard_state.acked_positions) == (2, ())
     assert restored.get_range(0, 1000) == log.get_range(0, 1000)
@@ -412,6 +412,6 @@ async def test_restore_as_new_cluster_refuses_abandoned_cluster(
 ) -> None:
     log = bootstrapped(source)
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, abandon=1000)))
-    head = await make_backup(source, tmp_path / "backup")
+    header = await make_backup(source, tmp_path / "backup")
     with pytest.raises(ConfigError, match="being abandoned"):
-        restore_log(destination, tmp_path / "backup", head, PEER, new_cluster=True)
+        restore_log(destination, tmp_path / "backup", header, PEER, new_cluster=True)

@@ -11,7 +11,7 @@ from tests.storage.stores import require
 from tests.storage.support import PEER
 
 if TYPE_CHECKING:
-    from tests.storage.backends.sql.servers import ServerSubject
+    from tests.storage.backends.sql.servers import ServerUnderTest
 
 BACKENDS = ["memory", "sqlite", "lmdb", "rocksdb"]
 
@@ -48,19 +48,19 @@ def opened(backend: str, tmp_path: Path) -> Iterator[OpenBackend]:
 
 
 @pytest.fixture(scope="session", params=["mariadb", "postgres"])
-def subject(request: pytest.FixtureRequest) -> Iterator[ServerSubject]:
+def subject(request: pytest.FixtureRequest) -> Iterator[ServerUnderTest]:
     """Stores on a server, one for the whole session. Skips without one, unless it is required."""
     for driver in ("sqlalchemy", "psycopg", "pymysql"):
         pytest.importorskip(driver)
-    from tests.storage.backends.sql.servers import KINDS, ServerSubject, find_or_skip
+    from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
 
     kind = KINDS[request.param]
-    made = ServerSubject(kind, *find_or_skip(kind))
+    made = ServerUnderTest(kind, *find_or_skip(kind))
     yield made
     made.close()
 
 
 @pytest.fixture
-def url(subject: ServerSubject, tmp_path: Path) -> str:
+def url(subject: ServerUnderTest, tmp_path: Path) -> str:
     """A store of the test's own on that server."""
     return subject.url(tmp_path)

@@ -44,7 +44,7 @@ def put(engine: FileEngine, first: int, blob: bytes, **more: Any) -> None:
     engine.commit([Change(log=LOG, segments=[(first, blob)], **more)])
 
 
-def held(engine: FileEngine) -> list[tuple[int, bytes]]:
+def stored(engine: FileEngine) -> list[tuple[int, bytes]]:
     return engine.segments(LOG, 0, 1 << 62, 1 << 62)
 
 
@@ -56,11 +56,11 @@ def test_committed_changes_survive_reopening(open_: Open) -> None:
     engine.commit([Change(log=OTHER, meta=b"x"), Change(log=LOG, delete_below=1)])
     engine.close()
     engine = open_()
-    assert held(engine) == [(1, b"one"), (9, b"nine")]
+    assert stored(engine) == [(1, b"one"), (9, b"nine")]
     assert engine.last_segment(LOG) == (9, b"nine")
     assert (engine.meta(LOG), sorted(engine.logs())) == (b"meta", [LOG, OTHER])
     engine.commit([Change(log=LOG, drop=True, meta=b"")])
-    assert (held(engine), engine.last_segment(LOG), engine.meta(LOG)) == ([], None, None)
+    assert (stored(engine), engine.last_segment(LOG), engine.meta(LOG)) == ([], None, None)
     assert engine.logs() == [OTHER]
 
 
@@ -84,11 +84,11 @@ def test_open_drops_torn_last_frame(open_: Open, path: Path, cut: int) -> None:
     engine.close()
     path.write_bytes(torn)
     engine = open_()
-    assert held(engine) == [(1, b"one")]
+    assert stored(engine) == [(1, b"one")]
     put(engine, 2, b"other")
     engine.close()
     assert path.read_bytes().startswith(whole)
-    assert held(open_()) == [(1, b"one"), (2, b"other")]
+    assert stored(open_()) == [(1, b"one"), (2, b"other")]
 
 
 def test_torn_last_frame_stays_in_the_file_until_the_next_write(open_: Open, path: Path) -> None:
@@ -131,7 +131,7 @@ def test_frames_inside_a_segment_are_not_taken_for_real_ones(
     torn = path.read_bytes()[:-1]
     engine.close()
     path.write_bytes(torn)
-    assert held(open_()) == [(1, b"one")]
+    assert stored(open_()) == [(1, b"one")]
 
 
 def test_open_refuses_newer_format(open_: Open, path: Path) -> None:
@@ -147,10 +147,10 @@ def test_compaction_bounds_the_file_size_and_keeps_live_data(open_: Open, path: 
     for first in range(200):
         put(engine, first, b"x" * 1000, delete_below=first - 1, meta=b"m%d" % first)
     assert path.stat().st_size < 13_000
-    assert [first for first, _ in held(engine)] == [198, 199]
+    assert [first for first, _ in stored(engine)] == [198, 199]
     engine.close()
     engine = open_()
-    assert [first for first, _ in held(engine)] == [198, 199]
+    assert [first for first, _ in stored(engine)] == [198, 199]
     assert engine.meta(LOG) == b"m199"
     assert engine.segments(OTHER, 0, 99, 999) == [(n, b"y") for n in range(40)]
 
@@ -168,7 +168,7 @@ def test_commit_on_full_disk_has_no_effect(open_: Open, path: Path) -> None:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
     put(engine, 3, b"x" * 1000)
     engine.close()
-    assert [first for first, _ in held(open_())] == [1, 2, 3]
+    assert [first for first, _ in stored(open_())] == [1, 2, 3]
 
 
 @pytest.mark.parametrize("error", [errno.ENOSPC, errno.EIO])
@@ -191,5 +191,5 @@ def test_failed_compaction_keeps_the_old_file(
                 put(engine, 2, b"two")
     assert not path.with_name("store.log.new").exists()
     engine.close()
-    assert held(open_())[:1] == [(1, b"one")]
-    assert len(held(open_())) == (2 if error == errno.ENOSPC else 1)
+    assert stored(open_())[:1] == [(1, b"one")]
+    assert len(stored(open_())) == (2 if error == errno.ENOSPC else 1)

@@ -20,13 +20,14 @@ from typing import Any
 import msgspec
 
 from mosaik.admin.backup import truncate_header
-from mosaik.admin.copy import ProgressCallback, ignore_progress, intact_header
+from mosaik.admin.copy import intact_header
 from mosaik.admin.force_new.plan import RecoveryPlan
 from mosaik.admin.force_new.survey import (
     SurvivingStore,
     find_corruption,
     find_problem,
 )
+from mosaik.admin.progress import ProgressCallback, ignore_progress
 from mosaik.admin.restore import force_new_cluster
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
 from mosaik.primitives.hard_state import LogId

@@ -28,7 +28,6 @@ from typing import Annotated, Final
 
 import msgspec
 
-from mosaik.admin.copy import ProgressCallback, ignore_progress
 from mosaik.admin.force_new.survey import (
     Hex,
     ReplicaId,
@@ -39,6 +38,7 @@ from mosaik.admin.force_new.survey import (
     replica_ids,
     survey_store,
 )
+from mosaik.admin.progress import ProgressCallback, ignore_progress
 from mosaik.errors import ConfigError
 from mosaik.primitives.membership import Role, next_store_id
 from mosaik.primitives.position import Cursor

@@ -8,7 +8,8 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from mosaik.admin.copy import ProgressCallback, index_reporter, intact_header
+from mosaik.admin.copy import intact_header
+from mosaik.admin.progress import ProgressCallback, index_reporter
 from mosaik.admin.restore import is_bootstrapped
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.membership import Configuration, Replica, configuration_codec

@@ -21,7 +21,7 @@ from mosaik.storage import open_existing, open_storage
 from mosaik.storage.store.maintenance import reset_log
 from mosaik.storage.store.store import EngineStore
 from mosaik.transport.identity import Identity
-from tests.admin.test_copy_and_backup import HISTORY, IDENTITY, ME
+from tests.admin.test_copy_and_backup import CLUSTER_ID, IDENTITY, ME
 from tests.cli.stores import damage, lose_last_row, lose_log, made, said
 from tests.storage.stores import url_of
 from tests.storage.support import PEER, entries, identity
@@ -52,7 +52,7 @@ def test_what_is_restored_is_another_replica(backend: str, tmp_path: Path, capsy
     found = said(capsys, "log", "restore", str(file), target)
     (shown,) = found["logs"]
     assert found["peer"] == PEER.hex()
-    assert (shown["entries"], shown["cluster_id"]) == (1000, HISTORY.hex())
+    assert (shown["entries"], shown["cluster_id"]) == (1000, CLUSTER_ID.hex())
     with (
         closing(open_existing(source)) as old,
         closing(open_existing(target)) as new,
@@ -118,7 +118,7 @@ def test_a_new_history_is_asked_about(
         assert entry is not None
         alone = configuration_codec.decode(entry.payload).voters
         assert alone == (Replica(PEER, log.hard_state.store, 0),)
-        assert log.hard_state.cluster_id != HISTORY
+        assert log.hard_state.cluster_id != CLUSTER_ID
 
 
 def test_a_new_history_is_that_of_the_group_that_is_named(
@@ -146,8 +146,8 @@ def test_a_new_history_is_that_of_the_group_that_is_named(
     assert f"new cluster for group {other.group.hex()[:10]}" in asked
     assert IDENTITY.group.hex()[:10] not in asked
     logs = {log["group"]: log for log in said(capsys, "log", "inspect", target)["logs"]}
-    assert logs[IDENTITY.group.hex()]["cluster_id"] == HISTORY.hex()
-    assert logs[other.group.hex()]["cluster_id"] != HISTORY.hex()
+    assert logs[IDENTITY.group.hex()]["cluster_id"] == CLUSTER_ID.hex()
+    assert logs[other.group.hex()]["cluster_id"] != CLUSTER_ID.hex()
 
 
 def test_a_directory_without_a_key_is_told_of(tmp_path: Path, capsys: Capsys) -> None:

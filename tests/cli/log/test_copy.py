@@ -24,7 +24,7 @@ from tests.storage.stores import url_of
 from tests.storage.support import OTHER, PEER, entries, identity
 
 if TYPE_CHECKING:
-    from tests.storage.backends.sql.servers import ServerSubject
+    from tests.storage.backends.sql.servers import ServerUnderTest
 
 Capsys = pytest.CaptureFixture[str]
 SERVERS = ["postgres", "mariadb"]
@@ -47,7 +47,7 @@ def file_plugin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
 @pytest.fixture(scope="module")
 def where() -> Iterator[Where]:
     """The URL of a backend's store in a directory, or of this directory on a server that is named."""
-    subjects: dict[str, ServerSubject] = {}
+    subjects: dict[str, ServerUnderTest] = {}
 
     def url(backend: str, directory: Path) -> str:
         if backend not in SERVERS:
@@ -56,9 +56,9 @@ def where() -> Iterator[Where]:
             variable = f"MOSAIK_TEST_{backend.upper()}_URL"
             if not (named := os.environ.get(variable)):
                 pytest.skip(f"{variable} is not set")
-            from tests.storage.backends.sql.servers import KINDS, ServerSubject
+            from tests.storage.backends.sql.servers import KINDS, ServerUnderTest
 
-            subjects[backend] = ServerSubject(KINDS[backend], named)
+            subjects[backend] = ServerUnderTest(KINDS[backend], named)
         return subjects[backend].url(directory)
 
     yield url

@@ -12,7 +12,7 @@ from mosaik.cli.output import format_fields, printable
 from mosaik.storage import open_storage
 from mosaik.storage.registry import storage_size
 from mosaik.storage.store.open import StoreLock
-from tests.admin.test_copy_and_backup import HISTORY, IDENTITY, ME
+from tests.admin.test_copy_and_backup import CLUSTER_ID, IDENTITY, ME
 from tests.cli.stores import lose_last_row, made, said
 from tests.storage.stores import place_of
 from tests.storage.support import PEER, identity
@@ -44,7 +44,7 @@ def test_a_store_shows_all_that_its_logs_are(backend: str, tmp_path: Path, capsy
         "components": {"speed": "1"},
         "store": ME.store.hex(),
         "incarnation": 3,
-        "cluster_id": HISTORY.hex(),
+        "cluster_id": CLUSTER_ID.hex(),
         "term": 5,
         "voted_for": str(ME),
         "last": last,

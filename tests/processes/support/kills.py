@@ -25,7 +25,7 @@ from mosaik.testing import Cluster, ClusterNode, Recorder, assert_nothing_lost
 from mosaik.testing.linearizability import (
     assert_not_vacuous,
 )
-from tests.storage.backends.sql.servers import KINDS, ServerSubject, find
+from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find
 from tests.testing.linearizability.kinds import is_exchange, is_read
 from tests.testing.linearizability.stale import assert_linearizable_and_stale_read_caught
 
@@ -207,7 +207,7 @@ def storage_of(backend: str) -> Generator[str]:
     if kind is None:
         yield backend
         return
-    with closing(ServerSubject(kind, *find(kind))) as subject:
+    with closing(ServerUnderTest(kind, *find(kind))) as subject:
         yield subject.base + "&store={node}"
 
 

@@ -58,7 +58,7 @@ class Model:
         return found
 
 
-class Table(Model):
+class ModelEngine(Model):
     """The model with the full `Engine` interface. It keeps its data when it is closed."""
 
     def sync(self) -> None:
@@ -95,18 +95,18 @@ changes = st.builds(
 )
 commits = st.lists(changes, min_size=1, max_size=2, unique_by=lambda change: change.log)
 reopen = st.just("reopen")
-histories = st.lists(commits | commits | reopen, min_size=1, max_size=10)
-questions = st.lists(st.tuples(indices, indices, st.sampled_from([1, 100, 1 << 20])), max_size=4)
+step_lists = st.lists(commits | commits | reopen, min_size=1, max_size=10)
+query_lists = st.lists(st.tuples(indices, indices, st.sampled_from([1, 100, 1 << 20])), max_size=4)
 
 Plant = Callable[[Change], Change]
 
 
-def equals_the_model(
-    open_: Callable[[], Engine], cluster_id: list[Any], asked: list[Any], plant: Plant | None = None
+def assert_matches_model(
+    open_: Callable[[], Engine], steps: list[Any], queries: list[Any], plant: Plant | None = None
 ) -> None:
     model, engine = Model(), open_()
     try:
-        for step in cluster_id:
+        for step in steps:
             if step == "reopen":
                 engine.close()
                 engine = open_()
@@ -114,25 +114,25 @@ def equals_the_model(
                 continue
             engine.commit([plant(change) for change in step] if plant else step)
             model.commit(step)
-            compare(engine, model, asked)
-        compare(engine, model, asked)
+            compare(engine, model, queries)
+        compare(engine, model, queries)
     finally:
         engine.close()
 
 
-def compare(engine: Engine, model: Model, asked: list[Any]) -> None:
+def compare(engine: Engine, model: Model, queries: list[Any]) -> None:
     assert sorted(engine.logs()) == sorted(model.metas)
     for log in (LOG, OTHER_LOG):
         assert engine.meta(log) == model.metas.get(log)
         table = model.tables.get(log, {})
         assert engine.last_segment(log) == (max(table.items()) if table else None)
-        for first, last, limit in [*asked, (1, (1 << 63) - 1, 1 << 30)]:
+        for first, last, limit in [*queries, (1, (1 << 63) - 1, 1 << 30)]:
             assert engine.segments(log, first, last, limit) == model.segments(
                 log, first, last, limit
             )
 
 
-run_of = settings(
+example_settings = settings(
     max_examples=30,
     deadline=None,
     derandomize=True,
@@ -142,28 +142,28 @@ run_of = settings(
 
 
 @pytest.mark.slow
-@run_of
-@given(cluster_id=histories, asked=questions)
+@example_settings
+@given(steps=step_lists, queries=query_lists)
 def test_engine_matches_the_model_for_random_commits(
-    durable_backend: str, cluster_id: list[Any], asked: list[Any]
+    durable_backend: str, steps: list[Any], queries: list[Any]
 ) -> None:
     with tempfile.TemporaryDirectory() as directory:
-        equals_the_model(
-            lambda: ENGINES[durable_backend](Path(directory), SyncMode.OS), cluster_id, asked
+        assert_matches_model(
+            lambda: ENGINES[durable_backend](Path(directory), SyncMode.OS), steps, queries
         )
 
 
-def forgets_to_prune(change: Change) -> Change:
+def never_prunes(change: Change) -> Change:
     """Planted bug: ``delete_below`` is ignored."""
     return replace(change, delete_below=None)
 
 
-def forgets_the_meta(change: Change) -> Change:
+def never_deletes_meta(change: Change) -> Change:
     """Planted bug: metadata is never deleted."""
     return replace(change, meta=change.meta or None)
 
 
-def cuts_one_too_few(change: Change) -> Change:
+def truncates_one_too_few(change: Change) -> Change:
     """Planted bug: ``delete_from`` keeps the segment at the boundary."""
     if change.delete_from is None:
         return change
@@ -171,16 +171,18 @@ def cuts_one_too_few(change: Change) -> Change:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("plant", [forgets_to_prune, forgets_the_meta, cuts_one_too_few])
+@pytest.mark.parametrize("plant", [never_prunes, never_deletes_meta, truncates_one_too_few])
 def test_model_comparison_catches_planted_bug(plant: Plant) -> None:
     """Uses the in-memory `ModelEngine`, which is much faster than the real engines."""
 
     # Skip shrinking, which takes a hundred times as long as finding a failure.
-    @settings(run_of, max_examples=300, phases=[Phase.generate], report_multiple_bugs=False)
-    @given(cluster_id=histories, asked=questions)
-    def check(cluster_id: list[Any], asked: list[Any]) -> None:
-        table = Table()
-        equals_the_model(lambda: table, cluster_id, asked, planted)
+    @settings(
+        example_settings, max_examples=300, phases=[Phase.generate], report_multiple_bugs=False
+    )
+    @given(steps=step_lists, queries=query_lists)
+    def check(steps: list[Any], queries: list[Any]) -> None:
+        table = ModelEngine()
+        assert_matches_model(lambda: table, steps, queries, planted)
 
     planted: Plant | None = None
     check()

@@ -14,20 +14,20 @@ from mosaik.testing.storage import PEER, make_entries, make_identity
 pytestmark = pytest.mark.skipif(not find_spec("lmdb"), reason="lmdb is not installed")
 
 
-def made(path: Path) -> str:
+def create_store(path: Path) -> str:
     url = f"lmdb://{path}/store"
-    with_entries = open_storage(url, peer=PEER)
-    with_entries.log(make_identity()).append(make_entries(20, size=500))
-    with_entries.close()
+    store = open_storage(url, peer=PEER)
+    store.log(make_identity()).append(make_entries(20, size=500))
+    store.close()
     return url
 
 
 def test_examine_accepts_intact_store(tmp_path: Path) -> None:
-    examine_storage(made(tmp_path))
+    examine_storage(create_store(tmp_path))
 
 
 def test_examine_names_corrupt_page(tmp_path: Path) -> None:
-    url = made(tmp_path)
+    url = create_store(tmp_path)
     data = tmp_path / "store" / "data.mdb"
     content = bytearray(data.read_bytes())
     for page in range(2 * 4096, len(content), 4096):
@@ -38,14 +38,14 @@ def test_examine_names_corrupt_page(tmp_path: Path) -> None:
 
 
 def test_examine_reports_overwritten_data_file_as_corrupt(tmp_path: Path) -> None:
-    url = made(tmp_path)
-    (tmp_path / "store" / "data.mdb").write_bytes(b"rot" * 5000)
+    url = create_store(tmp_path)
+    (tmp_path / "store" / "data.mdb").write_bytes(b"bad" * 5000)
     with pytest.raises(CorruptEntry, match="not an LMDB data file"):
         examine_storage(url)
 
 
 def test_examine_refuses_open_store(tmp_path: Path) -> None:
-    url = made(tmp_path)
+    url = create_store(tmp_path)
     store = open_storage(url, peer=PEER)
     with pytest.raises(StorageLocked):
         examine_storage(url)
@@ -64,16 +64,16 @@ def test_open_replaces_data_file_whose_creation_was_interrupted(tmp_path: Path) 
     data.parent.mkdir()
     data.write_bytes(bytes(512))
     (data.parent / "mosaik.lock").touch()  # the lock file is created before the data file
-    store = open_storage(made(tmp_path), peer=PEER)
+    store = open_storage(create_store(tmp_path), peer=PEER)
     assert store.log(make_identity()).last_id.index == 20
     store.close()
 
 
 def test_open_refuses_used_data_file_truncated_to_its_first_page(tmp_path: Path) -> None:
-    url = made(tmp_path)
+    url = create_store(tmp_path)
     data = tmp_path / "store" / "data.mdb"
-    left = data.read_bytes()[:512]
-    data.write_bytes(left)
+    truncated = data.read_bytes()[:512]
+    data.write_bytes(truncated)
     with pytest.raises(CorruptEntry, match="not an LMDB file"):
         open_storage(url, peer=PEER)
-    assert data.read_bytes() == left
+    assert data.read_bytes() == truncated

@@ -20,9 +20,9 @@ from tests.storage.support import PEER, entries, identity
 
 RULES = rules()
 #: The rules that compacting before every commit puts under stress.
-HARDER = rules(Guarantee.POWER_SAFE)
+POWER_RULES = rules(Guarantee.POWER_SAFE)
 #: Shared by all rules, because each backend under test starts a fork server.
-STORE, ANEW = (
+STORE, COMPACTING = (
     BackendUnderTest(example_plugin.URL),
     BackendUnderTest(example_plugin.ALWAYS_COMPACTING),
 )
@@ -42,7 +42,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         del sys.modules[name]
 
 
-def require_kept(rule: Rule, subject: BackendUnderTest) -> None:
+def assert_passes(rule: Rule, subject: BackendUnderTest) -> None:
     result = run_rule(rule, subject)
     if result.outcome is RuleOutcome.NOT_VERIFIED:
         pytest.skip(result.detail)
@@ -51,13 +51,13 @@ def require_kept(rule: Rule, subject: BackendUnderTest) -> None:
 
 @pytest.mark.parametrize("rule", RULES, ids=[rule.id for rule in RULES])
 def test_example_backend_passes_rule(rule: Rule) -> None:
-    require_kept(rule, STORE)
+    assert_passes(rule, STORE)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rule", HARDER, ids=[rule.id for rule in HARDER])
+@pytest.mark.parametrize("rule", POWER_RULES, ids=[rule.id for rule in POWER_RULES])
 def test_example_backend_passes_rule_when_compacting_on_every_commit(rule: Rule) -> None:
-    require_kept(rule, ANEW)
+    assert_passes(rule, COMPACTING)
 
 
 def test_example_backend_declares_all_capabilities(tmp_path: Path) -> None:

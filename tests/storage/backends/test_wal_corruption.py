@@ -46,7 +46,7 @@ def open_and_close(url: str) -> None:
         store.log(identity())
 
 
-def log_of(killed: Path, directory: Path) -> Path:
+def copy_wal(killed: Path, directory: Path) -> Path:
     """Copy the killed store into ``directory`` and return the copy's write-ahead log."""
     shutil.copytree(killed, directory, dirs_exist_ok=True)
     place = place_of(killed.name, directory)
@@ -77,7 +77,7 @@ def changed_at_the_end(content: bytes) -> bytes:
 
 
 Corruption = Callable[[bytes], bytes]
-DAMAGES: list[Corruption] = [
+CORRUPTIONS: list[Corruption] = [
     cut_a_little,
     cut_in_half,
     cut_to_nothing,
@@ -86,9 +86,9 @@ DAMAGES: list[Corruption] = [
 ]
 
 
-def a_damaged_log_is_refused(killed: Path, directory: Path, damage: Corruption) -> None:
-    log = log_of(killed, directory)
-    log.write_bytes(damage(log.read_bytes()))
+def assert_corrupt_wal_is_refused(killed: Path, directory: Path, corrupt: Corruption) -> None:
+    log = copy_wal(killed, directory)
+    log.write_bytes(corrupt(log.read_bytes()))
     with (
         pytest.raises(CorruptEntry),
         closing(open_storage(url_of(killed.name, directory), peer=PEER)) as store,
@@ -97,55 +97,55 @@ def a_damaged_log_is_refused(killed: Path, directory: Path, damage: Corruption) 
 
 
 @pytest.mark.slow_variants
-@pytest.mark.parametrize("damage", DAMAGES)
-def test_open_refuses_corrupt_wal(killed: Path, damage: Corruption, tmp_path: Path) -> None:
-    a_damaged_log_is_refused(killed, tmp_path, damage)
+@pytest.mark.parametrize("corrupt", CORRUPTIONS)
+def test_open_refuses_corrupt_wal(killed: Path, corrupt: Corruption, tmp_path: Path) -> None:
+    assert_corrupt_wal_is_refused(killed, tmp_path, corrupt)
 
 
 def test_planted_bug_without_watermark_check_accepts_truncated_wal(
     killed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def believes(*_: object) -> None:
+    def unchecked(*_: object) -> None:
         """Planted bug: the log's end is not compared with the watermark."""
 
-    monkeypatch.setattr(crash_recovery, "_check_end", believes)
+    monkeypatch.setattr(crash_recovery, "_check_end", unchecked)
     with pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
-        a_damaged_log_is_refused(killed, tmp_path, cut_a_little)
+        assert_corrupt_wal_is_refused(killed, tmp_path, cut_a_little)
 
 
 def test_open_accepts_torn_write_after_last_acknowledged_entry(
     killed: Path, tmp_path: Path
 ) -> None:
     """A crash can leave any bytes after the last acknowledged write."""
-    log = log_of(killed, tmp_path)
-    whole = log.read_bytes()
-    log.write_bytes(whole + whole[:20])
+    log = copy_wal(killed, tmp_path)
+    intact = log.read_bytes()
+    log.write_bytes(intact + intact[:20])
     with closing(open_storage(url_of(killed.name, tmp_path), peer=PEER)) as store:
         assert store.log(identity()).get_range(0, COUNT + 1) == entries(COUNT)
 
 
-@pytest.mark.parametrize("write_on", [False, True])
+@pytest.mark.parametrize("write_afterwards", [False, True])
 def test_refused_open_preserves_corrupt_wal(
-    killed: Path, tmp_path: Path, *, write_on: bool
+    killed: Path, tmp_path: Path, *, write_afterwards: bool
 ) -> None:
     """A write-ahead log that the engine would drop is restored, or archived once the store was written."""
-    log = log_of(killed, tmp_path)
-    whole = log.read_bytes()
+    log = copy_wal(killed, tmp_path)
+    intact = log.read_bytes()
     # With corruption in the middle, SQLite's store would not open at all, so it could not be
     # written.
-    damaged = (changed_at_the_end if killed.name == "sqlite" else changed_in_the_middle)(whole)
-    log.write_bytes(damaged)
+    corrupted = (changed_at_the_end if killed.name == "sqlite" else changed_in_the_middle)(intact)
+    log.write_bytes(corrupted)
     url = url_of(killed.name, tmp_path)
     with suppress(CorruptEntry), closing(open_storage(url, peer=PEER)) as store:
-        if write_on:
+        if write_afterwards:
             store.log(identity("other")).append(entries(1))
         with pytest.raises(CorruptEntry):
             store.log(identity())
-    if write_on and killed.name == "sqlite":
-        assert log.with_name(f"{log.name}.damaged-1").read_bytes() == damaged
+    if write_afterwards and killed.name == "sqlite":
+        assert log.with_name(f"{log.name}.damaged-1").read_bytes() == corrupted
         return
-    assert log.read_bytes() == damaged
-    log.write_bytes(whole)
+    assert log.read_bytes() == corrupted
+    log.write_bytes(intact)
     with closing(open_storage(url, peer=PEER)) as store:
         assert store.log(identity()).get_range(0, COUNT + 1) == entries(COUNT)
 
@@ -153,35 +153,35 @@ def test_refused_open_preserves_corrupt_wal(
 def test_saved_sqlite_wal_is_restored_after_a_kill(killed: Path, tmp_path: Path) -> None:
     if killed.name != "sqlite":
         pytest.skip("tests SQLite's saved copy")
-    log = log_of(killed, tmp_path)
-    whole = log.read_bytes()
-    log.write_bytes(changed_at_the_end(whole))
+    log = copy_wal(killed, tmp_path)
+    intact = log.read_bytes()
+    log.write_bytes(changed_at_the_end(intact))
     url = url_of("sqlite", tmp_path)
     opened = "open_storage(sys.argv[1], peer=PEER); os.kill(os.getpid(), 9)"
     code = f"import os, sys; {IMPORTS}; {opened}"
     subprocess.run([sys.executable, "-c", code, url], cwd=ROOT, check=False)
     assert log.with_name(f"{log.name}.damaged").exists()
     open_storage(url, peer=PEER).close()
-    log.write_bytes(whole)
+    log.write_bytes(intact)
     with closing(open_storage(url, peer=PEER)) as store:
         assert store.log(identity()).last_id.index == COUNT
 
 
 def test_reading_the_format_preserves_corrupt_wal(killed: Path, tmp_path: Path) -> None:
-    log = log_of(killed, tmp_path)
-    damaged = changed_in_the_middle(log.read_bytes())
-    log.write_bytes(damaged)
+    log = copy_wal(killed, tmp_path)
+    corrupted = changed_in_the_middle(log.read_bytes())
+    log.write_bytes(corrupted)
     storage_format(url_of(killed.name, tmp_path))
-    assert log.read_bytes() == damaged
+    assert log.read_bytes() == corrupted
 
 
-@pytest.mark.parametrize("look", [open_and_close, storage_format])
+@pytest.mark.parametrize("open_", [open_and_close, storage_format])
 @pytest.mark.parametrize("ended_by", [OSError(errno.ENOSPC, "disk full"), KeyboardInterrupt()])
 def test_sqlite_wal_survives_failure_to_copy_it(
     killed: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-    look: Callable[[str], object],
+    open_: Callable[[str], object],
     ended_by: BaseException,
 ) -> None:
     """SQLite deletes the WAL on close, after which the next open could not detect the loss."""
@@ -191,34 +191,34 @@ def test_sqlite_wal_survives_failure_to_copy_it(
     def fails(*_: object) -> None:
         raise ended_by
 
-    log, url = log_of(killed, tmp_path), url_of("sqlite", tmp_path)
-    damaged = changed_in_the_middle(log.read_bytes())
-    log.write_bytes(damaged)
+    log, url = copy_wal(killed, tmp_path), url_of("sqlite", tmp_path)
+    corrupted = changed_in_the_middle(log.read_bytes())
+    log.write_bytes(corrupted)
     with monkeypatch.context() as patch:
         patch.setattr(shutil, "copyfile", fails)
         for _ in range(2):
             with pytest.raises((StorageFull, KeyboardInterrupt)):
-                look(url)
-            assert log.read_bytes() == damaged
+                open_(url)
+            assert log.read_bytes() == corrupted
     with pytest.raises(CorruptEntry, match="had been acknowledged"):
         open_and_close(url)
-    assert log.read_bytes() == damaged
+    assert log.read_bytes() == corrupted
 
 
-@pytest.mark.parametrize("look", [open_and_close, storage_format])
+@pytest.mark.parametrize("open_", [open_and_close, storage_format])
 def test_sqlite_wal_without_database_is_refused_and_preserved(
-    killed: Path, tmp_path: Path, look: Callable[[str], object]
+    killed: Path, tmp_path: Path, open_: Callable[[str], object]
 ) -> None:
     """SQLite would create a new database and delete the old one's WAL."""
     if killed.name != "sqlite":
         pytest.skip("only SQLite has a separate database file")
-    log, url = log_of(killed, tmp_path), url_of("sqlite", tmp_path)
-    database, whole = place_of("sqlite", tmp_path), log.read_bytes()
+    log, url = copy_wal(killed, tmp_path), url_of("sqlite", tmp_path)
+    database, intact = place_of("sqlite", tmp_path), log.read_bytes()
     content = database.read_bytes()
     database.write_bytes(b"")
     with pytest.raises(CorruptEntry, match="put it back"):
-        look(url)
-    assert log.read_bytes() == whole
+        open_(url)
+    assert log.read_bytes() == intact
     database.write_bytes(content)
     with closing(open_storage(url, peer=PEER)) as store:
         assert store.log(identity()).last_id.index == COUNT
@@ -230,13 +230,13 @@ def test_sqlite_wal_with_corrupt_header_is_refused_and_preserved(
 ) -> None:
     if killed.name != "sqlite":
         pytest.skip("only SQLite's WAL has a file header")
-    log = log_of(killed, tmp_path)
-    whole = log.read_bytes()
-    damaged = bytes([*whole[:at], whole[at] ^ 1, *whole[at + 1 :]])
-    log.write_bytes(damaged)
+    log = copy_wal(killed, tmp_path)
+    intact = log.read_bytes()
+    corrupted = bytes([*intact[:at], intact[at] ^ 1, *intact[at + 1 :]])
+    log.write_bytes(corrupted)
     with pytest.raises(CorruptEntry):
         open_and_close(url_of("sqlite", tmp_path))
-    assert log.read_bytes() == damaged
+    assert log.read_bytes() == corrupted
 
 
 def test_saved_sqlite_wal_is_discarded_if_dropped_frames_were_uncommitted(
@@ -244,9 +244,9 @@ def test_saved_sqlite_wal_is_discarded_if_dropped_frames_were_uncommitted(
 ) -> None:
     if killed.name != "sqlite":
         pytest.skip("RocksDB treats repeated intact records as corruption")
-    log = log_of(killed, tmp_path)
-    whole = log.read_bytes()
-    log.write_bytes(whole + whole[-(24 + 8192) * 3 : -(24 + 8192)])
+    log = copy_wal(killed, tmp_path)
+    intact = log.read_bytes()
+    log.write_bytes(intact + intact[-(24 + 8192) * 3 : -(24 + 8192)])
     with closing(open_storage(url_of(killed.name, tmp_path), peer=PEER)) as store:
         assert store.log(identity()).last_id.index == COUNT
         assert not list(tmp_path.glob("*.damaged*"))
@@ -258,15 +258,15 @@ def test_reappearing_saved_sqlite_wal_does_not_replace_newer_writes(
     """A power failure may undo the deletion of the copy while later writes survive."""
     if killed.name != "sqlite":
         pytest.skip("tests SQLite's saved copy")
-    log, url = log_of(killed, tmp_path), url_of("sqlite", tmp_path)
-    whole = log.read_bytes()
-    torn = whole + whole[-(24 + 8192) * 3 : -(24 + 8192)]
+    log, url = copy_wal(killed, tmp_path), url_of("sqlite", tmp_path)
+    intact = log.read_bytes()
+    torn = intact + intact[-(24 + 8192) * 3 : -(24 + 8192)]
     log.write_bytes(torn)
     with closing(open_storage(url, peer=PEER)) as store:
-        held = store.log(identity())
-        held.write(WriteBatch(hard_state=replace(held.hard_state, term=7)))
-        left = {each: each.read_bytes() for each in tmp_path.iterdir() if each.suffix != ".lock"}
-    for each, content in left.items():
+        group_log = store.log(identity())
+        group_log.write(WriteBatch(hard_state=replace(group_log.hard_state, term=7)))
+        files = {each: each.read_bytes() for each in tmp_path.iterdir() if each.suffix != ".lock"}
+    for each, content in files.items():
         each.write_bytes(content)
     log.with_name(f"{log.name}.damaged").write_bytes(torn)
     for _ in range(3):
@@ -274,9 +274,7 @@ def test_reappearing_saved_sqlite_wal_does_not_replace_newer_writes(
             assert store.log(identity()).hard_state.term == 7
 
 
-def a_vote_that_the_watermark_does_not_know_is_missed(
-    directory: Path, header: int | None = None
-) -> None:
+def assert_lost_vote_is_detected(directory: Path, header: int | None = None) -> None:
     """Corrupt a vote in SQLite's WAL that the watermark does not cover, and expect the open to fail.
 
     The later transaction proves that the vote had been synced.
@@ -295,20 +293,20 @@ def a_vote_that_the_watermark_does_not_know_is_missed(
     log.append(entries(1, log.last_id))
     place = place_of("sqlite", directory)
     # Capture the files as a kill would leave them.
-    left = {each: each.read_bytes() for each in directory.iterdir() if each.suffix != ".lock"}
+    files = {each: each.read_bytes() for each in directory.iterdir() if each.suffix != ".lock"}
     store.close()
     wal = place.with_name(f"{place.name}-wal")
-    frames = range(32, len(left[wal]), 24 + 8192)
-    commits = [at for at in frames if any(left[wal][at + 4 : at + 8])]
+    frames = range(32, len(files[wal]), 24 + 8192)
+    commits = [at for at in frames if any(files[wal][at + 4 : at + 8])]
     vote = commits[-2] + 24 + 99 if header is None else header
-    damaged = bytes([*left[wal][:vote], left[wal][vote] ^ 1, *left[wal][vote + 1 :]])
-    for each, content in {**left, wal: damaged}.items():
+    corrupted = bytes([*files[wal][:vote], files[wal][vote] ^ 1, *files[wal][vote + 1 :]])
+    for each, content in {**files, wal: corrupted}.items():
         each.write_bytes(content)
     for _ in range(2):
         with pytest.raises(CorruptEntry, match="had been acknowledged"):
             open_and_close(url)
-        assert wal.read_bytes() == damaged
-    wal.write_bytes(left[wal])
+        assert wal.read_bytes() == corrupted
+    wal.write_bytes(files[wal])
     with closing(open_storage(url, peer=PEER)) as store:
         log = store.log(identity())
         assert (log.last_id.index, log.hard_state.term) == (4, 7)
@@ -318,16 +316,16 @@ def a_vote_that_the_watermark_does_not_know_is_missed(
 def test_open_detects_lost_vote_that_the_watermark_does_not_cover(
     tmp_path: Path, header: int | None
 ) -> None:
-    a_vote_that_the_watermark_does_not_know_is_missed(tmp_path, header)
+    assert_lost_vote_is_detected(tmp_path, header)
 
 
 def test_planted_bug_without_wal_scan_misses_lost_vote(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def believes(*_: object) -> bool:
+    def unchecked(*_: object) -> bool:
         """Planted bug: the frames after the corruption are not examined."""
         return False
 
-    monkeypatch.setattr(SavedWal, "proves_loss", believes)
+    monkeypatch.setattr(SavedWal, "proves_loss", unchecked)
     with pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
-        a_vote_that_the_watermark_does_not_know_is_missed(tmp_path)
+        assert_lost_vote_is_detected(tmp_path)

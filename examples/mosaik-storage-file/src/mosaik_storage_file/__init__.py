@@ -10,9 +10,9 @@ from mosaik_storage_file.engine import FileEngine, FileOptions
 __all__ = ["FileEngine", "FileOptions", "plugin"]
 
 
-def _connect(place: Location, options: FileOptions) -> FileEngine:
-    assert place.path is not None, "Layout.FILE always provides a path"
-    return FileEngine(place.path, options, place.url.text())
+def _connect(location: Location, options: FileOptions) -> FileEngine:
+    assert location.path is not None, "Layout.FILE always provides a path"
+    return FileEngine(location.path, options, location.url.text())
 
 
 #: The target of the ``file`` entry point in the ``mosaik.storage`` group.

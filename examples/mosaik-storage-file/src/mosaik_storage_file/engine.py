@@ -41,7 +41,7 @@ _NAME: Final = b"mosaikf1"
 _FRAME: Final = struct.Struct(">8sIQQ")  # marker, checksum, sequence number, body length
 #: A `Change` as a frame encodes it, with the segments' sizes in place of their data. The data of
 #: all segments follows the list of changes.
-_Told = tuple[bytes, bool, int | None, int | None, bytes | None, list[tuple[int, int]]]
+_EncodedChange = tuple[bytes, bool, int | None, int | None, bytes | None, list[tuple[int, int]]]
 _HEADER_SIZE: Final = _FRAME.size + 8
 _NO_SPACE: Final = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
 
@@ -64,16 +64,16 @@ class _Log:
     def __init__(self) -> None:
         self.meta = b""
         self.firsts: list[int] = []
-        self.places: dict[int, tuple[int, int]] = {}
+        self.extents: dict[int, tuple[int, int]] = {}
 
     def put(self, first: int, at: int, size: int) -> None:
-        if first not in self.places:
+        if first not in self.extents:
             insort(self.firsts, first)
-        self.places[first] = at, size
+        self.extents[first] = at, size
 
     def remove(self, start: int, stop: int | None = None) -> None:
         for first in self.firsts[start:stop]:
-            del self.places[first]
+            del self.extents[first]
         del self.firsts[start:stop]
 
 
@@ -87,13 +87,13 @@ class FileEngine:
         self._options = options
         self._logs: dict[bytes, _Log] = {}
         self._file = -1
-        self._mark = b""
+        self._marker = b""
         self._number = self._last = self._end = self._limit = 0
-        self._sound = False  # the last frame is known to be complete and synced
+        self._synced = False  # the last frame is known to be complete and synced
         self._torn = False  # the remains of an unacknowledged frame follow it
         try:
             if not path.exists():
-                self._write_anew()
+                self._rewrite()
             self._load()
         except BaseException:  # close the file on any failure
             self._release()
@@ -113,21 +113,21 @@ class FileEngine:
         return self._logs.get(log, _Log()).meta or None
 
     def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
-        held = self._logs.get(log, _Log())
+        index = self._logs.get(log, _Log())
         found: list[tuple[int, bytes]] = []
-        at = max(0, bisect_right(held.firsts, first) - 1)
-        while at < len(held.firsts) and not (found and (held.firsts[at] > last or limit <= 0)):
-            found.append(self._row(held, held.firsts[at]))
+        at = max(0, bisect_right(index.firsts, first) - 1)
+        while at < len(index.firsts) and not (found and (index.firsts[at] > last or limit <= 0)):
+            found.append(self._segment(index, index.firsts[at]))
             limit -= len(found[-1][1])
             at += 1
         return found
 
     def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
-        held = self._logs.get(log)
-        return self._row(held, held.firsts[-1]) if held and held.firsts else None
+        index = self._logs.get(log)
+        return self._segment(index, index.firsts[-1]) if index and index.firsts else None
 
-    def _row(self, log: _Log, first: int) -> tuple[int, bytes]:
-        at, size = log.places[first]
+    def _segment(self, log: _Log, first: int) -> tuple[int, bytes]:
+        at, size = log.extents[first]
         return first, os.pread(self._file, size, at)
 
     def commit(self, changes: Sequence[Change]) -> None:
@@ -146,7 +146,7 @@ class FileEngine:
         )
 
     def close(self) -> None:
-        if self._sound:
+        if self._synced:
             with suppress(OSError, StorageFull):  # this frame is optional
                 self._append(_encode(()))
         self._release()
@@ -162,20 +162,20 @@ class FileEngine:
         After `StorageFull` the file is unchanged. After any other error its state is unknown, and
         the framework poisons the store.
         """
-        self._sound = False
+        self._synced = False
         try:
             if self._torn:
                 os.ftruncate(self._file, self._end)
                 self._torn = False
-            self._write(_frame(self._mark, self._number + 1, body), self._end)
+            self._write(_frame(self._marker, self._number + 1, body), self._end)
         except OSError as error:
             if error.errno not in _NO_SPACE:
                 raise
             os.ftruncate(self._file, self._end)
-            self._sound = True
+            self._synced = True
             raise StorageFull("the disk is full", url=self._url) from error
         os.fdatasync(self._file)
-        self._sound = True
+        self._synced = True
         return self._advance(body)
 
     def _write(self, data: bytes, at: int) -> None:
@@ -190,12 +190,12 @@ class FileEngine:
     def _load(self) -> None:
         """Open the file and build the index."""
         self._file = os.open(self._path, os.O_RDWR)
-        self._sound = False
+        self._synced = False
         self._number, self._last, self._end = 0, _HEADER_SIZE, _HEADER_SIZE
         self._logs.clear()
         header = os.pread(self._file, _HEADER_SIZE, 0)
-        self._mark = header[_FRAME.size :]
-        if header[8:] != _frame(_NAME, 0, self._mark)[8:]:
+        self._marker = header[_FRAME.size :]
+        if header[8:] != _frame(_NAME, 0, self._marker)[8:]:
             raise CorruptEntry(0, "the header of the file is corrupt", url=self._url)
         if not header.startswith(_NAME):
             raise StorageFormatTooNew(
@@ -203,27 +203,27 @@ class FileEngine:
             )
         while (frame := self._frame_at(self._end)) and frame[0] == self._number + 1:
             self._apply(self._advance(frame[1]), frame[1])
-        if self._is_frame_beyond():
+        if self._has_later_frame():
             reason = f"the file is corrupt at byte {self._end}, and intact frames follow"
             raise CorruptEntry(0, reason, url=self._url)
         self._torn = os.fstat(self._file).st_size > self._end
-        self._limit = self._most()
+        self._limit = self._size_limit()
 
     def _frame_at(self, at: int) -> tuple[int, bytes] | None:
         """Return the sequence number and body of the frame at this offset, or None if it is not intact."""
         head = os.pread(self._file, _FRAME.size, at)
-        if len(head) < _FRAME.size or not head.startswith(self._mark):
+        if len(head) < _FRAME.size or not head.startswith(self._marker):
             return None
         _, _, number, length = _FRAME.unpack(head)
         if length > os.fstat(self._file).st_size - at - _FRAME.size:
             return None
         body = os.pread(self._file, length, at + _FRAME.size)
-        return (number, body) if _frame(self._mark, number, body).startswith(head) else None
+        return (number, body) if _frame(self._marker, number, body).startswith(head) else None
 
-    def _is_frame_beyond(self) -> bool:
+    def _has_later_frame(self) -> bool:
         """Return whether an intact frame follows the unreadable part of the file."""
         rest = os.pread(self._file, os.fstat(self._file).st_size - self._end, self._end)
-        starts = (found.start() for found in re.finditer(re.escape(self._mark), rest))
+        starts = (found.start() for found in re.finditer(re.escape(self._marker), rest))
         frames = (self._frame_at(self._end + start) for start in starts)
         return any(frame is not None and frame[0] > self._number for frame in frames)
 
@@ -231,8 +231,8 @@ class FileEngine:
         """Update the index from a frame whose body is at offset ``start``."""
         size = int.from_bytes(body[:4])
         at = start + 4 + size
-        told = msgspec.msgpack.decode(body[4 : 4 + size], type=list[_Told])
-        for key, drop, above, below, meta, sizes in told:
+        encoded = msgspec.msgpack.decode(body[4 : 4 + size], type=list[_EncodedChange])
+        for key, drop, above, below, meta, sizes in encoded:
             log = self._logs.setdefault(key, _Log())
             if drop:
                 log.remove(0)
@@ -247,19 +247,19 @@ class FileEngine:
             if not (log.meta or log.firsts):
                 del self._logs[key]
 
-    def _most(self) -> int:
+    def _size_limit(self) -> int:
         """Return the file size above which the file should be compacted."""
         logs = self._logs.values()
-        live = sum(len(log.meta) + sum(size for _, size in log.places.values()) for log in logs)
+        live = sum(len(log.meta) + sum(size for _, size in log.extents.values()) for log in logs)
         return max(self._options.compact_above, int(self._options.compact_at * live))
 
     def _compact(self) -> None:
         """Compact the file if needed. This runs before a commit, and is postponed if the disk is full."""
-        self._limit = self._most()
+        self._limit = self._size_limit()
         if self._end <= self._limit:
             return
         try:
-            self._write_anew()
+            self._rewrite()
         except OSError as error:
             self._new.unlink(missing_ok=True)
             if error.errno not in _NO_SPACE:
@@ -270,37 +270,37 @@ class FileEngine:
             _sync_directory(self._path.parent)
             self._load()
 
-    def _write_anew(self) -> None:
+    def _rewrite(self) -> None:
         """Write the live data to a new file, sync it, and rename it over the old one."""
-        mark = os.urandom(8)
+        marker = os.urandom(8)
         descriptor = os.open(self._new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
         with open(descriptor, "wb") as file:
-            file.write(_frame(_NAME, 0, mark))
-            frames = enumerate(self._living(), 1)
-            file.writelines(_frame(mark, number, _encode([change])) for number, change in frames)
+            file.write(_frame(_NAME, 0, marker))
+            frames = enumerate(self._live_changes(), 1)
+            file.writelines(_frame(marker, number, _encode([change])) for number, change in frames)
             file.flush()
             os.fsync(file.fileno())
         self._new.rename(self._path)
 
-    def _living(self) -> Iterator[Change]:
+    def _live_changes(self) -> Iterator[Change]:
         for key, log in self._logs.items():
             yield Change(log=key, meta=log.meta)
             for at in range(0, len(log.firsts), 16):
-                rows = [self._row(log, first) for first in log.firsts[at : at + 16]]
-                yield Change(log=key, segments=rows)
+                segments = [self._segment(log, first) for first in log.firsts[at : at + 16]]
+                yield Change(log=key, segments=segments)
 
 
-def _frame(mark: bytes, number: int, body: bytes) -> bytes:
+def _frame(marker: bytes, number: int, body: bytes) -> bytes:
     rest = struct.pack(">QQ", number, len(body)) + body
-    return mark + crc32(rest).to_bytes(4) + rest
+    return marker + crc32(rest).to_bytes(4) + rest
 
 
 def _encode(changes: Sequence[Change]) -> bytes:
-    told: list[_Told] = []
+    encoded: list[_EncodedChange] = []
     for each in changes:
         sizes = [(first, len(blob)) for first, blob in each.segments]
-        told.append((each.log, each.drop, each.delete_from, each.delete_below, each.meta, sizes))
-    head = msgspec.msgpack.encode(told)
+        encoded.append((each.log, each.drop, each.delete_from, each.delete_below, each.meta, sizes))
+    head = msgspec.msgpack.encode(encoded)
     return b"".join([len(head).to_bytes(4), head, *(b for c in changes for _, b in c.segments)])
 
 

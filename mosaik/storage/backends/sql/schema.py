@@ -28,8 +28,8 @@ from sqlalchemy.dialects.mysql import LONGBLOB, VARBINARY, VARCHAR
 from mosaik.errors import StorageFormatTooNew, StorageUnavailable
 
 __all__ = [
-    "REVISIONS",
     "MAX_STORE_NAME",
+    "REVISIONS",
     "ensure",
     "is_current",
     "meta",

@@ -44,7 +44,7 @@ def map_size(store: Store) -> int:
     return int(engine.describe().settings["map_size"])
 
 
-def it_grows(store: Store) -> None:
+def assert_map_grows(store: Store) -> None:
     """Grow two logs far beyond the initial map size, and read them back after every append."""
     a, b = store.log(identity("a")), store.log(identity("b"))
     sizes = {map_size(store)}
@@ -58,7 +58,7 @@ def it_grows(store: Store) -> None:
 
 
 def test_map_grows_while_store_is_open(growing: Store) -> None:
-    it_grows(growing)
+    assert_map_grows(growing)
 
 
 def test_planted_bug_that_never_grows_the_map_is_caught(
@@ -69,7 +69,7 @@ def test_planted_bug_that_never_grows_the_map_is_caught(
 
     monkeypatch.setattr(LmdbEngine, "_grow", refuses)
     with pytest.raises(StorageFull):
-        it_grows(growing)
+        assert_map_grows(growing)
 
 
 def test_large_commit_grows_the_map_several_times(growing: Store) -> None:

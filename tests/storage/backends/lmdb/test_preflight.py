@@ -30,7 +30,7 @@ def data(tmp_path: Path) -> Path:
     return place_of("lmdb", tmp_path) / "data.mdb"
 
 
-def opens(data: Path) -> int:
+def last_index_after_open(data: Path) -> int:
     with closing(open_storage(f"lmdb://{data.parent}", peer=PEER)) as store:
         return store.log(identity()).last_id.index
 
@@ -58,7 +58,7 @@ def flips(content: bytes, page: int, *places: tuple[int, int]) -> Iterator[bytes
 
 def test_open_does_not_modify_the_data_file(data: Path) -> None:
     content = data.read_bytes()
-    assert opens(data) == COUNT
+    assert last_index_after_open(data) == COUNT
     assert data.read_bytes() == content
 
 
@@ -66,14 +66,14 @@ def test_open_refuses_corrupt_database_name_without_recreating_it(data: Path) ->
     content = data.read_bytes()
     root = field(content, newest(content), ROOT) * PAGE
     for name in (b"rows", b"meta"):
-        damaged = flipped(content, content.index(name, root, root + PAGE), 0)
-        data.write_bytes(damaged)
+        corrupted = flipped(content, content.index(name, root, root + PAGE), 0)
+        data.write_bytes(corrupted)
         for _ in range(2):
             with pytest.raises(CorruptEntry, match="restore the store"):
-                opens(data)
-            assert data.read_bytes() == damaged
+                last_index_after_open(data)
+            assert data.read_bytes() == corrupted
     data.write_bytes(content)
-    assert opens(data) == COUNT
+    assert last_index_after_open(data) == COUNT
 
 
 @pytest.mark.slow
@@ -81,17 +81,17 @@ def test_open_refuses_corrupt_transaction_id_or_page_size(data: Path) -> None:
     """LMDB would use an older state, and overwrite the real one with its next transaction."""
     content = data.read_bytes()
     for page in (0, 1):
-        for damaged in flips(content, page, TRANSACTION, PAGE_SIZE):
-            data.write_bytes(damaged)
+        for corrupted in flips(content, page, TRANSACTION, PAGE_SIZE):
+            data.write_bytes(corrupted)
             with pytest.raises(CorruptEntry, match="meta pages are corrupt"):
-                opens(data)
-            assert data.read_bytes() == damaged
+                last_index_after_open(data)
+            assert data.read_bytes() == corrupted
 
 
 def test_corrupt_last_page_number_does_not_inflate_the_file(data: Path) -> None:
     content = data.read_bytes()
-    for damaged in flips(content, newest(content), LAST_PAGE):
-        data.write_bytes(damaged)
+    for corrupted in flips(content, newest(content), LAST_PAGE):
+        data.write_bytes(corrupted)
         with suppress(CorruptEntry):
-            assert opens(data) == COUNT
+            assert last_index_after_open(data) == COUNT
         assert data.stat().st_size <= 2 * len(content) + (1 << 30)

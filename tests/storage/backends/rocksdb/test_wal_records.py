@@ -24,15 +24,15 @@ pytestmark = pytest.mark.skipif(not find_spec("rocksdict"), reason="rocksdict is
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def closed_store(tmp_path_factory: pytest.TempPathFactory) -> Path:
     place = tmp_path_factory.mktemp("rocksdb") / "store"
-    with_entries = open_storage(f"rocksdb://{place}", peer=PEER)
-    with_entries.log(make_identity()).append(make_entries(20, size=500))
-    with_entries.close()
+    store = open_storage(f"rocksdb://{place}", peer=PEER)
+    store.log(make_identity()).append(make_entries(20, size=500))
+    store.close()
     return place
 
 
-def killed(place: Path, batches: int = 1, *, marked: bool = True) -> Path:
+def killed_store(place: Path, batches: int = 1, *, marked: bool = True) -> Path:
     """Create a store whose process was killed, so that all entries are in its write-ahead log.
 
     Args:
@@ -56,7 +56,7 @@ def manifest_of(place: Path) -> Path:
     return place / (place / "CURRENT").read_text().strip()
 
 
-def types_in(content: bytes) -> list[int]:
+def type_offsets(content: bytes) -> list[int]:
     """Return the offset of each record's type byte."""
     found: list[int] = []
     at = 0
@@ -71,21 +71,21 @@ def types_in(content: bytes) -> list[int]:
     return found
 
 
-def test_check_records_accepts_intact_store(made: Path) -> None:
-    check_records(made, "rocksdb:")
-    examine_storage(f"rocksdb://{made}")
+def test_check_records_accepts_intact_store(closed_store: Path) -> None:
+    check_records(closed_store, "rocksdb:")
+    examine_storage(f"rocksdb://{closed_store}")
 
 
 def test_manifest_record_of_recycled_type_is_refused_before_rocksdb_opens(
-    made: Path, tmp_path: Path
+    closed_store: Path, tmp_path: Path
 ) -> None:
     """RocksDB would hang. The type FULL, 1, is one bit away from the recycled type 5."""
-    content = manifest_of(made).read_bytes()
-    types = types_in(content)
+    content = manifest_of(closed_store).read_bytes()
+    types = type_offsets(content)
     assert len(types) > 1
     for number, at in enumerate(types):
         place = tmp_path / str(number)
-        shutil.copytree(made, place)
+        shutil.copytree(closed_store, place)
         manifest_of(place).write_bytes(content[:at] + bytes([content[at] ^ 4]) + content[at + 1 :])
         url = f"rocksdb://{place}"
         with pytest.raises(CorruptEntry, match=f"unknown type at byte {at - 6}"):
@@ -95,10 +95,10 @@ def test_manifest_record_of_recycled_type_is_refused_before_rocksdb_opens(
 
 
 def test_wal_record_of_recycled_type_is_refused_before_rocksdb_opens(tmp_path: Path) -> None:
-    place = killed(tmp_path / "store")
+    place = killed_store(tmp_path / "store")
     [path] = [log for log in place.glob("*.log") if log.stat().st_size]
     content = path.read_bytes()
-    types = types_in(content)
+    types = type_offsets(content)
     assert len(content) > 3 * BLOCK
     assert {content[at] for at in types} >= {2, 3, 4}, "a batch spans several records"
     for at in types:
@@ -106,25 +106,25 @@ def test_wal_record_of_recycled_type_is_refused_before_rocksdb_opens(tmp_path: P
         with pytest.raises(CorruptEntry, match=f"unknown type at byte {at - 6}"):
             open_storage(f"rocksdb://{place}", peer=PEER)
     path.write_bytes(content)
-    sound = open_storage(f"rocksdb://{place}", peer=PEER)
-    assert sound.log(make_identity()).last().index == 200
-    sound.close()
+    intact = open_storage(f"rocksdb://{place}", peer=PEER)
+    assert intact.log(make_identity()).last().index == 200
+    intact.close()
 
 
 def test_corrupt_record_length_before_later_batches_is_refused(tmp_path: Path) -> None:
     """RocksDB would drop all later batches, and the watermark does not cover them yet."""
-    place = killed(tmp_path / "store", 10, marked=False)
+    place = killed_store(tmp_path / "store", 10, marked=False)
     [path] = [log for log in place.glob("*.log") if log.stat().st_size]
     content = path.read_bytes()
-    for at in types_in(content)[-5:-1]:
-        damaged = content[: at - 1] + bytes([content[at - 1] ^ 0x80]) + content[at:]
-        path.write_bytes(damaged)
+    for at in type_offsets(content)[-5:-1]:
+        corrupted = content[: at - 1] + bytes([content[at - 1] ^ 0x80]) + content[at:]
+        path.write_bytes(corrupted)
         with pytest.raises(CorruptEntry, match="had been acknowledged"):
             open_storage(f"rocksdb://{place}", peer=PEER)
-        assert path.read_bytes() == damaged
+        assert path.read_bytes() == corrupted
     path.write_bytes(content)
-    with closing(open_storage(f"rocksdb://{place}", peer=PEER)) as sound:
-        assert sound.log(make_identity()).last().index == 200
+    with closing(open_storage(f"rocksdb://{place}", peer=PEER)) as intact:
+        assert intact.log(make_identity()).last().index == 200
 
 
 def batch_of(number: int) -> bytes:
@@ -136,9 +136,9 @@ def batch_of(number: int) -> bytes:
 def test_corrupt_length_at_end_of_log_is_refused_if_next_log_continues(tmp_path: Path) -> None:
     """RocksDB would skip a batch. After a truly interrupted write, its sequence number is reused."""
     (tmp_path / "CURRENT").write_text("MANIFEST-000001")
-    damaged = bytearray(batch_of(5) + batch_of(6))
-    damaged[len(batch_of(5)) + 5] ^= 0x80
-    (tmp_path / "000002.log").write_bytes(damaged)
+    corrupted = bytearray(batch_of(5) + batch_of(6))
+    corrupted[len(batch_of(5)) + 5] ^= 0x80
+    (tmp_path / "000002.log").write_bytes(corrupted)
     assert check_records(tmp_path, "rocksdb:")
     (tmp_path / "000003.log").write_bytes(batch_of(6))
     assert check_records(tmp_path, "rocksdb:")
@@ -155,13 +155,13 @@ def test_corrupt_length_at_end_of_log_is_refused_if_next_log_continues(tmp_path:
 @pytest.mark.parametrize("of", ["log", "MANIFEST"])
 def test_refused_open_preserves_data_after_corrupt_length(tmp_path: Path, of: str) -> None:
     """For the last record, only the watermark can tell corruption from an interrupted write."""
-    place = killed(tmp_path / "store", 10)
+    place = killed_store(tmp_path / "store", 10)
     [log] = [log for log in place.glob("*.log") if log.stat().st_size]
     path = log if of == "log" else manifest_of(place)
     content = path.read_bytes()
-    for at in types_in(content)[-5:]:
-        damaged = content[: at - 1] + bytes([content[at - 1] ^ 0x80]) + content[at:]
-        path.write_bytes(damaged)
+    for at in type_offsets(content)[-5:]:
+        corrupted = content[: at - 1] + bytes([content[at - 1] ^ 0x80]) + content[at:]
+        path.write_bytes(corrupted)
         for _ in range(2):
             with (
                 suppress(CorruptEntry),
@@ -169,22 +169,22 @@ def test_refused_open_preserves_data_after_corrupt_length(tmp_path: Path, of: st
             ):
                 assert store.log(make_identity()).last().index == 200
                 return  # the corrupt record was not needed
-            assert path.read_bytes() == damaged
+            assert path.read_bytes() == corrupted
     path.write_bytes(content)
-    with closing(open_storage(f"rocksdb://{place}", peer=PEER)) as sound:
-        assert sound.log(make_identity()).last().index == 200
+    with closing(open_storage(f"rocksdb://{place}", peer=PEER)) as intact:
+        assert intact.log(make_identity()).last().index == 200
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("written", [False, True])
 def test_saved_copy_survives_a_kill(tmp_path: Path, written: bool) -> None:
     """The copy is restored, or archived if the store was written in the meantime."""
-    place = killed(tmp_path / "store", 10)
+    place = killed_store(tmp_path / "store", 10)
     [path] = [log for log in place.glob("*.log") if log.stat().st_size]
     content = path.read_bytes()
-    at = types_in(content)[-1]
-    damaged = content[: at - 1] + bytes([content[at - 1] ^ 0x80]) + content[at:]
-    path.write_bytes(damaged)
+    at = type_offsets(content)[-1]
+    corrupted = content[: at - 1] + bytes([content[at - 1] ^ 0x80]) + content[at:]
+    path.write_bytes(corrupted)
     script = (
         "import os, sys\n"
         "from mosaik.storage import open_storage\n"
@@ -195,33 +195,35 @@ def test_saved_copy_survives_a_kill(tmp_path: Path, written: bool) -> None:
     )
     subprocess.run([sys.executable, "-c", script, f"rocksdb://{place}"], check=True, timeout=60)
     if written:
-        assert (place / "set-aside-1" / path.name).read_bytes() == damaged
+        assert (place / "set-aside-1" / path.name).read_bytes() == corrupted
         return
     with pytest.raises(CorruptEntry), closing(open_storage(f"rocksdb://{place}", peer=PEER)) as it:
         it.log(make_identity())
-    assert path.read_bytes() == damaged
+    assert path.read_bytes() == corrupted
     path.write_bytes(content)
-    with closing(open_storage(f"rocksdb://{place}", peer=PEER)) as sound:
-        assert sound.log(make_identity()).last().index == 200
+    with closing(open_storage(f"rocksdb://{place}", peer=PEER)) as intact:
+        assert intact.log(make_identity()).last().index == 200
 
 
 def test_check_records_ignores_partly_unwritten_last_header(
     tmp_path: Path,
 ) -> None:
     """A header may span two sectors, of which only the second was written."""
-    place = killed(tmp_path / "store")
+    place = killed_store(tmp_path / "store")
     [path] = [log for log in place.glob("*.log") if log.stat().st_size]
     content = path.read_bytes()
-    start = types_in(content)[-1] - 6
+    start = type_offsets(content)[-1] - 6
     for missing in range(1, 7):
         path.write_bytes(content[:start] + bytes(missing) + content[start + missing :])
         check_records(place, "rocksdb:")
 
 
-def test_check_records_ignores_missing_or_truncated_manifest(made: Path, tmp_path: Path) -> None:
+def test_check_records_ignores_missing_or_truncated_manifest(
+    closed_store: Path, tmp_path: Path
+) -> None:
     check_records(tmp_path / "nothing", "rocksdb:")
     place = tmp_path / "cut"
-    shutil.copytree(made, place)
+    shutil.copytree(closed_store, place)
     manifest = manifest_of(place)
     for length in (0, 3, 9, len(manifest.read_bytes()) - 2):
         manifest.write_bytes(manifest.read_bytes()[:length])
@@ -234,7 +236,7 @@ def test_corrupt_options_file_crashes_the_process_unless_removed(
     tmp_path: Path, remedy: bool
 ) -> None:
     """rocksdict reads the file even when given options, and one flipped bit can cause a SIGSEGV."""
-    place = killed(tmp_path / "store")
+    place = killed_store(tmp_path / "store")
     (settings,) = place.glob("OPTIONS-*")
     content = settings.read_bytes()
     flipped = content.replace(b"parallel_threads=1", b"parallel_threads=0")
@@ -258,10 +260,10 @@ def test_corrupt_options_file_crashes_the_process_unless_removed(
 def test_open_refuses_foreign_database_without_modifying_it(tmp_path: Path) -> None:
     import rocksdict
 
-    place = tmp_path / "theirs"
-    theirs = rocksdict.Rdict(str(place), rocksdict.Options(raw_mode=True))
-    theirs.put(b"their", b"value")
-    theirs.close()
+    place = tmp_path / "foreign"
+    foreign = rocksdict.Rdict(str(place), rocksdict.Options(raw_mode=True))
+    foreign.put(b"their", b"value")
+    foreign.close()
     before = {path.name: path.read_bytes() for path in place.iterdir()}
     with pytest.raises(StorageUnavailable, match="does not belong to a store of mosaik"):
         open_storage(f"rocksdb://{place}", peer=PEER)
@@ -289,13 +291,13 @@ def test_open_refuses_used_store_without_current_file(
 def test_batch_embedded_in_a_command_is_not_proof_of_corruption(tmp_path: Path) -> None:
     """The command contains a piece of a RocksDB log, and its own write was interrupted."""
     (tmp_path / "CURRENT").write_text("MANIFEST-000001")
-    held = batch_of(70) + batch_of(71) + b"." * 100
-    body = b"\1" + struct.pack("<QI", 6, 1) + held + b"." * 1000
+    embedded = batch_of(70) + batch_of(71) + b"." * 100
+    body = b"\1" + struct.pack("<QI", 6, 1) + embedded + b"." * 1000
     long = struct.pack("<IH", masked_crc32c(body), len(body) - 1) + body
-    (tmp_path / "000002.log").write_bytes(batch_of(5) + long[: len(held) + 50])
+    (tmp_path / "000002.log").write_bytes(batch_of(5) + long[: len(embedded) + 50])
     assert check_records(tmp_path, "rocksdb:"), "the torn end may be dropped"
-    damaged = bytearray(batch_of(5) + long + batch_of(7))
-    damaged[len(batch_of(5)) + 5] ^= 0x80
-    (tmp_path / "000002.log").write_bytes(damaged)
+    corrupted = bytearray(batch_of(5) + long + batch_of(7))
+    corrupted[len(batch_of(5)) + 5] ^= 0x80
+    (tmp_path / "000002.log").write_bytes(corrupted)
     with pytest.raises(CorruptEntry, match="had been acknowledged"):
         check_records(tmp_path, "rocksdb:")

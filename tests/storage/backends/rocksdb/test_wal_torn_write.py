@@ -38,7 +38,7 @@ os._exit(0)
 """
 
 
-def died(place: Path, writing: int) -> tuple[Path, int]:
+def crashed_store(place: Path, writing: int) -> tuple[Path, int]:
     """Create a store whose last write has ``writing`` entries.
 
     Returns:
@@ -68,7 +68,7 @@ def erase(log: Path, first: int, last: int) -> None:
 def test_open_truncates_last_write_with_missing_pages(
     tmp_path: Path, writing: int, missing: str
 ) -> None:
-    log, before = died(tmp_path / "store", writing)
+    log, before = crashed_store(tmp_path / "store", writing)
     size = log.stat().st_size
     border = before - before % PAGE + PAGE
     spans = {
@@ -80,15 +80,15 @@ def test_open_truncates_last_write_with_missing_pages(
     erase(log, *spans[missing])
     for _ in range(2):
         store = open_storage(f"rocksdb://{tmp_path / 'store'}", peer=PEER)
-        held = store.log(make_identity())
-        assert (held.last_id.index, held.suspect) == (30, None)
+        group_log = store.log(make_identity())
+        assert (group_log.last_id.index, group_log.suspect) == (30, None)
         store.close()
     assert not list((tmp_path / "store").glob("set-aside*")), "the saved copy was discarded"
 
 
 def test_open_finds_torn_write_despite_newer_empty_log(tmp_path: Path) -> None:
     """The power failed a second time, during the next open."""
-    log, before = died(tmp_path / "store", 5)
+    log, before = crashed_store(tmp_path / "store", 5)
     erase(log, before, log.stat().st_size)
     log.with_name(f"{int(log.stem) + 4:06}.log").touch()
     store = open_storage(f"rocksdb://{tmp_path / 'store'}", peer=PEER)
@@ -105,7 +105,7 @@ def test_find_torn_batch_detects_missing_last_page_of_few_bytes(beyond: int) -> 
 
 
 def test_open_refuses_flipped_bit_instead_of_truncating(tmp_path: Path) -> None:
-    log, _ = died(tmp_path / "store", 0)
+    log, _ = crashed_store(tmp_path / "store", 0)
     content = log.read_bytes()
     for at in (len(content) // 2, len(content) - 50):
         log.write_bytes(content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :])
@@ -116,7 +116,7 @@ def test_open_refuses_flipped_bit_instead_of_truncating(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_open_refuses_missing_page_before_later_batches(tmp_path: Path) -> None:
     """The disk lost a page of an acknowledged write. The later batches prove that it had been synced."""
-    log, before = died(tmp_path / "store", 200)
+    log, before = crashed_store(tmp_path / "store", 200)
     erase(log, PAGE, 2 * PAGE)
     assert before > 2 * PAGE
     assert find_torn_batch(log.read_bytes()) is None

@@ -33,12 +33,12 @@ __all__ = [
     "KINDS",
     "Kind",
     "NoServer",
-    "Own",
-    "ServerSubject",
+    "PrivateServer",
+    "ServerUnderTest",
     "as_engine_store",
     "find",
     "find_or_skip",
-    "start_own",
+    "start_private_server",
 ]
 
 #: Larger than the longest statement that an entry needs.
@@ -120,12 +120,12 @@ class _Postgres(Kind):
         _run([*command, "-U", "mosaik", "-E", "UTF8", "--no-locale"], user)
 
     def command(self, directory: Path, port: int, settings: Sequence[str]) -> list[str]:
-        chosen = [
+        defaults = [
             f"port={port}",
             "listen_addresses=127.0.0.1",
             f"unix_socket_directories={directory}",
         ]
-        options = [part for each in (*chosen, *settings) for part in ("-c", each)]
+        options = [part for each in (*defaults, *settings) for part in ("-c", each)]
         return [self._program("postgres"), "-D", str(directory / "data"), *options]
 
     def url(self, port: int) -> str:
@@ -134,7 +134,7 @@ class _Postgres(Kind):
     def container(self) -> str:
         from testcontainers.community.postgres import PostgresContainer
 
-        return _contained(lambda: PostgresContainer("postgres:16", driver=None))
+        return _start_container(lambda: PostgresContainer("postgres:16", driver=None))
 
 
 class _MariaDB(Kind):
@@ -153,10 +153,10 @@ class _MariaDB(Kind):
 
     def command(self, directory: Path, port: int, settings: Sequence[str]) -> list[str]:
         program = _program("mariadbd", Path("/usr/sbin"))
-        chosen = [f"port={port}", "bind-address=127.0.0.1", f"socket={directory}/socket"]
-        chosen += [f"datadir={directory}/data", f"tmpdir={directory}/tmp"]
-        chosen += [f"max-allowed-packet={PACKET}"]
-        return [program, "--no-defaults", *(f"--{each}" for each in (*chosen, *settings))]
+        defaults = [f"port={port}", "bind-address=127.0.0.1", f"socket={directory}/socket"]
+        defaults += [f"datadir={directory}/data", f"tmpdir={directory}/tmp"]
+        defaults += [f"max-allowed-packet={PACKET}"]
+        return [program, "--no-defaults", *(f"--{each}" for each in (*defaults, *settings))]
 
     def url(self, port: int) -> str:
         return f"mariadb://root@127.0.0.1:{port}/test"
@@ -168,7 +168,7 @@ class _MariaDB(Kind):
             server = MySqlContainer("mariadb:11", dialect="pymysql")
             return server.with_command(f"--max-allowed-packet={PACKET}")
 
-        return _contained(make)
+        return _start_container(make)
 
 
 KINDS: Final[dict[str, Kind]] = {kind.name: kind for kind in (_Postgres(), _MariaDB())}
@@ -180,8 +180,8 @@ def _run(command: Sequence[str], user: str | None) -> None:
         raise NoServer(f"{command[0]} failed: {(done.stderr or done.stdout).strip()[-500:]}")
 
 
-def _contained(make: Callable[[], Any]) -> str:
-    container, why = None, ""
+def _start_container(make: Callable[[], Any]) -> str:
+    container, reason = None, ""
     with warnings.catch_warnings():
         # After a failed attempt, Docker's client leaves its sockets to the garbage collector.
         warnings.simplefilter("ignore", ResourceWarning)
@@ -189,10 +189,10 @@ def _contained(make: Callable[[], Any]) -> str:
             container = make()  # this already contacts the Docker engine
             container.start()
         except Exception as error:  # Docker's client raises many types if no engine is running
-            container, why = None, str(error)
+            container, reason = None, str(error)
         gc.collect()
     if container is None:
-        raise NoServer(f"no Docker engine answers: {why}")
+        raise NoServer(f"no Docker engine answers: {reason}")
     url = sa.make_url(container.get_connection_url())
     shown = url.set(drivername=url.get_backend_name().replace("mysql", "mariadb"))
     return shown.render_as_string(hide_password=False)
@@ -210,7 +210,7 @@ def _drain(pipe: IO[bytes]) -> None:
             pass
 
 
-class Own:
+class PrivateServer:
     """A server that the tests start themselves, in a temporary directory and on a free port.
 
     Args:
@@ -259,14 +259,14 @@ class Own:
             preexec_fn=_die_with_parent,
         )
         assert self._process.stderr is not None
-        said: list[bytes] = []
+        output: list[bytes] = []
         for line in self._process.stderr:
-            said.append(line)
+            output.append(line)
             if self.kind.ready in line:
                 self._reader = Thread(target=_drain, args=(self._process.stderr,), daemon=True)
                 self._reader.start()
                 return
-        raise NoServer(f"{command[0]} ended: {b''.join(said[-5:]).decode(errors='replace')}")
+        raise NoServer(f"{command[0]} ended: {b''.join(output[-5:]).decode(errors='replace')}")
 
     def kill(self) -> None:
         """Send SIGKILL to the server and its child processes."""
@@ -288,19 +288,19 @@ class Own:
         shutil.rmtree(self.directory, ignore_errors=True)
 
 
-def start_own(kind: Kind, settings: Sequence[str] = ()) -> Own:
+def start_private_server(kind: Kind, settings: Sequence[str] = ()) -> PrivateServer:
     """Start a private server.
 
     Raises:
         NoServer: The server's programs are not installed or do not run here.
     """
     try:
-        return Own(kind, settings)
+        return PrivateServer(kind, settings)
     except OSError as error:
         raise NoServer(f"{kind.name} cannot be started: {error}") from error
 
 
-def find(kind: Kind) -> tuple[str, Own | None]:
+def find(kind: Kind) -> tuple[str, PrivateServer | None]:
     """Return the URL of a server to test with, and the server itself if it is a private one.
 
     Raises:
@@ -309,26 +309,26 @@ def find(kind: Kind) -> tuple[str, Own | None]:
     if url := os.environ.get(kind.variable):
         return url, None
     try:
-        own = start_own(kind)
+        own = start_private_server(kind)
     except NoServer as error:
         try:
             return kind.container(), None
         except (ImportError, NoServer) as other:
-            why = f"{kind.variable} is not set; {error}; {other}"
-            raise NoServer(why) from error
+            reason = f"{kind.variable} is not set; {error}; {other}"
+            raise NoServer(reason) from error
     return own.url, own
 
 
-def find_or_skip(kind: Kind) -> tuple[str, Own | None]:
+def find_or_skip(kind: Kind) -> tuple[str, PrivateServer | None]:
     """Like `find`, but skip the test if there is no server, or fail it if ``MOSAIK_REQUIRE`` names the
     kind.
     """
     try:
         return find(kind)
-    except NoServer as why:
+    except NoServer as reason:
         if kind.name in os.environ.get("MOSAIK_REQUIRE", "").split(","):
-            pytest.fail(f"{kind.name} is required: {why}")
-        pytest.skip(f"{kind.name}: {why}")
+            pytest.fail(f"{kind.name} is required: {reason}")
+        pytest.skip(f"{kind.name}: {reason}")
 
 
 def as_engine_store(store: Any) -> Any:
@@ -336,7 +336,7 @@ def as_engine_store(store: Any) -> Any:
     return store.shared._engine
 
 
-class ServerSubject(BackendUnderTest):
+class ServerUnderTest(BackendUnderTest):
     """A server backend under test, whose stores are in a schema or database of their own.
 
     Args:
@@ -344,24 +344,26 @@ class ServerSubject(BackendUnderTest):
         own: The server, if it is a private one that may be killed.
     """
 
-    def __init__(self, kind: Kind, url: str, own: Own | None = None) -> None:
+    def __init__(self, kind: Kind, url: str, own: PrivateServer | None = None) -> None:
         self.kind = kind
         self.own = own
         self.origin = url
         self.space = f"mosaik_test_{secrets.token_hex(6)}"
         address = sa.make_url(url).set(drivername=kind.driver)
         self._outer = sa.create_engine(address, isolation_level="AUTOCOMMIT", poolclass=sa.NullPool)
-        thing = "SCHEMA" if kind.name == "postgres" else "DATABASE"
-        self._drop = f"DROP {thing} {self.space}" + (" CASCADE" if thing == "SCHEMA" else "")
-        self.say(f"CREATE {thing} {self.space}")
-        if thing == "SCHEMA":
+        kind_of_space = "SCHEMA" if kind.name == "postgres" else "DATABASE"
+        self._drop = f"DROP {kind_of_space} {self.space}" + (
+            " CASCADE" if kind_of_space == "SCHEMA" else ""
+        )
+        self.execute(f"CREATE {kind_of_space} {self.space}")
+        if kind_of_space == "SCHEMA":
             self.base = f"{url}?schema={self.space}&lock_timeout=1s"
         else:
-            mine = address.set(drivername=kind.scheme, database=self.space)
-            self.base = f"{mine.render_as_string(hide_password=False)}?lock_timeout=1s"
+            own_url = address.set(drivername=kind.scheme, database=self.space)
+            self.base = f"{own_url.render_as_string(hide_password=False)}?lock_timeout=1s"
         super().__init__(self.base + "&store={name}")
 
-    def say(self, statement: str, **values: object) -> Sequence[Any]:
+    def execute(self, statement: str, **values: object) -> Sequence[Any]:
         """Run a statement on a separate connection and return its rows."""
         with self._outer.connect() as connection:
             if self.kind.name == "postgres":
@@ -374,21 +376,21 @@ class ServerSubject(BackendUnderTest):
     def number_of(self, place: Path) -> int:
         """Return the number of the store that is named after this directory."""
         name = self.url(place).rpartition("store=")[2]
-        [(number,)] = self.say("SELECT number FROM mosaik_stores WHERE name = :name", name=name)
+        [(number,)] = self.execute("SELECT number FROM mosaik_stores WHERE name = :name", name=name)
         return int(number)
 
     def corrupt(self, place: Path, seed: int) -> str | None:
         prefix = self.number_of(place).to_bytes(4, "big")
         found = [
             (bytes(log), first, bytearray(blob))
-            for log, first, blob in self.say("SELECT log, first, entries FROM mosaik_rows")
+            for log, first, blob in self.execute("SELECT log, first, entries FROM mosaik_rows")
             if bytes(log).startswith(prefix)
         ]
         rng = random.Random(seed)
         log, first, blob = rng.choice(found)
         at = rng.randrange(len(blob))
         blob[at] ^= 1 << rng.randrange(8)
-        self.say(
+        self.execute(
             "UPDATE mosaik_rows SET entries = :blob WHERE log = :log AND first = :first",
             blob=bytes(blob),
             log=log,
@@ -406,7 +408,7 @@ class ServerSubject(BackendUnderTest):
     def drop(self) -> None:
         """Drop the schema or database."""
         with suppress(SQLAlchemyError):
-            self.say(self._drop)
+            self.execute(self._drop)
 
     def close(self) -> None:
         """Drop the schema or database, and stop the server if it is a private one."""

@@ -26,15 +26,15 @@ pytest.importorskip("psycopg")
 
 import psycopg
 
-from tests.storage.backends.sql.servers import KINDS, ServerSubject, find_or_skip
+from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
 
 PGBOUNCER = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
 pytestmark = pytest.mark.skipif(PGBOUNCER is None, reason="pgbouncer is not installed")
 
 
 @pytest.fixture(scope="module")
-def server() -> Iterator[ServerSubject]:
-    made = ServerSubject(KINDS["postgres"], *find_or_skip(KINDS["postgres"]))
+def server() -> Iterator[ServerUnderTest]:
+    made = ServerUnderTest(KINDS["postgres"], *find_or_skip(KINDS["postgres"]))
     yield made
     made.close()
 
@@ -80,7 +80,7 @@ def client(url: str) -> psycopg.Connection[Any]:
 
 @pytest.mark.parametrize("setting", ["", "ignore_startup_parameters = options"])
 def test_session_pooling_finds_the_log_in_its_schema(
-    setting: str, server: ServerSubject, tmp_path: Path
+    setting: str, server: ServerUnderTest, tmp_path: Path
 ) -> None:
     assert add(tmp_path, server.base) == 1
     with pooled(server.base, setting) as url:
@@ -93,7 +93,7 @@ def test_session_pooling_finds_the_log_in_its_schema(
 
 
 def test_session_pooling_keeps_durability_and_the_lock(
-    server: ServerSubject, tmp_path: Path
+    server: ServerUnderTest, tmp_path: Path
 ) -> None:
     direct = server.url(tmp_path).replace("lock_timeout=1s", "lock_timeout=0s")
     with pooled(direct) as url, closing(open_storage(url, peer=PEER)) as store:
@@ -104,7 +104,7 @@ def test_session_pooling_keeps_durability_and_the_lock(
 
 
 @pytest.mark.slow
-def test_session_pool_of_one_session_is_enough(server: ServerSubject, tmp_path: Path) -> None:
+def test_session_pool_of_one_session_is_enough(server: ServerUnderTest, tmp_path: Path) -> None:
     with pooled(server.base, "default_pool_size = 1") as url:
         assert add(tmp_path, url) == 1
 
@@ -120,7 +120,7 @@ def test_session_pool_of_one_session_is_enough(server: ServerSubject, tmp_path: 
     ],
 )
 def test_shared_sessions_are_refused_before_anything_is_changed(
-    settings: list[str], idle: int, server: ServerSubject, tmp_path: Path
+    settings: list[str], idle: int, server: ServerUnderTest, tmp_path: Path
 ) -> None:
     with pooled(server.url(tmp_path), *settings) as url:
         with ExitStack() as clients:
@@ -133,7 +133,7 @@ def test_shared_sessions_are_refused_before_anything_is_changed(
 
 
 def test_write_in_another_session_fails_if_the_probe_was_inconclusive(
-    server: ServerSubject, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    server: ServerUnderTest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def inconclusive(driver: psycopg.Connection[Any], *_: object) -> int:
         return int(driver.execute("SELECT pg_backend_pid()").fetchall()[0][0])

@@ -25,7 +25,7 @@ from tests.storage.support import entries, identity
 
 pytest.importorskip("sqlalchemy")
 
-from tests.storage.backends.sql.servers import ServerSubject
+from tests.storage.backends.sql.servers import ServerUnderTest
 
 #: The tables of a store, in the order in which they are restored.
 TABLES = ("rows", "meta", "stores")
@@ -35,62 +35,62 @@ class Node:
     """A node whose store is on a server.
 
     Args:
-        server: The server.
+        subject: The server.
         place: The node's data directory, which also names the store.
     """
 
-    def __init__(self, subject: ServerSubject, place: Path) -> None:
+    def __init__(self, subject: ServerUnderTest, place: Path) -> None:
         self.subject = subject
         self.url = subject.url(place)
         self.place = place
 
-    def open(self, *, remembers: bool = True) -> Store:
-        data_dir = self.place if remembers else None
+    def open(self, *, with_watermark: bool = True) -> Store:
+        data_dir = self.place if with_watermark else None
         return open_storage(self.url, peer=PEER, data_dir=data_dir)
 
-    def writes(self, *, remembers: bool = True) -> int:
+    def append(self, *, with_watermark: bool = True) -> int:
         """Append an entry that fills a segment, and return the last index."""
-        store = self.open(remembers=remembers)
+        store = self.open(with_watermark=with_watermark)
         log = store.log(identity(peer=PEER))
         log.append(entries(1, log.last_id, size=70_000))
         store.close()
         return log.last_id.index
 
-    def last(self, *, remembers: bool = True) -> int:
-        store = self.open(remembers=remembers)
+    def last(self, *, with_watermark: bool = True) -> int:
+        store = self.open(with_watermark=with_watermark)
         try:
             return store.log(identity(peer=PEER)).last().index
         finally:
             store.close()
 
-    def say(self, statement: str, **values: Any) -> Any:
+    def execute(self, statement: str, **values: Any) -> Any:
         """Run a statement with parameters that select this node's rows."""
         number = self.subject.number_of(self.place)
         low = number.to_bytes(4, "big")
-        return self.subject.say(
+        return self.subject.execute(
             statement, low=low, high=low + b"\xff" * 32, number=number, **values
         )
 
-    def loses(self, index: int) -> None:
+    def lose_entries(self, index: int) -> None:
         """Delete the entries from ``index`` on but keep the epoch, like a lagging standby."""
-        self.say(
+        self.execute(
             "DELETE FROM mosaik_rows WHERE log BETWEEN :low AND :high AND first >= :index",
             index=index,
         )
 
-    def backs_up(self, name: str = "old") -> None:
+    def back_up(self, name: str = "old") -> None:
         """Back up all tables, as the server's own tools would."""
         for table in TABLES:
-            self.subject.say(f"CREATE TABLE {name}_{table} AS SELECT * FROM mosaik_{table}")
+            self.subject.execute(f"CREATE TABLE {name}_{table} AS SELECT * FROM mosaik_{table}")
 
-    def restores(self, name: str = "old") -> None:
+    def restore(self, name: str = "old") -> None:
         """Replace the tables' content with a backup."""
         for table in TABLES:
-            self.subject.say(f"DELETE FROM mosaik_{table}")
-            self.subject.say(f"INSERT INTO mosaik_{table} SELECT * FROM {name}_{table}")
-            self.subject.say(f"DROP TABLE {name}_{table}")
+            self.subject.execute(f"DELETE FROM mosaik_{table}")
+            self.subject.execute(f"INSERT INTO mosaik_{table} SELECT * FROM {name}_{table}")
+            self.subject.execute(f"DROP TABLE {name}_{table}")
 
-    def is_called_otherwise(self) -> None:
+    def switch_url(self) -> None:
         """Switch to another URL for the same server."""
         scheme, _, rest = self.url.partition("://")
         user, _, rest = rest.rpartition("@")
@@ -99,32 +99,32 @@ class Node:
         other = {"127.0.0.1": "localhost", "localhost": "127.0.0.1"}[host]
         self.url = f"{scheme}://{user}@{other}:{port}/{name}"
 
-    def looks(self, *, remembers: bool) -> None:
+    def open_read_only(self, *, with_watermark: bool) -> None:
         """Open the store without writing, as an offline tool does."""
-        with open_offline(self.url, data_dir=self.place if remembers else None) as store:
+        with open_offline(self.url, data_dir=self.place if with_watermark else None) as store:
             store.logs()
 
 
 @pytest.fixture
-def node(subject: ServerSubject, tmp_path: Path) -> Node:
+def node(subject: ServerUnderTest, tmp_path: Path) -> Node:
     return Node(subject, tmp_path)
 
 
 @pytest.mark.slow_variants
 def test_lost_entries_are_refused_on_every_open(node: Node) -> None:
     for _ in range(3):
-        node.writes()
-    node.loses(3)
+        node.append()
+    node.lose_entries(3)
     for _ in range(3):
         with pytest.raises(CorruptEntry, match="3 entries were acknowledged"):
             node.last()
-    assert node.last(remembers=False) == 2  # undetectable without the watermark
+    assert node.last(with_watermark=False) == 2  # undetectable without the watermark
 
 
 def test_loss_is_detected_after_the_open_that_created_the_store(node: Node) -> None:
     """The first open created the store, so it had no watermark to compare with."""
-    assert node.writes() == 1
-    node.loses(1)
+    assert node.append() == 1
+    node.lose_entries(1)
     with pytest.raises(CorruptEntry, match="1 entries were acknowledged"):
         node.last()
 
@@ -132,17 +132,17 @@ def test_loss_is_detected_after_the_open_that_created_the_store(node: Node) -> N
 @pytest.mark.slow_variants
 def test_restored_server_is_refused_on_every_open(node: Node) -> None:
     """The store was written three times after the backup."""
-    node.writes()
-    node.backs_up()
+    node.append()
+    node.back_up()
     for _ in range(3):
-        node.writes()
-    node.restores()
+        node.append()
+    node.restore()
     for _ in range(5):
         with pytest.raises(CorruptEntry, match=r"was rolled back after .* RESET NOTHING"):
             node.last()
-    [notes] = node.place.glob("*.watermark")
-    notes.unlink()
-    assert node.writes() == 2
+    [watermark] = node.place.glob("*.watermark")
+    watermark.unlink()
+    assert node.append() == 2
 
 
 @pytest.mark.slow
@@ -151,48 +151,48 @@ def test_current_server_is_accepted_after_a_stale_one_was_refused(
     node: Node, meanwhile: int
 ) -> None:
     """The URL briefly led to a lagging standby. Afterwards a tool may have written to the store too."""
-    node.writes()
-    node.backs_up()
-    node.writes()
-    node.writes()
-    node.backs_up("new")
-    node.restores()
+    node.append()
+    node.back_up()
+    node.append()
+    node.append()
+    node.back_up("new")
+    node.restore()
     with pytest.raises(CorruptEntry, match="was rolled back after"):
         node.last()
-    node.restores("new")
+    node.restore("new")
     for _ in range(meanwhile):
-        node.writes(remembers=False)
+        node.append(with_watermark=False)
     assert node.last() == 3 + meanwhile
-    assert node.writes() == 4 + meanwhile
+    assert node.append() == 4 + meanwhile
 
 
 def test_lost_vote_is_detected(node: Node) -> None:
     """The vote is lost within one epoch, so neither the epoch nor the log's length reveals it."""
-    node.writes()
+    node.append()
     store = node.open()
     log = store.log(identity(peer=PEER))
     log.append(entries(1, log.last_id))
-    node.backs_up()
+    node.back_up()
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=7)))
     store.close()
-    node.restores()
+    node.restore()
     with pytest.raises(CorruptEntry, match="lacks the last vote"):
         node.last()
 
 
 def test_emptied_server_is_refused(node: Node) -> None:
-    node.writes()
-    node.writes()
-    node.say("DELETE FROM mosaik_rows WHERE log BETWEEN :low AND :high")
-    node.say("DELETE FROM mosaik_meta WHERE log BETWEEN :low AND :high")
-    node.say("DELETE FROM mosaik_stores WHERE number = :number")
+    node.append()
+    node.append()
+    node.execute("DELETE FROM mosaik_rows WHERE log BETWEEN :low AND :high")
+    node.execute("DELETE FROM mosaik_meta WHERE log BETWEEN :low AND :high")
+    node.execute("DELETE FROM mosaik_stores WHERE number = :number")
     with pytest.raises(CorruptEntry, match="was rolled back after"):
         node.last()
 
 
 def test_store_without_metadata_is_refused_on_every_open(node: Node) -> None:
-    node.writes()
-    node.say("DELETE FROM mosaik_meta WHERE log BETWEEN :low AND :high")
+    node.append()
+    node.execute("DELETE FROM mosaik_meta WHERE log BETWEEN :low AND :high")
     for _ in range(3):
         with pytest.raises(CorruptEntry, match="the store is empty, but its watermark"):
             node.last()
@@ -201,37 +201,37 @@ def test_store_without_metadata_is_refused_on_every_open(node: Node) -> None:
 def test_truncation_by_another_writer_is_not_reported_as_loss(node: Node) -> None:
     """The other writer is a tool, or the same node on another machine."""
     for _ in range(3):
-        node.writes()
-    store = node.open(remembers=False)
+        node.append()
+    store = node.open(with_watermark=False)
     store.log(identity(peer=PEER)).truncate(2)
     store.close()
     assert node.last() == 1
-    assert node.writes() == 2
-    node.loses(2)
+    assert node.append() == 2
+    node.lose_entries(2)
     with pytest.raises(CorruptEntry, match="2 entries were acknowledged"):
         node.last()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("remembers", [True, False])
-def test_read_only_open_does_not_hide_lost_entries(node: Node, remembers: bool) -> None:
+@pytest.mark.parametrize("with_watermark", [True, False])
+def test_read_only_open_does_not_hide_lost_entries(node: Node, with_watermark: bool) -> None:
     for _ in range(3):
-        node.writes()
-    node.loses(3)
+        node.append()
+    node.lose_entries(3)
     for _ in range(3):
-        node.looks(remembers=remembers)
+        node.open_read_only(with_watermark=with_watermark)
         with pytest.raises(CorruptEntry, match="3 entries were acknowledged"):
             node.last()
 
 
 @pytest.mark.slow
 def test_read_only_opens_do_not_make_a_restored_server_look_current(node: Node) -> None:
-    node.writes()
-    node.backs_up()
-    node.writes()
-    node.restores()
+    node.append()
+    node.back_up()
+    node.append()
+    node.restore()
     for _ in range(5):
-        node.looks(remembers=False)
+        node.open_read_only(with_watermark=False)
     with pytest.raises(CorruptEntry, match="was rolled back after"):
         node.last()
 
@@ -241,8 +241,8 @@ def test_interrupted_open_does_not_hide_lost_entries(
 ) -> None:
     """The open fails after it has incremented the epoch, and before it has compared the watermark."""
     for _ in range(3):
-        node.writes()
-    node.loses(3)
+        node.append()
+    node.lose_entries(3)
 
     def dies(*_: object) -> None:
         raise KeyboardInterrupt
@@ -262,19 +262,19 @@ def test_earlier_watermark_still_applies_after_crash_before_flush(
     def nothing(_: Watermark) -> None: ...
 
     for _ in range(2):
-        node.writes()
+        node.append()
     with monkeypatch.context() as patched:
         patched.setattr(Watermark, "flush", nothing)
-        node.writes()
+        node.append()
     assert node.last() == 3
-    node.loses(2)
+    node.lose_entries(2)
     with pytest.raises(CorruptEntry, match=r"[23] entries were acknowledged"):
         node.last()
 
 
 def test_own_truncation_is_not_reported_as_loss(node: Node) -> None:
     for _ in range(3):
-        node.writes()
+        node.append()
     store = node.open()
     store.log(identity(peer=PEER)).truncate(2)
     store.close()
@@ -282,16 +282,16 @@ def test_own_truncation_is_not_reported_as_loss(node: Node) -> None:
 
 
 def test_no_watermark_is_written_without_a_data_directory(node: Node) -> None:
-    node.writes(remembers=False)
+    node.append(with_watermark=False)
     assert not list(node.place.iterdir())
 
 
 def test_loss_is_detected_under_another_url_of_the_server(node: Node) -> None:
     """For example, a lagging standby has taken over, or the port was added to the URL."""
     for _ in range(3):
-        node.writes()
-    node.loses(3)
-    node.is_called_otherwise()
+        node.append()
+    node.lose_entries(3)
+    node.switch_url()
     for _ in range(2):
         with pytest.raises(CorruptEntry, match="3 entries were acknowledged"):
             node.last()
@@ -305,12 +305,12 @@ def test_old_primary_is_refused_after_writes_to_its_replacement(node: Node) -> N
     remedy.
     """
     for _ in range(3):
-        node.writes()
-    node.backs_up()
-    node.is_called_otherwise()
-    node.writes()
-    node.restores()
-    node.is_called_otherwise()
+        node.append()
+    node.back_up()
+    node.switch_url()
+    node.append()
+    node.restore()
+    node.switch_url()
     with pytest.raises(CorruptEntry, match="was rolled back after"):
         node.last()
     with pytest.raises(
@@ -318,7 +318,7 @@ def test_old_primary_is_refused_after_writes_to_its_replacement(node: Node) -> N
     ) as refused:
         node.last()
     Path(str(refused.value).partition("But if ")[2].split(" knows ")[0]).unlink()
-    node.loses(3)
+    node.lose_entries(3)
     with pytest.raises(CorruptEntry, match="3 entries were acknowledged"):
         node.last()
 
@@ -327,25 +327,25 @@ def test_old_primary_is_refused_after_writes_to_its_replacement(node: Node) -> N
 def test_restored_store_is_accepted_once_all_its_logs_are_reset(node: Node) -> None:
     """The tool has no access to the watermark, which is kept in case the old store comes back."""
     groups = [identity(name, peer=PEER) for name in ("one", "two")]
-    node.writes()
+    node.append()
     with closing(node.open()) as store:
         for each in groups:
             store.log(each).append(entries(3))
-    node.backs_up()
-    node.backs_up("again")
-    node.writes()
-    node.restores()
+    node.back_up()
+    node.back_up("again")
+    node.append()
+    node.restore()
     for each in (identity(peer=PEER), *groups):
         with pytest.raises(CorruptEntry, match=f"was rolled back after.*{short(each.group)}"):
             node.last()
         with open_offline(node.url) as store:
             reset_log(as_engine_store(store), each.group)
     assert node.last() == 0
-    assert node.writes() == 1
-    node.loses(1)
+    assert node.append() == 1
+    node.lose_entries(1)
     with pytest.raises(CorruptEntry, match="1 entries were acknowledged"):
         node.last()
-    node.restores("again")
+    node.restore("again")
     for _ in range(2):
         with pytest.raises(CorruptEntry, match="was rolled back after"):
             node.last()
@@ -354,23 +354,23 @@ def test_restored_store_is_accepted_once_all_its_logs_are_reset(node: Node) -> N
 def test_new_store_on_an_emptied_server_is_accepted(node: Node) -> None:
     """This is what `mosaik log restore` produces."""
     for _ in range(3):
-        node.writes()
+        node.append()
     for table in TABLES:
-        node.subject.say(f"DELETE FROM mosaik_{table}")
+        node.subject.execute(f"DELETE FROM mosaik_{table}")
     with pytest.raises(CorruptEntry, match="`mosaik log restore`"):
         node.last()
-    assert node.writes(remembers=False) == 1
+    assert node.append(with_watermark=False) == 1
     assert node.last() == 1
 
 
 def test_corrupt_watermark_is_not_replaced_by_an_older_one(node: Node) -> None:
-    node.writes()
+    node.append()
     [old] = node.place.glob("*.watermark")
     old.with_name(f"{old.name.partition('-')[0]}-{'5' * 20}.watermark").write_bytes(
         old.read_bytes()
     )
-    node.writes()
-    node.loses(2)
+    node.append()
+    node.lose_entries(2)
     old.write_bytes(b"\xff" * old.stat().st_size)
     with pytest.raises(CorruptEntry, match=r"watermark"):
         node.last()
@@ -397,8 +397,8 @@ def test_archiving_a_watermark_keeps_the_one_with_the_highest_epoch(
 def test_watermark_is_found_by_store_id_rather_than_file_name(node: Node) -> None:
     """The expected file belongs to another store, as after inspecting a copy, and a third file is torn."""
     for _ in range(3):
-        node.writes()
-    node.loses(3)
+        node.append()
+    node.lose_entries(3)
     [ours] = node.place.glob("*.watermark")
     moved = ours.rename(ours.with_name(f"{ours.name.partition('-')[0]}-{'5' * 20}.watermark"))
     kept = moved.read_bytes()

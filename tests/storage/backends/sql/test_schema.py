@@ -68,7 +68,7 @@ def fill(directory: Path) -> None:
         store.log(identity()).append(entries(50))
 
 
-def holds_what_was_written(directory: Path) -> None:
+def assert_log_is_intact(directory: Path) -> None:
     with closing(open_here(directory)) as store:
         log = store.log(identity())
         assert log.get_range(0, 999) == entries(log.last_id.index)
@@ -89,15 +89,15 @@ def test_open_migrates_older_database_and_keeps_its_logs(tmp_path: Path, upgrade
     fill(tmp_path)
     assert revision(tmp_path) == [(OLD,)]
     upgrade()
-    holds_what_was_written(tmp_path)
+    assert_log_is_intact(tmp_path)
     assert revision(tmp_path) == [(NEW,)]
     assert query(tmp_path, "SELECT number FROM mosaik_later") == [(7,)]
     assert query(tmp_path, "SELECT DISTINCT note FROM mosaik_meta") == [(None,)]
     # A second open must not migrate again, which would insert the row twice.
-    holds_what_was_written(tmp_path)
+    assert_log_is_intact(tmp_path)
 
 
-def a_newer_database_is_refused(directory: Path) -> None:
+def assert_newer_database_is_refused(directory: Path) -> None:
     with pytest.raises(StorageFormatTooNew, match=f"schema {NEW}.*knows {OLD}: upgrade mosaik"):
         open_here(directory).close()
 
@@ -108,9 +108,9 @@ def test_open_refuses_newer_database_without_changing_it(
     upgrade()
     fill(tmp_path)
     monkeypatch.undo()
-    a_newer_database_is_refused(tmp_path)
+    assert_newer_database_is_refused(tmp_path)
     upgrade()
-    holds_what_was_written(tmp_path)
+    assert_log_is_intact(tmp_path)
 
 
 def test_planted_bug_that_ignores_the_revision_is_caught(
@@ -122,16 +122,16 @@ def test_planted_bug_that_ignores_the_revision_is_caught(
     fill(tmp_path)
     monkeypatch.undo()
 
-    def believes(_: object) -> str:
+    def always_current(_: object) -> str:
         """Planted bug: every database is assumed to be current."""
         return OLD
 
-    monkeypatch.setattr(schema, "revision", believes)
+    monkeypatch.setattr(schema, "revision", always_current)
     with pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
-        a_newer_database_is_refused(tmp_path)
+        assert_newer_database_is_refused(tmp_path)
 
 
-def a_failed_migration_changes_nothing(directory: Path, upgrade: Upgrade, end: str) -> None:
+def assert_failed_migration_is_rolled_back(directory: Path, upgrade: Upgrade, end: str) -> None:
     fill(directory)
     before = query(directory, "SELECT type, name, sql FROM sqlite_master")
     upgrade(f"{REVISION}{end}")
@@ -145,16 +145,16 @@ FAILS = "    raise RuntimeError('in the middle')\n"
 
 
 def test_failed_migration_is_rolled_back(tmp_path: Path, upgrade: Upgrade) -> None:
-    a_failed_migration_changes_nothing(tmp_path, upgrade, FAILS)
+    assert_failed_migration_is_rolled_back(tmp_path, upgrade, FAILS)
     # The corrected script then succeeds.
     upgrade()
-    holds_what_was_written(tmp_path)
+    assert_log_is_intact(tmp_path)
     assert revision(tmp_path) == [(NEW,)]
 
 
 def test_planted_migration_in_two_transactions_is_caught(tmp_path: Path, upgrade: Upgrade) -> None:
     with pytest.raises(AssertionError, match="mosaik_later"):
-        a_failed_migration_changes_nothing(
+        assert_failed_migration_is_rolled_back(
             tmp_path, upgrade, f"    op.execute('COMMIT')\n    op.execute('BEGIN')\n{FAILS}"
         )
 
@@ -185,7 +185,7 @@ def tables(path: Path) -> dict[str, list[Any]]:
         }
 
 
-def both_ways_lead_to_one_schema(scratch: Path) -> None:
+def assert_schemas_are_equal(scratch: Path) -> None:
     from alembic import command
     from alembic.config import Config
     from sqlalchemy import create_engine
@@ -208,7 +208,7 @@ def both_ways_lead_to_one_schema(scratch: Path) -> None:
 
 
 def test_created_and_migrated_schemas_are_equal(tmp_path: Path) -> None:
-    both_ways_lead_to_one_schema(tmp_path)
+    assert_schemas_are_equal(tmp_path)
 
 
 def test_planted_migration_without_matching_table_definition_is_caught(
@@ -217,7 +217,7 @@ def test_planted_migration_without_matching_table_definition_is_caught(
     """Planted bug: a migration was added, but the table definitions were not updated."""
     upgrade()
     with pytest.raises(AssertionError, match="mosaik_later"):
-        both_ways_lead_to_one_schema(tmp_path)
+        assert_schemas_are_equal(tmp_path)
 
 
 def test_revisions_list_matches_the_migration_scripts() -> None:
@@ -258,11 +258,11 @@ def test_alembic_is_imported_only_for_a_migration(tmp_path: Path, upgrade: Upgra
     assert loaded(tmp_path) == "['sqlalchemy']"  # a current database
     upgrade()
     scripts = tmp_path / "migrations"
-    tomorrow = (
+    future_version = (
         "from pathlib import Path\n"
         "from mosaik.storage.backends.sql import schema\n"
         f"schema.REVISIONS = {(FIRST, OLD, NEW)}\n"
         f"schema.migrations = lambda: Path({str(scripts)!r})\n"
     )
-    assert loaded(tmp_path, tomorrow) == "['alembic', 'mako', 'sqlalchemy']"
+    assert loaded(tmp_path, future_version) == "['alembic', 'mako', 'sqlalchemy']"
     assert revision(tmp_path) == [(NEW,)]

@@ -39,12 +39,12 @@ from mosaik.storage.backends.sql.postgres import PostgresDialect
 from mosaik.storage.backends.sql.server import ServerEngine
 from mosaik.storage.store import pool
 from mosaik.storage.store.store import EngineStore
-from tests.storage.backends.sql.servers import ServerSubject, as_engine_store
+from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", rules(), ids=[each.id for each in rules()])
-def test_server_backend_passes_rule(rule: Rule, subject: ServerSubject) -> None:
+def test_server_backend_passes_rule(rule: Rule, subject: ServerUnderTest) -> None:
     result = run_rule(rule, subject)
     if result.outcome in {RuleOutcome.NOT_VERIFIED, RuleOutcome.NOT_APPLICABLE}:
         pytest.skip(f"{rule}: {result.outcome}: {result.detail}")
@@ -55,13 +55,13 @@ def test_server_backend_passes_rule(rule: Rule, subject: ServerSubject) -> None:
 
 
 def test_write_with_superseded_epoch_fails_and_writes_nothing(
-    subject: ServerSubject, url: str
+    subject: ServerUnderTest, url: str
 ) -> None:
     """As if the server had ended the session and let another process open the store."""
     store = open_storage(url, peer=PEER)
     log = store.log(identity(peer=PEER))
     log.append(entries(3))
-    subject.say("UPDATE mosaik_stores SET epoch = epoch + 1")
+    subject.execute("UPDATE mosaik_stores SET epoch = epoch + 1")
     with pytest.raises(
         StorageLocked, match=r"another process has opened store .* nothing was written"
     ):
@@ -75,18 +75,18 @@ def test_write_with_superseded_epoch_fails_and_writes_nothing(
 
 
 def test_planted_bug_without_epoch_check_writes_despite_superseded_epoch(
-    subject: ServerSubject, url: str, monkeypatch: pytest.MonkeyPatch
+    subject: ServerUnderTest, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_storage(url, peer=PEER)
     log = store.log(identity(peer=PEER))
 
-    def blind(self: ServerEngine, changes: Any) -> None:
+    def unfenced(self: ServerEngine, changes: Any) -> None:
         with self._transaction():
             for change in changes:
                 self._apply(self._connection, change)
 
-    monkeypatch.setattr(ServerEngine, "commit", blind)
-    subject.say("UPDATE mosaik_stores SET epoch = epoch + 1")
+    monkeypatch.setattr(ServerEngine, "commit", unfenced)
+    subject.execute("UPDATE mosaik_stores SET epoch = epoch + 1")
     log.append(entries(1))
     store.close()
 
@@ -111,7 +111,7 @@ def test_epoch_fences_first_writer_even_without_the_lock(
     first.close()
 
 
-def test_nodes_with_the_same_url_get_separate_stores(subject: ServerSubject) -> None:
+def test_nodes_with_the_same_url_get_separate_stores(subject: ServerUnderTest) -> None:
     mine, theirs = open_storage(subject.base, peer=PEER), open_storage(subject.base, peer=OTHER)
     mine.log(identity(peer=PEER)).append(entries(3))
     log = theirs.log(identity(peer=OTHER))
@@ -123,15 +123,15 @@ def test_nodes_with_the_same_url_get_separate_stores(subject: ServerSubject) -> 
 
 
 def test_open_existing_requires_the_name_of_an_existing_store(
-    subject: ServerSubject, url: str
+    subject: ServerUnderTest, url: str
 ) -> None:
     open_storage(url, peer=PEER).close()
     open_existing(url).close()
     with pytest.raises(ConfigError, match="name one with"):
         open_existing(subject.base)
     with pytest.raises(StorageUnavailable, match="there is no store"):
-        open_existing(f"{subject.base}&store=nobody-s")
-    assert not subject.say("SELECT 1 FROM mosaik_stores WHERE name = 'nobody-s'")
+        open_existing(f"{subject.base}&store=missing")
+    assert not subject.execute("SELECT 1 FROM mosaik_stores WHERE name = 'missing'")
 
 
 # -- lost connections
@@ -143,71 +143,71 @@ def session_of(store: Any) -> Any:
     return as_engine_store(store)._connection
 
 
-def cut(subject: ServerSubject, store: Any) -> None:
+def kill_session(subject: ServerUnderTest, store: Any) -> None:
     """End the session of an open store from the server's side."""
     session = session_of(store)
     if subject.kind.name == "postgres":
         pid = session.exec_driver_sql("SELECT pg_backend_pid()").scalar()
-        subject.say("SELECT pg_terminate_backend(:pid, 5000)", pid=pid)
+        subject.execute("SELECT pg_terminate_backend(:pid, 5000)", pid=pid)
     else:
         number = session.exec_driver_sql("SELECT connection_id()").scalar()
-        subject.say(f"KILL {number}")
+        subject.execute(f"KILL {number}")
 
 
 def test_write_after_lost_session_poisons_store_and_writes_nothing(
-    subject: ServerSubject, url: str
+    subject: ServerUnderTest, url: str
 ) -> None:
     store = open_storage(url, peer=PEER)
     log = store.log(identity(peer=PEER))
     log.append(entries(3))
-    cut(subject, store)
+    kill_session(subject, store)
     with pytest.raises(StoragePoisoned, match="open the store again"):
         log.append(entries(1, log.last_id))
-    again = open_storage(url, peer=PEER)
-    assert again.log(identity(peer=PEER)).last().index == 3
-    again.close()
+    reopened = open_storage(url, peer=PEER)
+    assert reopened.log(identity(peer=PEER)).last().index == 3
+    reopened.close()
     store.close()
 
 
 def test_lost_commit_response_poisons_store_although_commit_succeeded(
-    subject: ServerSubject, url: str, monkeypatch: pytest.MonkeyPatch
+    subject: ServerUnderTest, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_storage(url, peer=PEER)
     log = store.log(identity(peer=PEER))
     connection = session_of(store)
-    say: Callable[[str], Any] = connection.exec_driver_sql
+    execute: Callable[[str], Any] = connection.exec_driver_sql
 
-    def deaf(statement: str) -> Any:
-        answer = say(statement)
+    def lose_commit_response(statement: str) -> Any:
+        answer = execute(statement)
         if statement == "COMMIT":
-            cut(subject, store)
+            kill_session(subject, store)
             raise DBAPIError(
                 statement, None, OSError("connection reset"), connection_invalidated=True
             )
         return answer
 
-    monkeypatch.setattr(connection, "exec_driver_sql", deaf)
+    monkeypatch.setattr(connection, "exec_driver_sql", lose_commit_response)
     with pytest.raises(StoragePoisoned):
         log.append(entries(3))
-    again = open_storage(url, peer=PEER)
-    assert again.log(identity(peer=PEER)).last().index == 3  # the commit succeeded
-    again.close()
+    reopened = open_storage(url, peer=PEER)
+    assert reopened.log(identity(peer=PEER)).last().index == 3  # the commit succeeded
+    reopened.close()
     store.close()
 
 
 def test_driver_error_does_not_leak_entry_data(
-    subject: ServerSubject, url: str, caplog: pytest.LogCaptureFixture
+    subject: ServerUnderTest, url: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """By default a driver's error quotes the statement's values, which are the application's commands."""
     store = open_storage(url, peer=PEER)
     log = store.log(identity(peer=PEER))
-    subject.say("ALTER TABLE mosaik_rows RENAME TO mosaik_hidden")
+    subject.execute("ALTER TABLE mosaik_rows RENAME TO mosaik_hidden")
     try:
         secret = seal(EntryKind.COMMAND, 1, 1, 0, b"kit-secret", 0)
         with pytest.raises(StoragePoisoned) as raised:
             log.append([secret])
     finally:
-        subject.say("ALTER TABLE mosaik_hidden RENAME TO mosaik_rows")
+        subject.execute("ALTER TABLE mosaik_hidden RENAME TO mosaik_rows")
     store.close()
     trace = "".join(traceback.format_exception(raised.value))
     assert "mosaik_rows" in caplog.text
@@ -218,17 +218,17 @@ def test_driver_error_does_not_leak_entry_data(
 
 @pytest.mark.parametrize("gone", [False, True], ids=["refused", "session lost"])
 def test_full_disk_is_retryable_unless_the_session_is_lost(
-    subject: ServerSubject, url: str, monkeypatch: pytest.MonkeyPatch, gone: bool
+    subject: ServerUnderTest, url: str, monkeypatch: pytest.MonkeyPatch, gone: bool
 ) -> None:
     store = open_storage(url, peer=PEER)
     log = store.log(identity(peer=PEER))
     log.append(entries(3))
 
-    class NoRoom(Exception):
+    class DiskFull(Exception):
         sqlstate = "53100"
 
     def full(*_: Any) -> None:
-        raise DBAPIError("INSERT", None, NoRoom(1021, "Disk full"), connection_invalidated=gone)
+        raise DBAPIError("INSERT", None, DiskFull(1021, "Disk full"), connection_invalidated=gone)
 
     with monkeypatch.context() as patch:
         patch.setattr(ServerEngine, "_apply", full)
@@ -244,7 +244,7 @@ def test_full_disk_is_retryable_unless_the_session_is_lost(
 # ----------------------------------------------------------------------
 
 
-def test_describe_reports_the_server_settings(subject: ServerSubject, url: str) -> None:
+def test_describe_reports_the_server_settings(subject: ServerUnderTest, url: str) -> None:
     store = open_storage(url, peer=PEER)
     described = store.describe()
     store.close()
@@ -256,13 +256,13 @@ def test_describe_reports_the_server_settings(subject: ServerSubject, url: str) 
     assert Capability.KILL_SAFE in described.capabilities
 
 
-def test_connection_error_names_the_url_without_its_password(subject: ServerSubject) -> None:
+def test_connection_error_names_the_url_without_its_password(subject: ServerUnderTest) -> None:
     where = StorageURL.parse(subject.base)
-    wrong = f"{where.scheme}://stranger:kit-secret@127.0.0.1:1/nowhere?timeout=2s"
+    wrong = f"{where.scheme}://user:kit-secret@127.0.0.1:1/nowhere?timeout=2s"
     with pytest.raises(StorageUnavailable) as raised:
         open_storage(wrong, peer=PEER)
     assert "kit-secret" not in str(raised.value)
-    assert f"{where.scheme}://stranger:***@127.0.0.1:1/nowhere" in str(raised.value)
+    assert f"{where.scheme}://user:***@127.0.0.1:1/nowhere" in str(raised.value)
 
 
 @pytest.mark.parametrize("scheme", ["postgresql", "mariadb"])
@@ -275,38 +275,38 @@ def test_url_without_database_is_refused(scheme: str) -> None:
         open_storage(scheme, peer=PEER)
 
 
-def test_open_refuses_newer_schema(subject: ServerSubject, url: str) -> None:
+def test_open_refuses_newer_schema(subject: ServerUnderTest, url: str) -> None:
     open_storage(url, peer=PEER).close()
-    [(now,)] = subject.say("SELECT version_num FROM mosaik_version")
-    subject.say("UPDATE mosaik_version SET version_num = '9999'")
+    [(now,)] = subject.execute("SELECT version_num FROM mosaik_version")
+    subject.execute("UPDATE mosaik_version SET version_num = '9999'")
     try:
         with pytest.raises(StorageFormatTooNew, match="schema 9999"):
             open_storage(url, peer=PEER)
     finally:
-        subject.say("UPDATE mosaik_version SET version_num = :now", now=now)
+        subject.execute("UPDATE mosaik_version SET version_num = :now", now=now)
 
 
 @pytest.mark.slow_variants
-def test_open_migrates_older_schema(subject: ServerSubject, tmp_path: Path) -> None:
-    fresh = ServerSubject(subject.kind, subject.origin)
+def test_open_migrates_older_schema(subject: ServerUnderTest, tmp_path: Path) -> None:
+    fresh = ServerUnderTest(subject.kind, subject.origin)
     try:
         open_storage(fresh.url(tmp_path), peer=PEER).close()
-        fresh.say("DROP TABLE mosaik_stores")
-        fresh.say("UPDATE mosaik_version SET version_num = '0001'")
+        fresh.execute("DROP TABLE mosaik_stores")
+        fresh.execute("UPDATE mosaik_version SET version_num = '0001'")
         open_storage(fresh.url(tmp_path), peer=PEER).close()
-        assert fresh.say("SELECT version_num FROM mosaik_version") == [(schema.REVISIONS[-1],)]
-        assert len(fresh.say("SELECT epoch, written FROM mosaik_stores")) == 1
+        assert fresh.execute("SELECT version_num FROM mosaik_version") == [(schema.REVISIONS[-1],)]
+        assert len(fresh.execute("SELECT epoch, written FROM mosaik_stores")) == 1
     finally:
         fresh.close()
 
 
 def test_read_after_lost_session_fails_instead_of_reconnecting(
-    subject: ServerSubject, url: str
+    subject: ServerUnderTest, url: str
 ) -> None:
     store = open_storage(url, peer=PEER)
     log = store.log(identity(peer=PEER))
     log.append(entries(3))
-    cut(subject, store)
+    kill_session(subject, store)
     for _ in range(2):
         with pytest.raises(StoragePoisoned, match="the connection to the server was lost"):
             log.get_range(1, 3)
@@ -314,12 +314,12 @@ def test_read_after_lost_session_fails_instead_of_reconnecting(
 
 
 def test_store_with_silently_lost_session_is_reopened_rather_than_shared(
-    subject: ServerSubject, url: str
+    subject: ServerUnderTest, url: str
 ) -> None:
     """Another group of the same node opens the store, which an idle group believes to have open."""
     idle = open_storage(url, peer=PEER)
     idle.log(identity(peer=PEER)).append(entries(3))
-    cut(subject, idle)
+    kill_session(subject, idle)
     other = open_storage(url, peer=PEER)
     assert other.log(identity(peer=PEER)).last().index == 3
     with pytest.raises(StorageLost):
@@ -329,13 +329,13 @@ def test_store_with_silently_lost_session_is_reopened_rather_than_shared(
 
 
 def test_check_poisons_store_with_superseded_epoch(
-    subject: ServerSubject, url: str, monkeypatch: pytest.MonkeyPatch
+    subject: ServerUnderTest, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     handle = open_storage(url, peer=PEER)
     store = getattr(handle, "shared", handle)
     assert isinstance(store, EngineStore)
     store.check()
-    subject.say("UPDATE mosaik_stores SET epoch = epoch + 1")
+    subject.execute("UPDATE mosaik_stores SET epoch = epoch + 1")
     with pytest.raises(StorageLocked, match="another process has opened"):
         store.check()
     assert store.poisoned
@@ -354,16 +354,16 @@ def test_long_range_is_read_in_bounded_pages(url: str, monkeypatch: pytest.Monke
 
 
 def test_storage_format_reports_revision_without_migrating(
-    subject: ServerSubject, tmp_path: Path
+    subject: ServerUnderTest, tmp_path: Path
 ) -> None:
-    fresh = ServerSubject(subject.kind, subject.origin)
+    fresh = ServerUnderTest(subject.kind, subject.origin)
     try:
         open_storage(fresh.url(tmp_path), peer=PEER).close()
         newest = schema.REVISIONS[-1]
         assert storage_format(fresh.url(tmp_path)) == (newest, newest)
-        fresh.say("UPDATE mosaik_version SET version_num = '0001'")
+        fresh.execute("UPDATE mosaik_version SET version_num = '0001'")
         assert storage_format(fresh.url(tmp_path)) == ("0001", newest)
-        assert fresh.say("SELECT version_num FROM mosaik_version") == [("0001",)]
+        assert fresh.execute("SELECT version_num FROM mosaik_version") == [("0001",)]
     finally:
         fresh.close()
 
@@ -372,7 +372,7 @@ def test_storage_format_reports_revision_without_migrating(
 
 
 def test_log_copy_moves_a_store_to_a_server_and_back(
-    subject: ServerSubject, tmp_path: Path
+    subject: ServerUnderTest, tmp_path: Path
 ) -> None:
     """The server's URL need not name the store, which defaults to the source's peer id."""
     node = b"m" * 32  # no other test uses this peer's store

@@ -22,12 +22,12 @@ def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, tmp_pa
     def nothing(*_: object, **__: object) -> None:
         """Find no program."""
 
-    def not_started(chosen: Kind, settings: object = ()) -> servers.Own:
+    def not_started(chosen: Kind, settings: object = ()) -> servers.PrivateServer:
         raise servers.NoServer(f"{chosen.name} is not installed")
 
     monkeypatch.delenv(chosen.variable, raising=False)
     monkeypatch.setattr(shutil, "which", nothing)
-    monkeypatch.setattr(servers, "start_own", not_started)
+    monkeypatch.setattr(servers, "start_private_server", not_started)
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/no.sock")
     return chosen
 

@@ -9,11 +9,11 @@ import pytest
 pytest.importorskip("sqlalchemy")
 
 from tests.cli.log.test_rebind import Node
-from tests.storage.backends.sql.servers import ServerSubject
+from tests.storage.backends.sql.servers import ServerUnderTest
 
 
 def test_rebind_finds_the_store_without_a_store_option(
-    subject: ServerSubject, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    subject: ServerUnderTest, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node = Node(tmp_path, subject.base)
     assert node.rebinds() == 0

@@ -18,7 +18,7 @@ from tests.storage.support import entries, identity
 
 pytest.importorskip("sqlalchemy")
 
-from tests.storage.backends.sql.servers import ServerSubject
+from tests.storage.backends.sql.servers import ServerUnderTest
 from tests.storage.backends.sql.test_rollback import Node
 
 Capsys = pytest.CaptureFixture[str]
@@ -27,13 +27,13 @@ Capsys = pytest.CaptureFixture[str]
 class Voter(Node):
     """One of three voters, each with its own store and data directory."""
 
-    def __init__(self, subject: ServerSubject, directory: Path, number: int) -> None:
+    def __init__(self, subject: ServerUnderTest, directory: Path, number: int) -> None:
         super().__init__(subject, directory / str(number))
         self.place.mkdir()
         self.peer = replica(number).peer
         survivor(directory, number, url=self.url)
 
-    def starts(self, *, appends: int = 0) -> int:
+    def start(self, *, appends: int = 0) -> int:
         """Open the log as a starting node does, append to it, and return its length before that."""
         with closing(open_storage(self.url, peer=self.peer, data_dir=self.place)) as store:
             log = store.log(identity(peer=self.peer))
@@ -43,15 +43,15 @@ class Voter(Node):
 
 
 @pytest.fixture
-def voters(subject: ServerSubject, tmp_path: Path) -> list[Voter]:
+def voters(subject: ServerUnderTest, tmp_path: Path) -> list[Voter]:
     """Three voters whose stores were rolled back from 120 acknowledged entries to 110."""
     made = [Voter(subject, tmp_path, number) for number in (1, 2, 3)]
     for each in made:
-        each.starts(appends=10)
-    made[0].backs_up()
+        each.start(appends=10)
+    made[0].back_up()
     for each in made:
-        each.starts(appends=10)
-    made[0].restores()
+        each.start(appends=10)
+    made[0].restore()
     return made
 
 
@@ -64,7 +64,7 @@ def test_recover_plan_with_rolled_back_keeps_the_surviving_entries(
         with pytest.raises(
             CorruptEntry, match=r"RESET NOTHING.*`mosaik recover plan --rolled-back"
         ):
-            each.starts()
+            each.start()
     file = tmp_path / "plan.json"
     planning = ["recover", "plan", *[each.url for each in voters], "-o", str(file)]
     assert main(planning) == 1
@@ -78,18 +78,18 @@ def test_recover_plan_with_rolled_back_keeps_the_surviving_entries(
     voters.sort(key=lambda each: each.peer.hex() != plan.peer)
     for each, left in zip(voters, (111, 0, 0), strict=True):
         assert main(["recover", "apply", str(file), each.url, "--yes"]) == 0
-        assert [each.starts() for _ in range(2)] == [left, left]
+        assert [each.start() for _ in range(2)] == [left, left]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("remembers", [True, False])
+@pytest.mark.parametrize("with_watermark", [True, False])
 def test_log_reset_turns_a_rolled_back_store_into_a_new_replica(
-    voters: list[Voter], capsys: Capsys, remembers: bool
+    voters: list[Voter], capsys: Capsys, with_watermark: bool
 ) -> None:
     one = voters[0]
     with pytest.raises(CorruptEntry, match="`mosaik log reset --group"):
-        one.starts()
-    where = ["--data-dir", str(one.place)] if remembers else []
+        one.start()
+    where = ["--data-dir", str(one.place)] if with_watermark else []
     assert main(["log", "reset", one.url, "--yes", *where]) == 0
     assert "empty, with the new store id" in capsys.readouterr().out
     with closing(open_storage(one.url, peer=one.peer, data_dir=one.place)) as store:

@@ -22,7 +22,7 @@ from tests.storage.support import OTHER, entries, identity
 
 pytest.importorskip("sqlalchemy")
 
-from tests.storage.backends.sql.servers import ServerSubject, as_engine_store
+from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
 
 
 def test_lock_applies_to_every_spelling_of_the_url(
@@ -120,7 +120,7 @@ def test_child_forked_while_connecting_has_no_copy_of_the_session(
             os.waitpid(child, 0)
 
 
-def test_stores_in_one_database_do_not_block_each_other(subject: ServerSubject) -> None:
+def test_stores_in_one_database_do_not_block_each_other(subject: ServerUnderTest) -> None:
     """One store deletes to the end of its log, next to where the other inserts."""
     urls = [f"{subject.base}&timeout=1s&store=neighbour-{n}" for n in range(2)]
     peers = [PEER, OTHER]

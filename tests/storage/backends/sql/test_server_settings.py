@@ -26,10 +26,10 @@ pytest.importorskip("sqlalchemy")
 from tests.storage.backends.sql.servers import (
     KINDS,
     NoServer,
-    Own,
-    ServerSubject,
+    PrivateServer,
+    ServerUnderTest,
     as_engine_store,
-    start_own,
+    start_private_server,
 )
 
 #: Server-wide settings that would break a store unless its session overrides them.
@@ -40,10 +40,10 @@ HOSTILE: Mapping[str, list[str]] = {
 
 
 @pytest.fixture(scope="module", params=sorted(KINDS))
-def own(request: pytest.FixtureRequest) -> Iterator[Own]:
+def own(request: pytest.FixtureRequest) -> Iterator[PrivateServer]:
     """A private server that tests may kill, stop and misconfigure."""
     try:
-        server = start_own(KINDS[request.param], HOSTILE[request.param])
+        server = start_private_server(KINDS[request.param], HOSTILE[request.param])
     except NoServer as why:
         pytest.skip(f"needs a private server: {why}")
     yield server
@@ -51,33 +51,33 @@ def own(request: pytest.FixtureRequest) -> Iterator[Own]:
 
 
 @pytest.fixture
-def mine(own: Own) -> Iterator[ServerSubject]:
+def stores(own: PrivateServer) -> Iterator[ServerUnderTest]:
     """Stores on the private server."""
-    made = ServerSubject(own.kind, own.url)
+    made = ServerUnderTest(own.kind, own.url)
     yield made
     made.close()
 
 
-def only(own: Own, name: str) -> None:
+def require_kind(own: PrivateServer, name: str) -> None:
     if own.kind.name != name:
         pytest.skip(f"applies only to {name}")
 
 
-def ask(store: Any, statement: str) -> Any:
+def query(store: Any, statement: str) -> Any:
     """Run a query in the store's own session and return its value."""
     return as_engine_store(store)._connection.exec_driver_sql(statement).scalar()
 
 
 @pytest.mark.slow
-def test_session_overrides_harmful_server_settings(mine: ServerSubject, tmp_path: Path) -> None:
-    store = open_storage(mine.url(tmp_path), peer=PEER)
-    if mine.kind.name == "postgres":
-        assert ask(store, "SHOW idle_session_timeout") == "0"
-        assert ask(store, "SHOW transaction_isolation") == "read committed"
+def test_session_overrides_harmful_server_settings(stores: ServerUnderTest, tmp_path: Path) -> None:
+    store = open_storage(stores.url(tmp_path), peer=PEER)
+    if stores.kind.name == "postgres":
+        assert query(store, "SHOW idle_session_timeout") == "0"
+        assert query(store, "SHOW transaction_isolation") == "read committed"
     else:
-        assert ask(store, "SELECT @@wait_timeout") == 31_536_000
-        assert ask(store, "SELECT @@tx_isolation") == "READ-COMMITTED"
-        engines = mine.say(
+        assert query(store, "SELECT @@wait_timeout") == 31_536_000
+        assert query(store, "SELECT @@tx_isolation") == "READ-COMMITTED"
+        engines = stores.execute(
             "SELECT DISTINCT engine FROM information_schema.tables WHERE table_schema = DATABASE()"
         )
         assert engines == [("InnoDB",)]
@@ -85,8 +85,8 @@ def test_session_overrides_harmful_server_settings(mine: ServerSubject, tmp_path
 
 
 @pytest.mark.slow
-def test_killed_server_keeps_acknowledged_writes(own: Own) -> None:
-    subject = ServerSubject(own.kind, own.url, own)
+def test_killed_server_keeps_acknowledged_writes(own: PrivateServer) -> None:
+    subject = ServerUnderTest(own.kind, own.url, own)
     try:
         result = run_rule(next(each for each in rules() if each.id == "KILL-04"), subject)
         assert result.outcome is RuleOutcome.PASSED, result.detail
@@ -100,11 +100,11 @@ def tasks(pid: int) -> Iterator[Path]:
 
 
 @contextmanager
-def stopped(own: Own, store: Any) -> Generator[None]:
+def stopped(own: PrivateServer, store: Any) -> Generator[None]:
     """Suspend the server, so that it receives requests but never responds."""
     pid = own.pid
     if own.kind.name == "postgres":
-        pid = ask(store, "SELECT pg_backend_pid()")
+        pid = query(store, "SELECT pg_backend_pid()")
     os.kill(pid, signal.SIGSTOP)
     try:
         while not all(each.read_text().rpartition(")")[2].split()[0] == "T" for each in tasks(pid)):
@@ -117,9 +117,9 @@ def stopped(own: Own, store: Any) -> Generator[None]:
 @pytest.mark.slow
 @pytest.mark.timeout(30)
 def test_unresponsive_server_times_out_and_poisons_the_store(
-    own: Own, mine: ServerSubject, tmp_path: Path
+    own: PrivateServer, stores: ServerUnderTest, tmp_path: Path
 ) -> None:
-    url = mine.url(tmp_path)
+    url = stores.url(tmp_path)
     store = open_storage(f"{url}&timeout=2s", peer=PEER)
     log = store.log(identity(peer=PEER))
     log.append(entries(3))
@@ -151,32 +151,32 @@ UNSYNCED = [
 
 
 @contextmanager
-def set_to(mine: ServerSubject, name: str, value: str) -> Generator[None]:
+def set_to(stores: ServerUnderTest, name: str, value: str) -> Generator[None]:
     """Change a server-wide setting temporarily."""
-    if mine.kind.name == "postgres":
-        mine.say(f"ALTER SYSTEM SET {name} = {value}")
-        await_setting(mine, name, value)
+    if stores.kind.name == "postgres":
+        stores.execute(f"ALTER SYSTEM SET {name} = {value}")
+        await_setting(stores, name, value)
         yield
-        mine.say(f"ALTER SYSTEM RESET {name}")
-        await_setting(mine, name, "on")
+        stores.execute(f"ALTER SYSTEM RESET {name}")
+        await_setting(stores, name, "on")
     else:
-        [(before,)] = mine.say(f"SELECT @@GLOBAL.{name}")
-        mine.say(f"SET GLOBAL {name} = {value}")
+        [(before,)] = stores.execute(f"SELECT @@GLOBAL.{name}")
+        stores.execute(f"SET GLOBAL {name} = {value}")
         yield
-        mine.say(f"SET GLOBAL {name} = {before}")
+        stores.execute(f"SET GLOBAL {name} = {before}")
 
 
-def await_setting(mine: ServerSubject, name: str, value: str) -> None:
+def await_setting(stores: ServerUnderTest, name: str, value: str) -> None:
     """Reload the configuration and poll until new sessions see it. The server gives no notification."""
-    mine.say("SELECT pg_reload_conf()")
-    while mine.say(f"SHOW {name}") != [(value,)]:
+    stores.execute("SELECT pg_reload_conf()")
+    while stores.execute(f"SHOW {name}") != [(value,)]:
         pass
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize(("kind", "name", "value", "lost"), UNSYNCED)
 def test_unsafe_server_setting_removes_capabilities_and_warns(
-    mine: ServerSubject,
+    stores: ServerUnderTest,
     tmp_path: Path,
     caplog: pytest.LogCaptureFixture,
     kind: str,
@@ -184,10 +184,10 @@ def test_unsafe_server_setting_removes_capabilities_and_warns(
     value: str,
     lost: set[Capability],
 ) -> None:
-    if mine.kind.name != kind:
+    if stores.kind.name != kind:
         pytest.skip(f"applies only to {kind}")
-    with set_to(mine, name, value), caplog.at_level(logging.WARNING):
-        store = open_storage(mine.url(tmp_path), peer=PEER)
+    with set_to(stores, name, value), caplog.at_level(logging.WARNING):
+        store = open_storage(stores.url(tmp_path), peer=PEER)
         assert store.describe().capabilities == frozenset(Capability) - lost
         store.close()
     assert "does not survive a power failure" in caplog.text
@@ -195,14 +195,14 @@ def test_unsafe_server_setting_removes_capabilities_and_warns(
 
 
 def test_open_refuses_too_small_max_allowed_packet(
-    own: Own, mine: ServerSubject, tmp_path: Path
+    own: PrivateServer, stores: ServerUnderTest, tmp_path: Path
 ) -> None:
-    only(own, "mariadb")
+    require_kind(own, "mariadb")
     with (
-        set_to(mine, "max_allowed_packet", "16777216"),
+        set_to(stores, "max_allowed_packet", "16777216"),
         pytest.raises(StorageUnavailable, match=r"SET GLOBAL max_allowed_packet = .*mariadb://"),
     ):
-        open_storage(mine.url(tmp_path), peer=PEER)
+        open_storage(stores.url(tmp_path), peer=PEER)
 
 
 SAFE = {

@@ -13,34 +13,34 @@ from tests.storage.durability.restarts import add, refusal, run_remedy
 
 pytest.importorskip("sqlalchemy")
 
-from tests.storage.backends.sql.servers import ServerSubject
+from tests.storage.backends.sql.servers import ServerUnderTest
 
 
 @pytest.fixture
-def own(subject: ServerSubject) -> Iterator[ServerSubject]:
+def own(subject: ServerUnderTest) -> Iterator[ServerUnderTest]:
     """A schema or database that the test may drop."""
-    made = ServerSubject(subject.kind, subject.origin)
+    made = ServerUnderTest(subject.kind, subject.origin)
     yield made
     made.drop()
 
 
 @pytest.mark.slow_variants
 def test_dropped_tables_are_refused_until_the_printed_reset(
-    own: ServerSubject, tmp_path: Path
+    own: ServerUnderTest, tmp_path: Path
 ) -> None:
     assert add(tmp_path, own.base) == 1
     tables = f"SELECT table_name FROM information_schema.tables WHERE table_schema = '{own.space}'"
-    for (table,) in own.say(tables):
-        own.say(f"DROP TABLE {table}")
+    for (table,) in own.execute(tables):
+        own.execute(f"DROP TABLE {table}")
     error = refusal(tmp_path, own.base)
     assert "mosaik_stores does not exist" in error.found
-    assert not own.say(tables)
+    assert not own.execute(tables)
     run_remedy(error, "reset")
     assert add(tmp_path, own.base) == 1
 
 
 @pytest.mark.slow
-def test_dropped_schema_or_database_is_refused(own: ServerSubject, tmp_path: Path) -> None:
+def test_dropped_schema_or_database_is_refused(own: ServerUnderTest, tmp_path: Path) -> None:
     add(tmp_path, own.base)
     own.drop()
     assert "does not exist" in refusal(tmp_path, own.base).found
@@ -48,7 +48,7 @@ def test_dropped_schema_or_database_is_refused(own: ServerSubject, tmp_path: Pat
 
 @pytest.mark.slow
 def test_changed_store_name_is_refused_until_the_printed_copy(
-    own: ServerSubject, tmp_path: Path
+    own: ServerUnderTest, tmp_path: Path
 ) -> None:
     if StorageURL.parse(own.base).password:
         pytest.skip("printed commands have no password, and this server needs one")
@@ -59,7 +59,7 @@ def test_changed_store_name_is_refused_until_the_printed_copy(
 
 @pytest.mark.slow
 def test_directory_without_manifest_remembers_its_server(
-    own: ServerSubject, tmp_path: Path
+    own: ServerUnderTest, tmp_path: Path
 ) -> None:
     add(tmp_path, own.base)
     shutil.rmtree(tmp_path / "manifest")
