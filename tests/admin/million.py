@@ -97,8 +97,8 @@ def _subjects() -> Generator[Mapping[str, BackendUnderTest]]:
 
 
 def _fill(url: str, length: int) -> None:
-    with closing(open_storage(url, peer=PEER)) as environment:
-        log = environment.log(make_identity())
+    with closing(open_storage(url, peer=PEER)) as store:
+        log = store.log(make_identity())
         term = 1
         while log.last_id.index < length:
             count = min(_BATCH, length - log.last_id.index)
@@ -125,9 +125,9 @@ def _compare(source: str, destination: str) -> None:
 
 def _verify(name: str, url: str, length: int) -> None:
     seen: list[int] = []
-    with closing(open_storage(url, peer=PEER)) as environment:
-        log = environment.log(make_identity())
-        took = _seconds(environment.verify, log, seen.append)
+    with closing(open_storage(url, peer=PEER)) as store:
+        log = store.log(make_identity())
+        took = _seconds(store.verify, log, seen.append)
     assert seen == sorted(set(seen)), "the reported progress decreased"
     assert seen[-1] == length, "verification stopped before the end"
     _report(name, f"verified in {took:.1f} s, with {len(seen)} reports of progress")
@@ -180,15 +180,15 @@ def open_once(end: str, url: str, length: int) -> None:
     warm.log(make_identity())
     warm.close()
     started = time.perf_counter()
-    environment = open_storage(url, peer=PEER)
-    log = environment.log(make_identity())
+    store = open_storage(url, peer=PEER)
+    log = store.log(make_identity())
     last = log.get(log.last_id.index)
     took = time.perf_counter() - started
     assert log.last_id.index == length
     assert last is None or last.index == length
     print(took * 1000, flush=True)
     if end == "close":
-        environment.close()
+        store.close()
         return
     for _ in range(64):  # fill the engine's write-ahead log with entries that are then truncated
         log.append(make_entries(_BATCH, log.last_id, term=log.last_id.term, size=_SIZE))

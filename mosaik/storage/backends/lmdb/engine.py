@@ -123,7 +123,7 @@ class LmdbEngine:
             return self._connect(options)
 
     def _connect(self, options: LmdbOptions) -> lmdb.Environment:
-        store: lmdb.Environment = self._lmdb.open(
+        environment: lmdb.Environment = self._lmdb.open(
             str(self._path),
             map_size=options.map_size,
             max_dbs=2,
@@ -135,7 +135,7 @@ class LmdbEngine:
             mode=0o600,
         )
         close_on_exec(self._data)  # LMDB sets the flag on all its descriptors except this one
-        return store
+        return environment
 
     def _extend_file(self) -> None:
         """Extend the file to cover every page that the meta page says is in use.

@@ -439,16 +439,16 @@ def _unavailable(error: SQLAlchemyError, url: str) -> StorageUnavailable:
     return StorageUnavailable(f"database error: {_driver_message(error)}", url=url)
 
 
-def _batches(rows: Sequence[tuple[int, bytes]]) -> Generator[Sequence[tuple[int, bytes]]]:
+def _batches(segments: Sequence[tuple[int, bytes]]) -> Generator[Sequence[tuple[int, bytes]]]:
     """Split segments into groups for one statement each, because servers limit a statement's length."""
     batch: list[tuple[int, bytes]] = []
     size = 0
-    for row in rows:
-        if batch and size + len(row[1]) > 16 * SEGMENT_SIZE:
+    for segment in segments:
+        if batch and size + len(segment[1]) > 16 * SEGMENT_SIZE:
             yield batch
             batch, size = [], 0
-        batch.append(row)
-        size += len(row[1])
+        batch.append(segment)
+        size += len(segment[1])
     if batch:
         yield batch
 

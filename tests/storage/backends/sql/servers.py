@@ -396,7 +396,7 @@ class ServerUnderTest(BackendUnderTest):
             log=log,
             first=first,
         )
-        return f"a bit of byte {at} of the row at {first}"
+        return f"a bit of byte {at} of the segment at {first}"
 
     def kill_server(self) -> bool:
         if self.own is None:
