@@ -1,5 +1,5 @@
-# One front door. `make demo` and `make test` need Python 3.11 with its pip, and make; nothing else.
-# Everything is installed into a virtual environment of this clone's own, anew when pyproject.toml changes.
+# The targets need only Python 3.11 or newer with pip, and make. They install everything else into a virtual
+# environment in this clone, and update it when pyproject.toml changes.
 
 PYTHON ?= python3
 VENV ?= .mosaik/venv
@@ -9,20 +9,22 @@ SOURCES := mosaik tests bench migrations examples
 KEY := $(shell cat pyproject.toml | cksum | cut -d' ' -f1)
 USER_STAMP := $(VENV)/.user-$(KEY)
 DEV_STAMP := $(VENV)/.dev-$(KEY)
+DOCS_STAMP := $(VENV)/.docs-$(KEY)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-slow test-all check fix bench cards soak clean
+.PHONY: help demo test test-slow test-all check fix docs bench cards soak clean
 
 help:
-	@echo "make demo              three real nodes, a leader killed ten times, nothing lost"
-	@echo "make test              every feature once, within five minutes"
-	@echo "make test-slow         the other tests: many seeds, mutants, crash states"
-	@echo "make test-all          both"
-	@echo "make check             format, lint, types, imports, docs; changes nothing"
-	@echo "make fix               format and mend what ruff can mend"
-	@echo "make bench             storage, group and peers side by side"
-	@echo "make cards             what each store survives: the report cards of the conformance kit"
-	@echo "make soak PART=...     long runs, resumable; without PART it lists them"
+	@echo "make demo              run three nodes, kill the leader ten times, check that nothing is lost"
+	@echo "make test              test every feature once, in under five minutes"
+	@echo "make test-slow         run the slow tests: simulation seeds, planted bugs, crash states"
+	@echo "make test-all          run both"
+	@echo "make check             check format, lint, types, imports and examples; changes nothing"
+	@echo "make fix               format the code and apply safe lint fixes"
+	@echo "make docs              build the documentation site into .mosaik/site"
+	@echo "make bench             compare the backends, and mosaik with etcd and PySyncObj"
+	@echo "make cards             run the conformance kit on every backend"
+	@echo "make soak PART=...     run a long, resumable campaign; without PART, list them"
 	@echo "make clean             remove the virtual environment and all caches"
 
 # Options of the demo: make demo ARGS="--backend lmdb --kills 3"
@@ -54,6 +56,10 @@ fix: $(DEV_STAMP)
 	$(BIN)/ruff format $(SOURCES)
 	$(BIN)/ruff check --fix $(SOURCES)
 
+docs: $(DOCS_STAMP)
+	@NO_MKDOCS_2_WARNING=1 PATH=$(BIN):$$PATH mkdocs build
+	@echo "Open .mosaik/site/index.html"
+
 bench: $(DEV_STAMP)
 	@$(BIN)/python -m bench $(ARGS)
 
@@ -67,8 +73,7 @@ soak: $(DEV_STAMP)
 clean:
 	rm -rf .mosaik .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build dist
 
-# All of it again when pyproject.toml changed, or when it was interrupted. The pip of Python 3.11 is too old
-# for dependency groups, so it is upgraded first.
+# Python 3.11's pip is too old for dependency groups, so it is upgraded first.
 $(USER_STAMP):
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "mosaik needs Python 3.11 or newer; name one with PYTHON=...")'
 	@echo "Installing mosaik and its backends into $(VENV)" >&2
@@ -80,4 +85,9 @@ $(USER_STAMP):
 $(DEV_STAMP): $(USER_STAMP)
 	@echo "Installing the tools" >&2
 	@$(BIN)/python -m pip install --quiet --group dev
+	@touch $@
+
+$(DOCS_STAMP): $(USER_STAMP)
+	@echo "Installing the documentation tools" >&2
+	@$(BIN)/python -m pip install --quiet --group docs
 	@touch $@

@@ -1,4 +1,4 @@
-"""``make bench``: everything, side by side, in one run.
+"""``make bench``: measures storage backends and three-node groups side by side.
 
 ``make bench ARGS="--only groups --runs 1 --seconds 2"`` is a quick look.
 """
@@ -13,44 +13,65 @@ import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
+from bench.chart import draw
 from bench.contestant import Contestant
 from bench.group_etcd import Etcd
 from bench.group_mosaik import Mosaik
 from bench.group_pysyncobj import PySyncObj
-from bench.groups import compare, table
-from bench.report import README, write
+from bench.groups import Results, compare, table
+from bench.load import summary
+from bench.report import DOCS, write
 from bench.storage import run as run_storage
 
 __all__ = ["main"]
 
 OUTSTANDING = (1, 64, 256, 1000)
 STORES = ("rocksdb", "lmdb", "sqlite")
+#: The number of commands in flight at which the chart compares throughput.
+CHART_LOAD = 256
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Measures and prints."""
+    """Run the benchmarks and print their tables."""
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
     parser.add_argument("--only", choices=["storage", "groups"])
     parser.add_argument("--runs", type=int, default=5, help="alternating runs (default 5)")
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each measurement")
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
     parser.add_argument("--outstanding", type=int, nargs="*", default=list(OUTSTANDING))
     parser.add_argument("--stores", nargs="*", default=list(STORES))
-    parser.add_argument("--write", action="store_true", help="put the result into the README")
-    given = parser.parse_args(arguments)
+    parser.add_argument(
+        "--write", action="store_true", help="update the documentation and its chart"
+    )
+    options = parser.parse_args(arguments)
     report = [_machine()]
-    if given.only != "groups":
-        report += ["### Storage", run_storage(runs=given.runs)]
-    if given.only != "storage":
-        contestants: list[Contestant] = [*map(Mosaik, given.stores), Etcd(), PySyncObj()]
+    if options.only != "groups":
+        report += ["### Storage", run_storage(runs=options.runs)]
+    if options.only != "storage":
+        contestants: list[Contestant] = [*map(Mosaik, options.stores), Etcd(), PySyncObj()]
         results, not_run = asyncio.run(
-            compare(contestants, given.outstanding, runs=given.runs, seconds=given.seconds)
+            compare(contestants, options.outstanding, runs=options.runs, seconds=options.seconds)
         )
-        report += ["### Three members", table(contestants, given.outstanding, results, not_run)]
+        report += ["### Three members", table(contestants, options.outstanding, results, not_run)]
+        if options.write:
+            _draw_chart(contestants[-3:], results)
     text = "\n\n".join(report)
     print(text)
-    if given.write:
-        write(README, "bench", text)
+    if options.write:
+        write(DOCS / "reference" / "benchmarks.md", "bench", text)
     return 0
+
+
+def _draw_chart(contestants: Sequence[Contestant], results: Results) -> None:
+    names = [each.name for each in contestants]
+    if any((name, load) not in results for name in names for load in (1, CHART_LOAD)):
+        print(
+            f"chart not updated: it needs all systems at 1 and {CHART_LOAD} outstanding",
+            file=sys.stderr,
+        )
+        return
+    throughput = {name: summary(results[name, CHART_LOAD]).rate for name in names}
+    latency = {name: summary(results[name, 1]).p50 for name in names}
+    draw(DOCS / "images" / "benchmark.svg", throughput, latency, CHART_LOAD)
 
 
 def _machine() -> str:

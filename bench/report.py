@@ -1,17 +1,17 @@
-"""Where results stand in the README: between two marks, under a name."""
+"""Writes generated tables into documentation pages, between two HTML comments."""
 
 from __future__ import annotations
 
 from pathlib import Path
 from typing import Final
 
-__all__ = ["README", "write"]
+__all__ = ["DOCS", "write"]
 
-README: Final = Path(__file__).resolve().parent.parent / "README.md"
+DOCS: Final = Path(__file__).resolve().parent.parent / "docs"
 
 
 def write(page: Path, name: str, text: str) -> None:
-    """Puts a report between the page's two marks of this name."""
+    """Replace the text between the `name: begin` and `name: end` comments of a page."""
     begin_mark, end_mark = f"<!-- {name}: begin -->", f"<!-- {name}: end -->"
     before, begin, rest = page.read_text().partition(begin_mark)
     _, end, after = rest.partition(end_mark)

@@ -1,4 +1,4 @@
-"""``make cards``: the report card of every backend, as a table for the README.
+"""``make cards``: the report card of every backend, as a table for the documentation.
 
 The example of a foreign backend is one of them, and so are database servers: one of our own where its
 programs are installed, which may be killed; else the one that ``MOSAIK_TEST_POSTGRES_URL`` or
@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from bench.report import README, write
+from bench.report import DOCS, write
 from mosaik.storage import list_backends
 from mosaik.testing.storage import (
     BackendUnderTest,
@@ -58,7 +58,7 @@ def main(arguments: Sequence[str]) -> int:
     """Fills in the cards and prints them; status 1 if one does not pass."""
     parser = argparse.ArgumentParser(prog="make cards", description=__doc__)
     parser.add_argument("--backend", nargs="*", help="only these")
-    parser.add_argument("--write", action="store_true", help="put the table into the README")
+    parser.add_argument("--write", action="store_true", help="put the table into the documentation")
     given = parser.parse_args(arguments)
     logging.getLogger("mosaik").setLevel(logging.ERROR)  # what the rules provoke worries nobody
     cards: dict[str, ReportCard | str] = {}
@@ -71,7 +71,7 @@ def main(arguments: Sequence[str]) -> int:
     text = f"Run {today} on {system}, Python {platform.python_version()}.\n\n{table(cards)}"
     print(text)
     if given.write:
-        write(README, PLACE, text)
+        write(DOCS / "reference" / "storage-backends.md", PLACE, text)
     return 0 if all(isinstance(card, str) or card.passed for card in cards.values()) else 1
 
 

@@ -6,10 +6,13 @@ import ast
 import re
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from functools import cache
+from graphlib import TopologicalSorter
 from pathlib import Path
 
+import grimp
 import pytest
 
 from tests.run import SELECTIONS
@@ -19,6 +22,17 @@ ROOT = Path(__file__).resolve().parent.parent
 #: A longer file usually holds more than one concept.
 MAX_LINES = 800
 MAX_FUNCTION = 70
+#: The maximum number of modules and subpackages in a package.
+MAX_ENTRIES = 16
+
+#: One word of prose, or of a snake_case or CamelCase name.
+WORD = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
+#: Words for which docs/glossary.md has a standard term, and subjects that name no actor.
+NONSTANDARD_TERMS = re.compile(
+    r"heirs?|mend(s|ed|ing|able)?|rebirth|reborn|anew|rot(s|ted|ten)?|patience|landmarks?|loans?"
+    r"|lend(s|ing)?|lent|whoever|somebody",
+    re.IGNORECASE,
+)
 
 #: Local paths, unfinished work and references to documents outside the repository.
 FORBIDDEN = [
@@ -150,11 +164,35 @@ def test_fast_and_slow_selections_together_hold_every_test_once() -> None:
     assert {test.partition("::")[0] for test in fast + slow} == files
 
 
-def test_every_doc_is_reached_from_the_index() -> None:
-    index = (ROOT / "docs" / "index.md").read_text()
-    missing = [
-        path.name
-        for path in tracked("docs/*.md")
-        if path.name not in index and path.name != "index.md"
-    ]
-    assert not missing
+def test_every_mentioned_documentation_page_exists() -> None:
+    missing = {
+        (name(path), page)
+        for path in tracked("*.py", "*.md", "*.toml")
+        for page in re.findall(r"\bdocs/[\w/-]+\.md", path.read_text())
+        if not (ROOT / page).exists()
+    }
+    assert missing == set()
+
+
+def test_no_file_uses_a_nonstandard_term() -> None:
+    found = {
+        (name(path), word)
+        for path in tracked("*.py", "*.md", "*.toml", "*.txt", "Makefile")
+        if path != Path(__file__).resolve()
+        for word in WORD.findall(path.read_text())
+        if NONSTANDARD_TERMS.fullmatch(word)
+    }
+    assert found == set()
+
+
+def test_no_package_exceeds_the_entry_limit() -> None:
+    entries = {(part.parent, part) for path in library() for part in (path, *path.parents)}
+    sizes = Counter(folder for folder, _ in entries if ROOT / "mosaik" in folder.parents)
+    assert {name(folder): size for folder, size in sizes.items() if size > MAX_ENTRIES} == {}
+
+
+def test_library_has_no_import_cycle() -> None:
+    """Type-only imports and imports inside functions count too."""
+    graph = grimp.build_graph("mosaik", cache_dir=None)
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    TopologicalSorter(imports).prepare()  # raises CycleError with the cycle

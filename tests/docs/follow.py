@@ -1,6 +1,6 @@
-"""Follows the how-to for backends to the letter, in a directory and a virtual environment of its own.
+"""Follows the engine guide step by step, in a new directory and virtual environment.
 
-The clone that it installs mosaik from is this one; everything else comes from where pip gets it.
+mosaik is installed from this clone, and everything else from the package index.
 """
 
 from __future__ import annotations
@@ -12,38 +12,38 @@ from collections.abc import Mapping
 from pathlib import Path
 from shutil import rmtree
 
-from tests.docs.backend_page import commands, files
+from tests.docs.pages import ENGINE_PAGE, commands, files
 
 __all__ = ["follow"]
 
 
 def follow(directory: Path) -> Mapping[str, int]:
-    """Types every command, and writes every file between those that make the directories and the others.
+    """Run the guide's first commands, write its files, and run the remaining commands.
 
     Raises:
-        CalledProcessError: a command fails; pip may have no registry here.
-        AssertionError: the store has not earned all four marks.
+        CalledProcessError: A command failed, possibly because no package index is reachable.
+        AssertionError: The kit did not verify all four guarantees.
     """
     rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
-    first, *later = commands()
+    first, *later = commands(ENGINE_PAGE)
     package = directory / "mosaik-storage-file"
     card = directory / "card.json"
-    _type(directory, first)
-    for name, text in files().items():
+    _run(directory, first)
+    for name, text in files(ENGINE_PAGE).items():
         (package / name).write_text(text)
     check = next(
         line for block in later for line in block if line.startswith("mosaik storage check")
     )
-    asked = [f"cd {package.name}", ". .venv/bin/activate"]
-    _type(directory, [*asked, *(line for block in later for line in block)])
-    _type(directory, [*asked, f"{check} --json > {card}"])
+    activate = [f"cd {package.name}", ". .venv/bin/activate"]
+    _run(directory, [*activate, *(line for block in later for line in block)])
+    _run(directory, [*activate, f"{check} --json > {card}"])
     verdicts = json.loads(card.read_text())["verdicts"]
     assert set(verdicts.values()) == {"verified"}, verdicts
-    return {"commands": sum(map(len, commands())), "marks": len(verdicts)}
+    return {"commands": sum(map(len, commands(ENGINE_PAGE))), "marks": len(verdicts)}
 
 
-def _type(directory: Path, lines: list[str]) -> None:
+def _run(directory: Path, lines: list[str]) -> None:
     hidden = {"PYTHONPATH", "VIRTUAL_ENV"}
     environment = {name: value for name, value in os.environ.items() if name not in hidden}
     script = "\n".join(["set -eux", *lines])

@@ -13,29 +13,25 @@ import pytest
 from sybil import Document, Example
 from sybil.parsers.markdown import CodeBlockParser
 
-from tests.docs.backend_page import is_of_a_file
+from tests.docs.pages import PAGES, README, ROOT, is_file_block
 
-ROOT = Path(__file__).resolve().parent.parent.parent
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
-#: Its programs are run as programs, see `test_readme`.
-PROGRAMS = ROOT / "README.md"
-#: Every fence says what it holds; these are not Python and are not run.
+#: Code blocks in these languages are not run.
 NOT_RUN = {"text", "console", "toml", "yaml", "mermaid", "bash"}
-FENCE = re.compile(r"^ {0,3}```(.*)$", re.MULTILINE)
+FENCE = re.compile(r"^ *```(.*)$", re.MULTILINE)
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ +(.+)$", re.MULTILINE)
 
 
 def name(path: Path) -> str:
-    return path.name
+    return str(path.relative_to(ROOT))
 
 
 def blocks(page: Path) -> list[Example]:
     document = Document.parse(
         str(page), CodeBlockParser(language="python", evaluator=lambda _: None)
     )
-    # Parts of files are no programs; `test_backend_page` sees to them.
-    return [block for block in document if not is_of_a_file(document.text, block.start)]
+    # Blocks with a file caption, and the README's program, have their own tests.
+    return [block for block in document if not is_file_block(document.text, block.start)]
 
 
 @pytest.fixture
@@ -45,13 +41,13 @@ def empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.parametrize(
-    "page", [page for page in PAGES if page != PROGRAMS and blocks(page)], ids=name
+    "page", [page for page in PAGES if page != README and blocks(page)], ids=name
 )
-def test_the_blocks_of_a_page_run(page: Path, empty_directory: Path) -> None:
+def test_python_blocks_of_a_page_run_in_order(page: Path, empty_directory: Path) -> None:
     namespace: dict[str, Any] = {"__name__": "__main__"}
     with asyncio.Runner() as runner:
         for block in blocks(page):
-            # Blank lines put its lines where they stand on the page, for the traceback.
+            # Pad with blank lines so that a traceback shows the page's line numbers.
             source = "\n" * block.line + str(block.parsed)
             code = compile(source, str(page), "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
             if code.co_flags & 0x80:  # a coroutine: the block awaits at its top level
@@ -65,13 +61,13 @@ async def _run(code: CodeType, namespace: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name)
-def test_every_fence_says_what_it_holds(page: Path) -> None:
+def test_every_code_block_names_its_language(page: Path) -> None:
     opening = FENCE.findall(page.read_text())[::2]
     assert not [language for language in opening if language not in NOT_RUN | {"python"}]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name)
-def test_links_lead_somewhere(page: Path) -> None:
+def test_relative_links_and_anchors_exist(page: Path) -> None:
     broken: list[str] = []
     for link in LINK.findall(page.read_text()):
         if link.startswith(("http://", "https://", "mailto:")):
@@ -84,6 +80,6 @@ def test_links_lead_somewhere(page: Path) -> None:
 
 
 def anchors(page: Path) -> set[str]:
-    """The anchors that headings get."""
+    """Return the anchors of a page's headings."""
     headings = HEADING.findall(page.read_text())
     return {re.sub(r"[^\w\- ]", "", text.lower()).replace(" ", "-") for text in headings}

@@ -1,4 +1,4 @@
-"""Every command that the documentation shows is one that there is, with the options that it has."""
+"""Every command and option that the documentation shows exists."""
 
 from __future__ import annotations
 
@@ -11,24 +11,25 @@ import click
 import pytest
 
 from mosaik.cli.app import cli
-from tests.docs.test_blocks import PAGES, name
+from tests.docs.pages import PAGES
+from tests.docs.test_blocks import name
 
-#: In a console block, and between backticks within a line.
+#: A command in a console block or in inline code.
 SHOWN = re.compile(
-    r"(?:^\$ |`)(mosaik (?:log|node|storage|key|ticket|demo|simulate|recover)\b[^`\n]*)",
+    r"(?:^ *\$ |`)(mosaik (?:log|node|storage|key|ticket|demo|simulate|recover)\b[^`\n]*)",
     re.MULTILINE,
 )
 
 
 def require_commands(line: str) -> None:
-    """`require_command` for each that a line stands for, as ``mosaik log inspect|dump URL`` does for two."""
-    line = line.partition(" > ")[0]  # the shell's
+    """Check each alternative of a line such as `mosaik log inspect|dump URL`."""
+    line = line.partition(" > ")[0]  # drop a shell redirection
     for words in product(*(word.split("|") for word in shlex.split(line)[1:])):
         require_command(line, list(words))
 
 
 def require_command(line: str, words: list[str]) -> None:
-    """Raises when the command line would be a usage error, or names a command that is not there."""
+    """Raise if the words name an unknown command or cause a usage error."""
     command: click.Command = cli
     context = click.Context(cli, info_name="mosaik")
     while isinstance(command, click.Group) and words and not words[0].startswith("-"):
@@ -39,7 +40,7 @@ def require_command(line: str, words: list[str]) -> None:
     parser = command.make_parser(context)
     parser.ignore_unknown_options = False
     _, left, _ = parser.parse_args([word for word in words if word not in {"...", "…"}])
-    assert not left, f"{line}: nothing takes {left}"
+    assert not left, f"{line}: unexpected arguments {left}"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name)
@@ -48,9 +49,8 @@ def test_commands_and_their_options_exist(page: Path) -> None:
         require_commands(line)
 
 
-def test_there_are_commands_to_look_at() -> None:
-    operations = next(page for page in PAGES if page.name == "operations.md")
-    assert len(SHOWN.findall(operations.read_text())) > 20
+def test_pattern_finds_the_documented_commands() -> None:
+    assert sum(len(SHOWN.findall(page.read_text())) for page in PAGES) > 50
 
 
 @pytest.mark.parametrize(
@@ -62,6 +62,6 @@ def test_there_are_commands_to_look_at() -> None:
         "mosaik log dump|x",
     ],
 )
-def test_a_command_that_is_none_is_noticed(line: str) -> None:
+def test_invalid_command_is_detected(line: str) -> None:
     with pytest.raises((click.UsageError, AssertionError)):
         require_commands(line)

@@ -1,4 +1,4 @@
-"""The how-to for crash recovery, followed to the letter, and with the machine broken as it says."""
+"""The tests of the crash-recovery guide pass, and fail for a nondeterministic machine."""
 
 from __future__ import annotations
 
@@ -11,13 +11,12 @@ from pathlib import Path
 import pytest
 
 from mosaik.storage import list_backends
-from tests.docs.backend_page import files
+from tests.docs.pages import DOCS, ROOT, files
 
-ROOT = Path(__file__).resolve().parent.parent.parent
-PAGE = ROOT / "docs" / "how-to" / "test-crash-recovery.md"
+PAGE = DOCS / "how-to" / "test-crash-recovery.md"
 
-#: What the page breaks, and how.
-WHOLE = "        return left\n\n    def query"
+#: The page's edit that makes the machine nondeterministic.
+ORIGINAL = "        return left\n\n    def query"
 BROKEN = """        if random.random() < 0.5:
             self.accounts["bonus"] = self.accounts.get("bonus", 0) + 1
         return left
@@ -62,14 +61,14 @@ def test_every_test_of_the_page_passes(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(110)
-def test_a_machine_that_is_not_deterministic_is_told_where_the_replicas_parted(
+def test_nondeterministic_machine_is_reported_with_the_diverging_entry(
     tmp_path: Path,
 ) -> None:
     bank = write(tmp_path)
     text = bank.read_text()
-    assert WHOLE in text
+    assert ORIGINAL in text
     assert BROKEN.partition("\n\n")[0] in PAGE.read_text()
-    bank.write_text("import random\n\n" + text.replace(WHOLE, BROKEN))
+    bank.write_text("import random\n\n" + text.replace(ORIGINAL, BROKEN))
     done = run(tmp_path, "-k", "balances_are_never_stale")
     assert done.returncode == 1, done.stdout
     assert "the replicas part at entry " in done.stdout
@@ -81,7 +80,7 @@ def test_a_machine_that_is_not_deterministic_is_told_where_the_replicas_parted(
 
 @pytest.mark.slow
 @pytest.mark.timeout(110)
-def test_a_wrong_balance_has_a_note_where_the_replicas_parted(tmp_path: Path) -> None:
+def test_failed_assertion_gets_a_note_with_the_diverging_entry(tmp_path: Path) -> None:
     """The page's own assertion fails first: it comes before the comparison."""
     bank = write(tmp_path)
     text, paid = bank.read_text(), "+ command.amount\n"

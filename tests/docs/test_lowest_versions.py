@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parent.parent.parent
+from tests.docs.pages import README, ROOT, python_blocks
+
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
 
 
@@ -49,9 +50,7 @@ def test_readme_program_runs_on_the_lowest_declared_versions(tmp_path: Path) -> 
     (wheel,) = tmp_path.glob("mosaik_raft*.whl")
     run(*PIP, "--python", python, "install", "--no-compile", wheel, *lowest_versions())
 
-    blocks = re.findall(
-        r"^```python\n(.*?)^```", (ROOT / "README.md").read_text(), re.DOTALL | re.MULTILINE
-    )
+    blocks = python_blocks(README)
     assert '"sqlite"' in blocks[0]
     for backend in ("sqlite", "lmdb", "rocksdb"):
         directory = tmp_path / backend

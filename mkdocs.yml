@@ -1,0 +1,101 @@
+site_name: mosaik
+site_description: An embedded Raft library for Python with pluggable log storage.
+site_dir: .mosaik/site
+use_directory_urls: false  # the site can be read from the file system
+strict: true
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+theme:
+  name: material
+  font: false  # no requests to other hosts
+  features: [navigation.tabs, navigation.footer, content.code.copy, search.highlight]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      primary: indigo
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      primary: indigo
+
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          options:
+            filters: public
+            merge_init_into_class: true
+            members_order: source
+            separate_signature: true
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+            show_symbol_type_toc: true
+
+markdown_extensions:
+  - attr_list
+  - mkdocs-click
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - pymdownx.snippets:
+      check_paths: true
+  - toc:
+      permalink: true
+      toc_depth: 3
+
+nav:
+  - Home: index.md
+  - Tutorial: tutorial.md
+  - How-to:
+      - Build:
+          - how-to/join-a-group.md
+          - how-to/write-a-state-machine.md
+          - how-to/retry-commands.md
+          - how-to/choose-storage.md
+          - how-to/require-tickets.md
+      - Test:
+          - how-to/test-crash-recovery.md
+          - how-to/check-linearizability.md
+      - Operate:
+          - how-to/deploy.md
+          - how-to/operate-a-node.md
+          - how-to/back-up-and-move.md
+          - how-to/repair-a-store.md
+          - how-to/recover-from-quorum-loss.md
+      - Extend:
+          - how-to/write-a-store.md
+          - how-to/write-an-engine.md
+  - Reference:
+      - reference/groups.md
+      - reference/configuration.md
+      - reference/cli.md
+      - reference/storage-backends.md
+      - reference/storage-rules.md
+      - reference/network.md
+      - reference/simulator.md
+      - reference/benchmarks.md
+      - Python API:
+          - reference/api/groups.md
+          - reference/api/network.md
+          - reference/api/machines.md
+          - reference/api/storage.md
+          - reference/api/tickets.md
+          - reference/api/errors.md
+          - reference/api/testing.md
+          - reference/api/conformance.md
+  - Explanation:
+      - explanation/architecture.md
+      - explanation/guarantees.md
+      - explanation/consensus.md
+      - explanation/membership.md
+      - explanation/storage.md
+      - explanation/storage-faults.md
+      - explanation/network.md
+      - explanation/testing.md
+  - Glossary: glossary.md
+  - FAQ: faq.md
