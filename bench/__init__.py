@@ -1,4 +1,4 @@
-"""Measurements: storage against the floor, a group against its peers, all in one run."""
+"""Benchmarks of the storage backends against a bare file, and of mosaik against etcd and PySyncObj."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is measured: three members, and a client in a fourth process."""
+"""The interface of a benchmarked system: three members, and a client in a fourth process."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ __all__ = ["Contestant", "NotRun", "run_client"]
 
 
 class NotRun(Exception):
-    """This contestant cannot run here; the message says why."""
+    """This system cannot run on this machine. The message says why."""
 
 
 class Contestant(Protocol):
-    """One system under load. It is started and stopped anew for each of the alternating runs.
+    """A system under test. It is started and stopped for each of the alternating runs.
 
     Attributes:
-        name: what it is, with its version.
-        sync: what an acknowledgement survives.
-        client: where the client is, and what it is.
-        payload: what one command holds.
+        name: Its name and version.
+        sync: When it syncs writes to disk.
+        client: Where the client runs, and what it is.
+        payload: The size of a command.
     """
 
     name: str
@@ -34,27 +34,27 @@ class Contestant(Protocol):
     payload: str
 
     async def start(self, directory: Path) -> None:
-        """Starts the members with their data in a directory.
+        """Start the members, with their data in a directory.
 
         Raises:
-            NotRun: something is missing.
+            NotRun: A required program or package is missing.
         """
         ...
 
     async def measure(self, outstanding: int, seconds: float, warm_up: float) -> Sample:
-        """Runs the client with so many commands outstanding."""
+        """Run the client with this many commands in flight."""
         ...
 
     async def stop(self) -> None:
-        """Ends the members."""
+        """Stop the members."""
         ...
 
 
 async def run_client(module: str, *arguments: str) -> Sample:
-    """Runs a client module in a process of its own; its last line is the sample.
+    """Run a client module in its own process, and parse the sample on its last line of output.
 
     Raises:
-        RuntimeError: it failed; the message has what it said.
+        RuntimeError: The client failed. The message includes its error output.
     """
     child = await asyncio.create_subprocess_exec(
         sys.executable,
@@ -67,7 +67,7 @@ async def run_client(module: str, *arguments: str) -> Sample:
     )
     try:
         output, errors = await child.communicate()
-    except BaseException:  # a bench that is interrupted leaves no server behind
+    except BaseException:  # including Ctrl-C: leave no process behind
         child.kill()
         await child.wait()
         raise

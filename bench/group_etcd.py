@@ -1,4 +1,4 @@
-"""etcd: three members of the installed server; the client is h2load, a C program speaking gRPC."""
+"""etcd: three members of the installed server. The client is h2load, a C program that can send gRPC."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from mosaik.testing import free_ports
 
 __all__ = ["Etcd", "put_body"]
 
-#: h2load opens no more streams than this on a connection; more outstanding means more connections.
+#: Maximum streams per connection. More commands in flight use more connections.
 STREAMS = 64
 
 
 class Etcd:
-    """Three members with their defaults: every append is synced."""
+    """Three members with default settings, which sync every append."""
 
     payload = "16 B key, 112 B value, one key"
     client = "4th process, h2load on the leader"
@@ -34,6 +34,7 @@ class Etcd:
         self._directory = Path()
 
     async def start(self, directory: Path) -> None:
+        """Start three members on free ports."""
         for program, package in (
             ("etcd", "etcd-server"),
             ("etcdctl", "etcd-client"),
@@ -41,10 +42,10 @@ class Etcd:
         ):
             if shutil.which(program) is None:
                 raise NotRun(f"{program} is not installed (Debian: {package})")
-        said = subprocess.run(
+        version = subprocess.run(
             ["etcd", "--version"], capture_output=True, text=True, check=True
         ).stdout
-        self.name = f"etcd {said.split()[2]}"
+        self.name = f"etcd {version.split()[2]}"
         directory.mkdir(parents=True, exist_ok=True)
         self._directory = directory
         ports = free_ports(6)
@@ -79,6 +80,7 @@ class Etcd:
             )
 
     async def measure(self, outstanding: int, seconds: float, warm_up: float) -> Sample:
+        """Run h2load against the leader."""
         leader = await self._leader()
         connections = -(-outstanding // STREAMS)
         log = self._directory / "requests.log"
@@ -106,7 +108,7 @@ class Etcd:
         return read_requests(log, seconds)
 
     async def _leader(self) -> str:
-        """The client URL of the member that leads, once one does."""
+        """Wait for a leader, and return its client URL."""
         command = [
             "etcdctl",
             "endpoint",
@@ -131,6 +133,7 @@ class Etcd:
                         return str(each["Endpoint"])
 
     async def stop(self) -> None:
+        """Kill the members."""
         for member in self._members:
             if member.returncode is None:
                 member.kill()
@@ -138,7 +141,7 @@ class Etcd:
 
 
 def put_body(key: bytes, value: bytes) -> bytes:
-    """A gRPC message: PutRequest with its two fields, in protobuf, behind the five-byte prefix."""
+    """Encode a PutRequest as a gRPC message: a five-byte prefix, then two protobuf fields."""
     assert len(key) < 128, "one-byte lengths"
     assert len(value) < 128, "one-byte lengths"
     message = b"\x0a" + bytes([len(key)]) + key + b"\x12" + bytes([len(value)]) + value
@@ -146,7 +149,7 @@ def put_body(key: bytes, value: bytes) -> bytes:
 
 
 def read_requests(log: Path, seconds: float) -> Sample:
-    """h2load's log: start, HTTP status, duration (microseconds), one line each, without the warm-up."""
+    """Parse h2load's log. Each request after the warm-up has a line: start, HTTP status, microseconds."""
     latencies: list[float] = []
     failed = 0
     for line in log.read_text().splitlines():

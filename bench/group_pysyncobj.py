@@ -1,6 +1,6 @@
-"""PySyncObj: three members with a journal; the client is a read-only node, which forwards.
+"""PySyncObj: three members with a journal. The client is a read-only node that forwards to the leader.
 
-``member ADDRESS PARTNERS... --journal PATH`` runs a member, ``client ...`` the load.
+``member ADDRESS PARTNERS... --journal PATH`` runs a member, and ``client ...`` runs the client.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from typing import Any
 import msgspec
 
 from bench.contestant import NotRun, run_client
-from bench.load import KEYS, VALUE, Loop, Sample
+from bench.load import KEYS, VALUE, ClosedLoop, Sample
 from mosaik.testing import Process, free_ports
 
 __all__ = ["PySyncObj"]
 
 
 class PySyncObj:
-    """Three members as they come, with a journal on disk."""
+    """Three members with default settings and a journal on disk."""
 
     payload = "16 B key, 112 B value"
     client = "4th process, read-only node"
@@ -39,6 +39,7 @@ class PySyncObj:
         self._addresses: list[str] = []
 
     async def start(self, directory: Path) -> None:
+        """Start three members, and wait until they are ready."""
         if self.name == "PySyncObj":
             raise NotRun("pysyncobj is not installed")
         directory.mkdir(parents=True, exist_ok=True)
@@ -53,10 +54,12 @@ class PySyncObj:
         await asyncio.gather(*(member.wait_for_event("ready") for member in self._members))
 
     async def measure(self, outstanding: int, seconds: float, warm_up: float) -> Sample:
+        """Run this module as the client process."""
         numbers = (str(outstanding), str(seconds), str(warm_up))
         return await run_client(__name__, "client", *self._addresses, "--load", *numbers)
 
     async def stop(self) -> None:
+        """Kill the members."""
         await asyncio.gather(*(member.kill() for member in self._members))
 
 
@@ -85,41 +88,41 @@ def _member(own: str, partners: list[str], journal: str) -> None:
 
 def _client(addresses: list[str], outstanding: int, seconds: float, warm_up: float) -> Sample:
     _, values = _node(None, addresses, None)
-    over = threading.Event()
+    finished = threading.Event()
 
     def send(number: int) -> None:
         started = time.perf_counter()
 
         def callback(_: object, failure: int) -> None:
-            ended(started, failure == 0)
+            on_complete(started, failure == 0)
 
         values.set(f"key-{number % KEYS:012}", VALUE, callback=callback)
 
-    def ended(started: float, succeeded: bool) -> None:
+    def on_complete(started: float, succeeded: bool) -> None:
         loop.done(started, succeeded)
-        if loop.over:
-            over.set()
+        if loop.finished:
+            finished.set()
 
-    loop = Loop(send, seconds, warm_up)
+    loop = ClosedLoop(send, seconds, warm_up)
     loop.start(outstanding)
-    if not over.wait(seconds + warm_up + 30):
-        raise RuntimeError("PySyncObj lost commands: their callbacks never came")
+    if not finished.wait(seconds + warm_up + 30):
+        raise RuntimeError("PySyncObj lost commands: their callbacks were never called")
     return loop.sample()
 
 
 def main(arguments: list[str]) -> None:
-    """A member's or the client's process."""
+    """Run a member or the client process."""
     parser = argparse.ArgumentParser()
     parser.add_argument("role", choices=["member", "client"])
     parser.add_argument("addresses", nargs="+")
     parser.add_argument("--journal")
     parser.add_argument("--load", nargs=3, type=float)
-    given = parser.parse_args(arguments)
-    if given.role == "member":
-        _member(given.addresses[0], given.addresses[1:], given.journal)
+    options = parser.parse_args(arguments)
+    if options.role == "member":
+        _member(options.addresses[0], options.addresses[1:], options.journal)
     else:
-        outstanding, seconds, warm_up = given.load
-        sample = _client(given.addresses, int(outstanding), seconds, warm_up)
+        outstanding, seconds, warm_up = options.load
+        sample = _client(options.addresses, int(outstanding), seconds, warm_up)
         print(msgspec.json.encode(sample).decode(), flush=True)
 
 

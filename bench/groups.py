@@ -1,4 +1,4 @@
-"""Three members under load, next to each other: alternating runs, medians and spread."""
+"""Compares three-member systems under load, in alternating runs, by median and range."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from bench.contestant import Contestant, NotRun
-from bench.load import Sample, summary
+from bench.load import Sample, summarize
 
 __all__ = ["compare", "table"]
 
-#: Member failures, by contestant, instead of samples.
+#: The samples, by system name and number of commands in flight.
 Results = dict[tuple[str, int], list[Sample]]
 
 
 async def compare(
     contestants: Sequence[Contestant], outstanding: Sequence[int], *, runs: int, seconds: float
 ) -> tuple[Results, dict[str, str]]:
-    """Measures each contestant in turn, several times over.
+    """Measure each system in turn, ``runs`` times.
 
     Returns:
-        The samples by name and outstanding commands, and by name why somebody was not run.
+        The samples, and the reason for each system that could not run.
     """
     results: Results = {}
     not_run: dict[str, str] = {}
@@ -36,7 +36,7 @@ async def compare(
                     for count in outstanding:
                         sample = await contestant.measure(count, seconds, 1.0)
                         results.setdefault((contestant.name, count), []).append(sample)
-                        _say(
+                        _log(
                             f"run {number + 1}/{runs}: {contestant.name}, {count}: {sample.rate:.0f}/s"
                         )
                 except NotRun as reason:
@@ -52,26 +52,29 @@ def table(
     results: Results,
     not_run: dict[str, str],
 ) -> str:
-    """The results as a table in Markdown; every row says how it was measured."""
+    """Format the results as a Markdown table. Each row states its measurement conditions."""
     lines = [
-        "| members | outstanding | commands/s (median, spread) | p50 ms | p99 ms | sync | client | payload |",
+        (
+            "| system | in flight | commands/s (median, range) | p50 ms | p99 ms | sync | "
+            "client | payload |"
+        ),
         "|---|---|---|---|---|---|---|---|",
     ]
     for count in outstanding:
-        for one in contestants:
-            samples = results.get((one.name, count))
-            how = f"{one.sync} | {one.client} | {one.payload}"
+        for system in contestants:
+            samples = results.get((system.name, count))
+            conditions = f"{system.sync} | {system.client} | {system.payload}"
             if not samples:
                 lines.append(
-                    f"| {one.name} | {count} | not run: {not_run.get(one.name, '')} | | | {how} |"
+                    f"| {system.name} | {count} | not run: {not_run.get(system.name, '')} | | | {conditions} |"
                 )
                 continue
-            of = summary(samples)
-            failed = f", {of.failed} failed" if of.failed else ""
-            rate = f"{of.rate:,.0f} ({of.low:,.0f}-{of.high:,.0f}){failed}"
-            lines.append(f"| {one.name} | {count} | {rate} | {of.p50:.2f} | {of.p99:.2f} | {how} |")
+            stats = summarize(samples)
+            failed = f", {stats.failed} failed" if stats.failed else ""
+            rate = f"{stats.rate:,.0f} ({stats.low:,.0f}-{stats.high:,.0f}){failed}"
+            lines.append(f"| {system.name} | {count} | {rate} | {stats.p50:.2f} | {stats.p99:.2f} | {conditions} |")
     return "\n".join(lines)
 
 
-def _say(text: str) -> None:
+def _log(text: str) -> None:
     print(text, file=sys.stderr, flush=True)

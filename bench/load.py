@@ -1,7 +1,7 @@
-"""A closed loop of so many outstanding commands, and what it measured.
+"""A closed-loop load generator and its measurements.
 
-Every contestant's client is a process of its own, outside the members, and each keeps exactly as many
-commands outstanding as asked: the next one begins when one ends.
+Each system's client is a separate process. It keeps a fixed number of commands in flight, by
+sending a new command whenever one completes.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["KEYS", "VALUE", "Loop", "Sample", "Summary", "summary"]
+__all__ = ["KEYS", "VALUE", "ClosedLoop", "Sample", "Summary", "summarize"]
 
-#: Every command puts a value of this size under one of so many keys: about 128 bytes in all.
+#: Every command writes this value to one of this many keys, about 128 bytes in total.
 VALUE: Final = "v" * 112
 KEYS: Final = 10_000
 
@@ -24,9 +24,10 @@ class Sample(msgspec.Struct, frozen=True):
     """One measurement.
 
     Attributes:
-        rate: commands acknowledged per second.
-        p50, p99: latency in milliseconds.
-        failed: commands that did not succeed.
+        rate: Commands acknowledged per second.
+        p50: Median latency in milliseconds.
+        p99: 99th percentile latency in milliseconds.
+        failed: Number of failed commands.
     """
 
     rate: float
@@ -36,7 +37,7 @@ class Sample(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, latencies: list[float], seconds: float, failed: int = 0) -> Sample:
-        """From the latencies (seconds) of all that was acknowledged in some seconds."""
+        """Build a sample from the latencies, in seconds, of the commands acknowledged within ``seconds``."""
         if len(latencies) < 2:
             return cls(len(latencies) / seconds, float("nan"), float("nan"), failed)
         cuts = quantiles(latencies, n=100)
@@ -44,7 +45,7 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """Several samples: medians, and the lowest and highest rate."""
+    """The medians of several samples, with the lowest and highest rate."""
 
     rate: float
     low: float
@@ -54,8 +55,8 @@ class Summary(msgspec.Struct, frozen=True):
     failed: int
 
 
-def summary(samples: list[Sample]) -> Summary:
-    """The median of each number, and the spread of the rate."""
+def summarize(samples: list[Sample]) -> Summary:
+    """Return the median of each figure, and the range of the rate."""
     rates = [sample.rate for sample in samples]
     return Summary(
         median(rates),
@@ -67,13 +68,13 @@ def summary(samples: list[Sample]) -> Summary:
     )
 
 
-class Loop:
-    """Counts what ends between the end of the warm-up and the end of the run.
+class ClosedLoop:
+    """Keeps commands in flight, and measures those that complete after the warm-up.
 
     Args:
-        send: begins the command of a number, and calls ``done(started, succeeded)`` when it ends.
-        seconds: how long to measure.
-        warm_up: how long to run before that.
+        send: Sends the command with this number, and calls `done` when it completes.
+        seconds: Duration of the measurement.
+        warm_up: Seconds to run before measuring.
     """
 
     def __init__(self, send: Callable[[int], None], seconds: float, warm_up: float) -> None:
@@ -87,7 +88,7 @@ class Loop:
         self._ended = 0
 
     def start(self, outstanding: int) -> None:
-        """Sends the first ones."""
+        """Send the first commands."""
         for _ in range(outstanding):
             self._next()
 
@@ -96,7 +97,7 @@ class Loop:
         self._send(self._sent)
 
     def done(self, started: float, succeeded: bool) -> None:
-        """One command ended; the next one begins, until the time is up."""
+        """Record a completed command, and send the next one unless the time is up."""
         now = time.perf_counter()
         self._ended += 1
         if self._begin <= now < self._end:
@@ -108,10 +109,10 @@ class Loop:
             self._next()
 
     @property
-    def over(self) -> bool:
-        """Whether every command that was sent has ended and no other will be."""
+    def finished(self) -> bool:
+        """Whether the time is up and every command has completed."""
         return self._ended == self._sent and time.perf_counter() >= self._end
 
     def sample(self) -> Sample:
-        """What was measured."""
+        """Return the measurement."""
         return Sample.of(self._latencies, self._seconds, self._failed)

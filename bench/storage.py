@@ -1,8 +1,8 @@
-"""Durable appends and sequential reads of every backend, next to a plain file.
+"""Durable appends and sequential reads on every backend, compared with a bare file.
 
-The floor is a file that gets the same bytes by one ``write`` and one ``fdatasync`` a batch: what a store
-could do if it did nothing else. Entries are sealed beforehand, since the leader seals them once and
-every node only stores them.
+The bare file receives the same bytes with one ``write`` and one ``fdatasync`` per batch, which is
+the least that a durable store must do. Entries are sealed beforehand, because the leader seals them
+once and every node only stores them.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from mosaik.testing.storage.bench import BareFile, sealed_batches
 
 __all__ = ["run"]
 
-#: Entries in a batch, and batches in a run.
+#: The number of batches per run, by entries per batch.
 SIZES: Final = {1: 2000, 64: 400, 1024: 60}
-FLOOR: Final = "bare file"
+BASELINE: Final = "bare file"
 PEER: Final = bytes(range(32))
 IDENTITY: Final = LogIdentity(group=b"g" * 32, peer=PEER, key=b"k" * 32)
-#: Bytes that one read asks for.
+#: Bytes requested per read.
 SLICE: Final = 256 * 1024
 
 Batches = Sequence[Sequence[Entry[Any]]]
@@ -41,9 +41,9 @@ class Rates(NamedTuple):
 
 
 def run(*, runs: int) -> str:
-    """Measures each contestant in turn, several times over; a table in Markdown."""
+    """Measure each backend in turn, ``runs`` times, and return a Markdown table."""
     backends = [b for b in list_backends() if not (b.wraps or b.remote or b.delegates)]
-    contestants: dict[str, Callable[[Path, Batches], Rates]] = {FLOOR: _file}
+    contestants: dict[str, Callable[[Path, Batches], Rates]] = {BASELINE: _file}
     contestants |= {each.scheme: _store(each.scheme) for each in backends if each.importable}
     samples: dict[tuple[int, str], list[Rates]] = {}
     for size, count in SIZES.items():
@@ -52,7 +52,7 @@ def run(*, runs: int) -> str:
             for name, measure in contestants.items():
                 with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as directory:
                     samples.setdefault((size, name), []).append(measure(Path(directory), batches))
-            sys.stderr.write(f"run {number + 1}/{runs}: storage, {size} a batch\n")
+            sys.stderr.write(f"run {number + 1}/{runs}: storage, batch size {size}\n")
     names = [*contestants, *(each.scheme for each in backends if not each.importable)]
     return _table(names, samples)
 
@@ -88,8 +88,8 @@ def _store(scheme: str) -> Callable[[Path, Batches], Rates]:
             log.append(batch)
         append = entries / (time.perf_counter() - started)
         started, index = time.perf_counter(), 1
-        while found := log.get_range(index, entries, limit=SLICE):
-            index += len(found)
+        while chunk := log.get_range(index, entries, limit=SLICE):
+            index += len(chunk)
         read = entries / (time.perf_counter() - started)
         store.close()
         assert index == entries + 1, "everything was read"
@@ -100,22 +100,27 @@ def _store(scheme: str) -> Callable[[Path, Batches], Rates]:
 
 def _table(names: Sequence[str], samples: dict[tuple[int, str], list[Rates]]) -> str:
     lines = [
-        "| store | entries a batch | appended/s (median, spread) | of the file | read/s | sync | payload |",
+        (
+            "| store | batch size | appended/s (median, range) | vs bare file | read/s | "
+            "sync | payload |"
+        ),
         "|---|---|---|---|---|---|---|",
     ]
     for size in SIZES:
-        floor = median(rates.append for rates in samples[size, FLOOR])
+        baseline = median(rates.append for rates in samples[size, BASELINE])
         for name in names:
             rates = samples.get((size, name))
             if rates is None:
                 lines.append(f"| {name} | {size} | not run: its driver is missing | | | | |")
                 continue
             appended = [each.append for each in rates]
-            middle = median(appended)
-            spread = f"{middle:,.0f} ({min(appended):,.0f}-{max(appended):,.0f})"
-            sync = {"memory": "none", FLOOR: "one fdatasync a batch"}.get(name, "every batch")
-            read = "unverified bytes" if name == FLOOR else f"{median(r.read for r in rates):,.0f}"
+            rate = median(appended)
+            spread = f"{rate:,.0f} ({min(appended):,.0f}-{max(appended):,.0f})"
+            sync = {"memory": "none", BASELINE: "one fdatasync per batch"}.get(name, "every batch")
+            read = (
+                "unverified bytes" if name == BASELINE else f"{median(r.read for r in rates):,.0f}"
+            )
             lines.append(
-                f"| {name} | {size} | {spread} | {middle / floor:.2f} | {read} | {sync} | 128 B, sealed |"
+                f"| {name} | {size} | {spread} | {rate / baseline:.2f} | {read} | {sync} | 128 B, sealed |"
             )
     return "\n".join(lines)

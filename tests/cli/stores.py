@@ -1,4 +1,4 @@
-"""Closed stores for the commands to look into."""
+"""Helpers that create and corrupt stores for the commands to work on."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ __all__ = ["damage", "lose_last_row", "lose_log", "made", "said"]
 
 
 def made(backend: str, directory: Path, count: int = 1000) -> str:
-    """The URL of a closed store with a log of a founded history."""
-    if backend != "file":  # which a fixture installs
+    """Create a store with one bootstrapped log, close it, and return its URL."""
+    if backend != "file":  # a fixture installs that plugin
         require(backend)
     url = url_of(backend, directory)
     with closing(open_storage(url, peer=PEER)) as store:
@@ -32,7 +32,7 @@ def made(backend: str, directory: Path, count: int = 1000) -> str:
 
 
 def damage(where: Path, *indices: int) -> None:
-    """Flips a bit in the payloads of these entries of the SQLite store there, behind its back."""
+    """Flip a bit in the payloads of these entries, directly in the SQLite file."""
     file = place_of("sqlite", where) if where.is_dir() else where
     with closing(sqlite3.connect(file)) as connection, connection:
         for first, blob in connection.execute("SELECT first, entries FROM mosaik_rows").fetchall():
@@ -47,7 +47,7 @@ def damage(where: Path, *indices: int) -> None:
 
 
 def lose_last_row(directory: Path) -> int:
-    """Removes the last row of an SQLite store's log; the index with which it began."""
+    """Delete the last segment of an SQLite store's log, and return its first index."""
     with closing(sqlite3.connect(place_of("sqlite", directory))) as connection, connection:
         first: int
         (first,) = connection.execute("SELECT max(first) FROM mosaik_rows").fetchone()
@@ -56,14 +56,14 @@ def lose_last_row(directory: Path) -> int:
 
 
 def lose_log(directory: Path, group: bytes) -> None:
-    """Removes all that an SQLite store holds of a group, as a WAL that is cut at a damaged byte does."""
+    """Delete a group's log from an SQLite store, as truncating the WAL at a corrupt byte can."""
     with closing(sqlite3.connect(place_of("sqlite", directory))) as connection, connection:
         for table in ("mosaik_meta", "mosaik_rows"):
             connection.execute(f"DELETE FROM {table} WHERE log = ?", [group])
 
 
 def said(capsys: pytest.CaptureFixture[str], *arguments: str, status: int = 0) -> Any:
-    """What a command prints with ``--json``."""
+    """Run a command with ``--json``, check its exit status, and return its parsed output."""
     capsys.readouterr()
     assert main([*arguments, "--json"]) == status
     return json.loads(capsys.readouterr().out)

@@ -1,4 +1,4 @@
-"""The command line: quick, and one readable line for whatever goes wrong."""
+"""The root command: help, exit statuses and one-line error messages."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def run(
     )
 
 
-def test_version(capsys: pytest.CaptureFixture[str]) -> None:
+def test_version_option_prints_version(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--version"]) == 0
     assert mosaik.__version__ in capsys.readouterr().out
 
@@ -50,12 +50,12 @@ def test_every_command_has_help(command: str, capsys: pytest.CaptureFixture[str]
     assert "Usage: mosaik" in capsys.readouterr().out
 
 
-def test_a_misspelt_command_names_the_nearest(capsys: pytest.CaptureFixture[str]) -> None:
+def test_misspelled_command_suggests_nearest(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["dmeo"]) == 2
     assert "did you mean demo?" in capsys.readouterr().err
 
 
-def test_a_generated_key_is_ours_alone_and_never_overwritten(
+def test_key_generate_writes_private_file_and_never_overwrites(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "group.key"
@@ -67,7 +67,7 @@ def test_a_generated_key_is_ours_alone_and_never_overwritten(
     assert "cannot be created" in capsys.readouterr().err
 
 
-def test_the_backends_are_listed() -> None:
+def test_storage_list_shows_builtin_backends() -> None:
     done = run("storage", "list", "--json")
     assert done.returncode == 0, done.stderr
     backends = {each["scheme"]: each for each in json.loads(done.stdout)}
@@ -118,7 +118,7 @@ def test_the_backends_are_listed() -> None:
         ),
     ],
 )
-def test_a_node_that_cannot_run_says_why_in_one_line(
+def test_node_reports_bad_configuration_in_one_line(
     tmp_path: Path, settings: str, message: str
 ) -> None:
     (tmp_path / "mosaik.toml").write_text(settings)
@@ -133,7 +133,7 @@ def test_a_node_that_cannot_run_says_why_in_one_line(
 
 
 @pytest.mark.slow
-def test_a_demo_over_the_files_of_another_is_refused(tmp_path: Path) -> None:
+def test_demo_refuses_nonempty_directory(tmp_path: Path) -> None:
     (tmp_path / "something").touch()
     done = run("demo", "--directory", str(tmp_path))
     assert done.returncode == 1
@@ -141,7 +141,7 @@ def test_a_demo_over_the_files_of_another_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_demo_on_a_store_that_nobody_offers_starts_nothing() -> None:
+def test_demo_refuses_unknown_backend_before_starting() -> None:
     done = run("demo", "--backend", "sqlit")
     assert done.returncode == 1
     (line,) = done.stderr.splitlines()
@@ -149,14 +149,14 @@ def test_a_demo_on_a_store_that_nobody_offers_starts_nothing() -> None:
 
 
 @pytest.mark.slow
-def test_a_demo_on_a_store_that_forgets_is_refused() -> None:
+def test_demo_refuses_volatile_backend() -> None:
     done = run("demo", "--backend", "memory")
     assert done.returncode == 1
     assert "survives" in done.stderr
 
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
-def test_an_output_that_is_full_is_one_line(unbuffered: str) -> None:
+def test_full_standard_output_is_reported_in_one_line(unbuffered: str) -> None:
     with open("/dev/full", "w") as full:
         done = subprocess.run(
             [sys.executable, "-m", "mosaik", "storage", "list"],
@@ -181,7 +181,7 @@ def test_an_output_that_is_full_is_one_line(unbuffered: str) -> None:
         ("recover", "plan", "-o", "plan.json"),
     ],
 )
-def test_what_the_system_refuses_is_one_line(
+def test_permission_error_is_reported_in_one_line(
     command: tuple[str, ...],
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
@@ -191,7 +191,7 @@ def test_what_the_system_refuses_is_one_line(
     stat_of = Path.stat
 
     def refused(path: Path, **more: bool) -> os.stat_result:
-        if path.name == "raft.db":  # as in a directory of another user; root is let in everywhere
+        if path.name == "raft.db":  # simulated, because root can access everything
             raise PermissionError(errno.EACCES, "Permission denied", str(path))
         return stat_of(path, **more)
 
@@ -202,7 +202,7 @@ def test_what_the_system_refuses_is_one_line(
     assert not list(tmp_path.iterdir())
 
 
-def test_root_leaves_the_store_of_another_user_alone(
+def test_root_is_refused_on_another_users_store(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "ours").mkdir()

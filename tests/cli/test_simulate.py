@@ -1,4 +1,4 @@
-"""``mosaik simulate``: one seed, many, what is broken, and the command that shows it again."""
+"""``mosaik simulate``: single and multiple seeds, shrinking, replay and interruption."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from mosaik.testing.simulation import Property, run_seed
 from mosaik.testing.simulation.world.scratch import SCRATCH
 
 Capsys = pytest.CaptureFixture[str]
-#: Seeds take their time on a slow machine.
+#: Simulations take long on a slow machine.
 pytestmark = pytest.mark.timeout(180)
 
 Run = Callable[..., tuple[int, str, str]]
@@ -37,7 +37,7 @@ def run(capsys: Capsys) -> Run:
     return run
 
 
-def test_one_seed_says_what_happened(run: Run) -> None:
+def test_single_seed_prints_hash_and_counters(run: Run) -> None:
     status, out, _ = run("--seed", "3")
     assert status == 0
     outcome = run_seed(3)
@@ -47,7 +47,7 @@ def test_one_seed_says_what_happened(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_one_seed_for_machines_and_with_its_trace(run: Run) -> None:
+def test_single_seed_has_same_hash_with_json_and_trace(run: Run) -> None:
     status, out, _ = run("--seed", "3", "--json")
     found = json.loads(out)
     assert status == 0
@@ -58,7 +58,7 @@ def test_one_seed_for_machines_and_with_its_trace(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_many_seeds_in_two_processes_and_in_one(run: Run) -> None:
+def test_report_is_independent_of_worker_count(run: Run) -> None:
     reports: list[dict[str, Any]] = []
     for workers in ("1", "2"):
         status, out, _ = run("--seeds", "4", "--seed", "8", "--workers", workers, "--json")
@@ -67,7 +67,7 @@ def test_many_seeds_in_two_processes_and_in_one(run: Run) -> None:
     assert reports[0] == reports[1]
     assert reports[0]["seeds"] == 4
     assert reports[0]["failures"] == []
-    assert reports[0]["too_few_seeds"], "it passed, and nobody looked whether it reached anything"
+    assert reports[0]["too_few_seeds"], "the report must say that coverage was not checked"
     status, out, _ = run("--seeds", "2")
     assert status == 0
     assert out.startswith("2 seeds, ")
@@ -75,9 +75,7 @@ def test_many_seeds_in_two_processes_and_in_one(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_what_is_broken_is_shrunk_and_can_be_seen_again(
-    run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_violation_is_shrunk_and_replayable(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     def at_once(reads: ReadQueue, query: object, pending: Pending[object]) -> None:
         run_query(reads._evaluate, query, pending)
 
@@ -89,9 +87,9 @@ def test_what_is_broken_is_shrunk_and_can_be_seen_again(
     report = json.loads(out)
     assert report["passed"] is False
     failure, shrunk = report["failures"][0], report["shrunk"]
-    # At once: a long run may be interrupted before it prints anything else.
+    # The violation is printed immediately, because a long run may be interrupted.
     assert f"seed {first}: {failure['violation']}\n  replay: {failure['replay']}" in err
-    assert "shrinking: 1 scenarios\n" in err, "how many it will take is not known"
+    assert "shrinking: 1 scenarios\n" in err, "the total is not known in advance"
     assert failure["seed"] == first
     assert failure["replay"] == f"mosaik simulate --seed {first} --trace"
     assert Property.LINEARIZABLE.value in shrunk["violation"]
@@ -101,7 +99,7 @@ def test_what_is_broken_is_shrunk_and_can_be_seen_again(
     assert status == 1
     assert out.rstrip().endswith(shrunk["violation"])
     assert not err
-    # Whoever names the seed is told no less.
+    # A single-seed run reports the same.
     status, out, _ = run("--seed", str(first))
     assert status == 1
     assert out.splitlines()[-4:] == [
@@ -118,7 +116,7 @@ def test_what_is_broken_is_shrunk_and_can_be_seen_again(
 
 
 @pytest.mark.slow
-def test_a_script_that_counts_its_seeds_may_ask_for_one(run: Run) -> None:
+def test_seeds_option_of_one_prints_multi_seed_report(run: Run) -> None:
     status, out, _ = run("--seeds", "1", "--seed", "3", "--workers", "1", "--json")
     assert status == 0
     report = json.loads(out)
@@ -126,14 +124,14 @@ def test_a_script_that_counts_its_seeds_may_ask_for_one(run: Run) -> None:
 
 
 def left_behind() -> set[Path]:
-    """Directories of seeds whose process is gone; others may run at the same time."""
+    """Return the scratch directories of exited processes. Other simulations may be running."""
     found = SCRATCH.glob("mosaik-simulation-*")
     return {path for path in found if not Path("/proc", path.name.split("-")[2]).exists()}
 
 
 @pytest.mark.slow
-def test_who_is_interrupted_ends_without_the_seeds_under_way() -> None:
-    """Twice, as impatient people do it; the terminal sends it to the workers, too."""
+def test_repeated_interrupt_exits_cleanly_and_removes_scratch() -> None:
+    """A terminal sends Ctrl-C to the workers too."""
     command = [sys.executable, "-m", "mosaik", "simulate", "--seeds", "500", "--workers", "2"]
     before = left_behind()
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, process_group=0) as process:
@@ -141,13 +139,14 @@ def test_who_is_interrupted_ends_without_the_seeds_under_way() -> None:
         assert "simulating" in process.stderr.readline()
         os.killpg(process.pid, signal.SIGINT)
         os.killpg(process.pid, signal.SIGINT)
-        assert "Traceback" not in process.stderr.read()  # ends when nobody is left to write there
-    # The second one may come when Python itself is ending, and has handed signals back.
+        assert "Traceback" not in process.stderr.read()  # returns once all workers have exited
+    # The second signal may arrive during interpreter shutdown, after the default handler is
+    # restored.
     assert process.returncode in (130, -signal.SIGINT)
     assert left_behind() <= before
 
 
-#: Seeds that take for ever. Ctrl-C comes when two are under way, and again when their end is waited for.
+#: Runs seeds that never end. SIGINT arrives while two are running, and again while they are joined.
 ENDLESS: Final = """
 import multiprocessing, signal, sys, threading
 from mosaik.testing.simulation import run_seeds
@@ -178,7 +177,7 @@ except KeyboardInterrupt:
 """
 
 
-def test_who_is_interrupted_begins_no_other_seed() -> None:
+def test_interrupt_starts_no_further_seed() -> None:
     command, before = [sys.executable, "-c", ENDLESS], left_behind()
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, process_group=0) as process:
         try:
@@ -191,7 +190,7 @@ def test_who_is_interrupted_begins_no_other_seed() -> None:
 
 
 @pytest.mark.slow
-def test_too_much_destroyed_is_refused(run: Run) -> None:
+def test_quorum_loss_scenario_passes(run: Run) -> None:
     status, out, _ = run("--seed", "3", "--quorum-loss")
     assert status == 0
     assert "no violations" in out
@@ -205,7 +204,9 @@ def test_too_much_destroyed_is_refused(run: Run) -> None:
         (("--seed", "1", "--seeds", "2", "--trace"), "omit --seeds"),
     ],
 )
-def test_what_is_for_one_seed_needs_one(run: Run, arguments: tuple[str, ...], cure: str) -> None:
+def test_single_seed_options_require_single_seed(
+    run: Run, arguments: tuple[str, ...], cure: str
+) -> None:
     status, _, err = run(*arguments)
     assert status == 2
     assert cure in err
@@ -213,20 +214,20 @@ def test_what_is_for_one_seed_needs_one(run: Run, arguments: tuple[str, ...], cu
 
 @pytest.mark.slow
 @pytest.mark.parametrize("nodes", ["3", "6", "9"])
-def test_a_correct_group_passes_however_many_found_it(run: Run, nodes: str) -> None:
-    """Each founder votes, also where the seed draws a group of fewer voters."""
+def test_simulation_passes_with_any_initial_voter_count(run: Run, nodes: str) -> None:
+    """Every initial node is a voter, even if the seed draws a lower voter limit."""
     status, out, _ = run("--seed", "4", "--nodes", nodes, "--seconds", "5")
     assert status == 0, out
 
 
-def test_a_group_that_cannot_miss_anybody_is_not_simulated(run: Run) -> None:
-    """Of one or two every disk is needed, and the faults would break what no group promises."""
+def test_fewer_than_three_nodes_are_refused(run: Run) -> None:
+    """A group of one or two tolerates no lost disk, so the faults would exceed its guarantees."""
     status, _, err = run("--seed", "4", "--nodes", "2")
     assert status == 2
     assert "3<=x<=9" in err
 
 
-def test_a_fault_that_is_not_known_is_named_with_the_nearest(run: Run) -> None:
+def test_unknown_fault_suggests_nearest(run: Run) -> None:
     status, _, err = run("--seed", "1", "--faults", "crahs")
     assert status != 0
     assert "unknown fault 'crahs'" in err

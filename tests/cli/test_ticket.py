@@ -1,4 +1,4 @@
-"""``mosaik key`` and ``mosaik ticket``: from a new key to a judged ticket."""
+"""``mosaik key`` and ``mosaik ticket``: from generating a key to verifying a ticket."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ def said(capsys: Capsys, *arguments: str, status: int = 0) -> str:
 
 
 @pytest.mark.parametrize("kind", ["eddsa", "es256", "es384", "es512", "hs256", "hs384", "hs512"])
-def test_a_ticket_is_made_looked_at_and_judged(kind: str, tmp_path: Path, capsys: Capsys) -> None:
+def test_issued_ticket_can_be_inspected_and_verified(
+    kind: str, tmp_path: Path, capsys: Capsys
+) -> None:
     signing, public = str(tmp_path / "signing"), str(tmp_path / "public")
     symmetric = kind.startswith("hs")
     more = [] if symmetric else ["--public", public]
@@ -47,7 +49,7 @@ def test_a_ticket_is_made_looked_at_and_judged(kind: str, tmp_path: Path, capsys
     assert report["valid"] is False
 
 
-def test_a_key_is_shown_without_its_secret(tmp_path: Path, capsys: Capsys) -> None:
+def test_key_show_omits_secret(tmp_path: Path, capsys: Capsys) -> None:
     group, signing, public = (str(tmp_path / name) for name in ("group", "signing", "public"))
     said(capsys, "key", "generate", group)
     said(capsys, "key", "generate", signing, "--kind", "es256", "--public", public)
@@ -65,7 +67,7 @@ def test_a_key_is_shown_without_its_secret(tmp_path: Path, capsys: Capsys) -> No
     assert one["fingerprint"] == other["fingerprint"]
 
 
-def test_a_secret_that_others_can_read_is_refused(tmp_path: Path, capsys: Capsys) -> None:
+def test_world_readable_secret_key_is_refused(tmp_path: Path, capsys: Capsys) -> None:
     signing = tmp_path / "signing"
     said(capsys, "key", "generate", str(signing), "--kind", "hs256")
     signing.chmod(0o644)
@@ -74,13 +76,13 @@ def test_a_secret_that_others_can_read_is_refused(tmp_path: Path, capsys: Capsys
     assert "chmod 600" in said(capsys, "key", "show", str(signing), status=1)
 
 
-def test_a_key_is_never_written_over(tmp_path: Path, capsys: Capsys) -> None:
+def test_key_generate_refuses_existing_file(tmp_path: Path, capsys: Capsys) -> None:
     path = str(tmp_path / "key")
     said(capsys, "key", "generate", path, "--kind", "eddsa")
     assert "exists" in said(capsys, "key", "generate", path, status=1).lower()
 
 
-def test_what_is_wrong_is_named(
+def test_invalid_arguments_are_explained(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = str(tmp_path / "key")

@@ -1,4 +1,4 @@
-"""The main job, small, on every durable backend."""
+"""``mosaik demo``: short runs on every embedded durable backend."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def demo(*arguments: str, text: str = "") -> subprocess.CompletedProcess[str]:
 @pytest.mark.slow_variants
 @pytest.mark.timeout(110)
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
-def test_nothing_is_lost(backend: str) -> None:
+def test_demo_loses_no_acknowledged_command(backend: str) -> None:
     row = next(each for each in list_backends() if each.scheme == backend)
     if not row.importable:
         pytest.skip(row.problem)
@@ -42,7 +42,7 @@ def test_nothing_is_lost(backend: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(110)
-def test_lines_from_standard_input(tmp_path: Path) -> None:
+def test_demo_replicates_lines_from_stdin(tmp_path: Path) -> None:
     text = "".join(f"line {number}\n" for number in range(300))
     done = demo("--input", "-", "--kills", "0", "--directory", str(tmp_path / "demo"), text=text)
     assert done.returncode == 0, done.stderr
@@ -61,7 +61,7 @@ def test_lines_from_standard_input(tmp_path: Path) -> None:
         (["--directory", "/proc/nowhere"], "cannot use /proc/nowhere as the demo's directory"),
     ],
 )
-def test_what_cannot_work_is_said_at_once(arguments: list[str], why: str) -> None:
+def test_demo_reports_invalid_arguments(arguments: list[str], why: str) -> None:
     done = demo(*arguments)
     assert done.returncode == 1
     last = done.stderr.splitlines()[-1]

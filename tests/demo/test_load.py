@@ -1,4 +1,4 @@
-"""The demo's client: what it sends again, what it never sends again, and what it notices."""
+"""The demo's client: which commands it resends, and which errors it detects."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Answer = Callable[[int, str], Applied[Any] | MosaikError]
 
 
 class ScriptedGroup:
-    """A group whose answers are scripted; counts how often each key was sent."""
+    """A fake group with scripted results. It records the key of every command."""
 
     def __init__(self, answer: Answer) -> None:
         self._answer = answer
@@ -76,7 +76,7 @@ async def replicate(
     return load, group
 
 
-async def test_each_record_is_sent_once_and_acknowledged() -> None:
+async def test_load_sends_each_record_once() -> None:
     load, group = await replicate(lambda number, _: Applied(number, None))
     assert len(group.sent) == len(set(group.sent)) == 10
     assert load.ledger.acknowledged.keys() == load.ledger.sent.keys()
@@ -84,18 +84,18 @@ async def test_each_record_is_sent_once_and_acknowledged() -> None:
     assert load.in_flight == 0
 
 
-async def test_a_begun_generation_is_finished() -> None:
+async def test_load_completes_current_generation() -> None:
     load, _ = await replicate(lambda number, _: Applied(number, None), rounds=3)
     assert len(load.ledger.acknowledged) == 30
 
 
-async def test_few_records_fill_the_window_too() -> None:
-    """A leader is killed with many commands in flight, so the demo would wait for that without end."""
+async def test_load_fills_window_larger_than_generation() -> None:
+    """A kill requires many commands in flight, so the demo would otherwise wait forever."""
     _, group = await replicate(lambda number, _: Applied(number, None), rounds=3, window=16)
     assert group.most == 16
 
 
-async def test_what_is_certainly_not_done_is_sent_again() -> None:
+async def test_load_resends_rejected_command() -> None:
     load, group = await replicate(
         lambda number, _: Offline("no leader") if number in {2, 3, 7} else Applied(number, None)
     )
@@ -104,7 +104,7 @@ async def test_what_is_certainly_not_done_is_sent_again() -> None:
     assert len(load.ledger.acknowledged) == 10
 
 
-async def test_what_is_unknown_is_never_sent_again() -> None:
+async def test_load_never_resends_command_with_unknown_outcome() -> None:
     load, group = await replicate(
         lambda number, _: OutcomeUnknown("gone") if number == 5 else Applied(number, None)
     )
@@ -113,11 +113,11 @@ async def test_what_is_unknown_is_never_sent_again() -> None:
     assert not load.ledger.unknown & load.ledger.acknowledged.keys()
 
 
-async def test_a_command_that_was_done_before_is_noticed() -> None:
+async def test_load_detects_command_applied_twice() -> None:
     load, group = await replicate(lambda number, _: Applied(number, "v" if number == 4 else None))
     assert load.ledger.duplicates == [group.sent[3]]
 
 
-async def test_anything_else_ends_the_run() -> None:
+async def test_load_raises_unexpected_error() -> None:
     with pytest.raises(ApplyError):
         await replicate(lambda number, _: ApplyError("broken", index=number))

@@ -1,4 +1,4 @@
-"""How long the demo waits for commands to be acknowledged, in virtual time."""
+"""The demo's timeout for acknowledgements, tested on virtual time."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ COUNT = 40
 
 
 class Scene:
-    """A killer that waits for forty commands, on a loop whose time passes when it is told to."""
+    """A killer that waits for forty commands on a virtual-time event loop."""
 
     def __init__(self) -> None:
         self.scheduler = Scheduler()
@@ -38,8 +38,8 @@ class Scene:
         raise AssertionError(message) from error
 
 
-def test_each_acknowledgement_gives_the_next_one_its_time() -> None:
-    """Long lines on a slow disk: slow, and not stalled."""
+def test_each_acknowledgement_restarts_timeout() -> None:
+    """Large commands on a slow disk are slow, but they are not a stall."""
     scene = Scene()
     for number in range(1, COUNT + 1):
         scene.scheduler.at(number * 0.9 * TIMEOUT, scene.killer.on_acknowledged)
@@ -47,7 +47,7 @@ def test_each_acknowledgement_gives_the_next_one_its_time() -> None:
     assert scene.waiting.result() is None
 
 
-def test_without_an_acknowledgement_it_ends() -> None:
+def test_wait_times_out_without_acknowledgement() -> None:
     scene = Scene()
     scene.scheduler.at(5.0, scene.killer.on_acknowledged)
     scene.scheduler.run_until(5.0 + 0.99 * TIMEOUT)

@@ -1,4 +1,4 @@
-"""The demo's last word: each way to lose a command is seen."""
+"""The demo's final checks detect every way of losing a command. Also covers its input records."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ def ledger() -> CommandLedger:
 GOOD = (("a", "1"), ("b", "2"))
 
 
-@pytest.mark.parametrize("commands", [GOOD, (*GOOD, ("c", "3"))], ids=["not done", "done"])
-def test_an_unknown_command_may_be_there_or_not(
+@pytest.mark.parametrize("commands", [GOOD, (*GOOD, ("c", "3"))], ids=["not applied", "done"])
+def test_checks_accept_unknown_outcome_either_way(
     ledger: CommandLedger, commands: tuple[Any, ...]
 ) -> None:
     findings = DemoFindings()
@@ -63,7 +63,7 @@ WRONG_STATES: list[tuple[dict[str, str], set[str], str]] = [
 
 
 @pytest.mark.parametrize(("state", "lost", "message"), WRONG_STATES)
-def test_a_state_that_is_wrong(
+def test_check_state_detects_wrong_values(
     ledger: CommandLedger, state: dict[str, str], lost: set[str], message: str
 ) -> None:
     findings = DemoFindings()
@@ -72,7 +72,7 @@ def test_a_state_that_is_wrong(
     assert message in findings.messages[0]
 
 
-def test_a_command_that_was_applied_twice(ledger: CommandLedger) -> None:
+def test_check_results_detects_duplicate(ledger: CommandLedger) -> None:
     findings = DemoFindings()
     check_results(findings, ledger)
     assert findings.messages == []
@@ -94,7 +94,7 @@ WRONG_LOGS: list[tuple[tuple[tuple[str, str], ...], set[str], str]] = [
 
 
 @pytest.mark.parametrize(("commands", "lost", "message"), WRONG_LOGS)
-def test_a_log_that_is_wrong(
+def test_check_log_detects_wrong_entries(
     ledger: CommandLedger, commands: tuple[Any, ...], lost: set[str], message: str
 ) -> None:
     findings = DemoFindings()
@@ -104,20 +104,20 @@ def test_a_log_that_is_wrong(
 
 
 @pytest.mark.parametrize("other", [GOOD[:1], (("a", "1"), ("b", "x"))], ids=["shorter", "changed"])
-def test_logs_that_differ(other: tuple[Any, ...]) -> None:
+def test_check_logs_equal_detects_difference(other: tuple[Any, ...]) -> None:
     findings = DemoFindings()
     check_logs_equal(findings, ["n", "m"], [make_log(*GOOD), make_log(*other)])
     assert "the logs differ from entry 3 on" in findings.messages[0]
 
 
-def test_a_key_is_never_sent_twice() -> None:
+def test_generations_never_repeat_a_key() -> None:
     source = generations([DemoRecord("x", "1"), DemoRecord("y", "2")])
     keys = [record.key for _ in range(3) for record in next(source)]
     assert len(set(keys)) == 6
 
 
 @pytest.mark.slow
-def test_the_standard_library_is_real_data() -> None:
+def test_library_records_hold_size_and_digest() -> None:
     records = {record.key: record.value for record in library_records()}
     assert len(records) > 500
     size, digest = records["asyncio/base_events.py"].split()
@@ -125,12 +125,12 @@ def test_the_standard_library_is_real_data() -> None:
     assert len(digest) == 64
 
 
-def test_lines_are_kept_as_they_are() -> None:
+def test_line_records_preserve_text() -> None:
     assert line_records(["one\n", "\udcff\n"]) == [("1", "one"), ("2", "\\udcff")]
 
 
 @pytest.mark.parametrize("lines", [[], ["x" * (1024 * 1024 + 1)]], ids=["none", "too long"])
-def test_lines_that_cannot_be_replicated(lines: list[str]) -> None:
+def test_line_records_refuse_empty_or_oversized_input(lines: list[str]) -> None:
     with pytest.raises(ConfigError):
         line_records(lines)
 
@@ -144,10 +144,10 @@ def test_lines_that_cannot_be_replicated(lines: list[str]) -> None:
         ("rocksdb:///var/{node}/raft", "rocksdb:///var/{node}/raft"),
     ],
 )
-def test_every_node_gets_a_store_of_its_own(backend: str, each: str) -> None:
+def test_per_node_url_adds_node_placeholder(backend: str, each: str) -> None:
     assert per_node_url(backend) == each
 
 
-def test_a_store_that_forgets_is_refused() -> None:
+def test_per_node_url_refuses_volatile_store() -> None:
     with pytest.raises(ConfigError, match="survives"):
         per_node_url("memory://")

@@ -1,5 +1,6 @@
-"""Fuzzers of every decoder that sees bytes from the network or from a disk; ``python -m tests.fuzz``.
+"""Fuzzers for every decoder of bytes from the network or from disk. Run them with ``python -m
+tests.fuzz``.
 
-Whatever arrives is a value or an error of ours, within bounded time and memory, and what was decoded is
-encoded into something that decodes to an equal value.
+Any input must yield a value or a `MosaikError`, within bounded time and memory. A decoded value
+must survive a round trip through its encoder.
 """

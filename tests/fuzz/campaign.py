@@ -1,4 +1,4 @@
-"""Fuzzes one target in a process of its own, for the fuzzer ends the one that it runs in."""
+"""Fuzzes each target in a child process, because libFuzzer exits the process that it runs in."""
 
 from __future__ import annotations
 
@@ -15,106 +15,109 @@ from types import FunctionType
 from typing import Any, Final, NoReturn
 
 from tests.fuzz import network, requests, stored
-from tests.fuzz.mutation import bytes_changed, changed
-from tests.fuzz.target import MAX_INPUT, examine
+from tests.fuzz.mutation import mutate, mutate_bytes
+from tests.fuzz.target import MAX_INPUT, check_input
 
-__all__ = ["TARGETS", "examine", "fuzz"]
+__all__ = ["TARGETS", "check_input", "fuzz"]
 
 try:
     atheris: Any = importlib.import_module("atheris")
 except ImportError as error:
-    print(f"no atheris ({error}): inputs are changed at random, without regard to coverage")
+    print(f"atheris is not available ({error}); mutating at random, without coverage guidance")
     atheris = None
 
 TARGETS: Final = {**network.TARGETS, **stored.TARGETS, **requests.TARGETS}
 
-#: Deeper than the interpreter's stack, as JSON and as MessagePack: what no decoder here may follow.
+#: JSON and MessagePack nested deeper than the interpreter's stack. Decoders must reject them.
 _DEEP: Final = (b"[" * 8000, b'{"value":' * 1500, b"\x91" * 8000, b"\x81\xa1a" * 4000)
 
 
 def fuzz(name: str, seconds: float, seed: int, corpus: Path | None) -> bool:
-    """Fuzzes a target for so long; prints what it came to, and how to repeat what failed.
+    """Fuzz one target, and print the result and a command that replays any failure.
 
     Args:
-        seconds: of processor time.
-        corpus: where to keep inputs that reach new code.
+        seconds: CPU time to spend.
+        corpus: Where to keep inputs that reach new code.
+
+    Returns:
+        True if the target passed.
     """
     with tempfile.TemporaryDirectory() as scratch:
-        kept, found = (corpus or Path(scratch, "corpus")) / name, Path(scratch, "found")
-        kept.mkdir(parents=True, exist_ok=True)
-        found.mkdir()
+        corpus_dir, artifacts = (corpus or Path(scratch, "corpus")) / name, Path(scratch, "artifacts")
+        corpus_dir.mkdir(parents=True, exist_ok=True)
+        artifacts.mkdir()
         sys.stdout.flush()
         child = os.fork()
         if not child:
-            _run(name, seconds, seed, kept, found)
+            _run(name, seconds, seed, corpus_dir, artifacts)
         _, status = os.waitpid(child, 0)
         if status:
-            print(f"{name} failed:\n{(found / 'log').read_text(errors='replace')}")
-        for path in found.iterdir():
+            print(f"{name} failed:\n{(artifacts / 'log').read_text(errors='replace')}")
+        for path in artifacts.iterdir():
             if path.name != "log":
                 print(f"python -m tests.fuzz {name} --input {path.read_bytes().hex()}")
     return not status
 
 
-def _run(name: str, seconds: float, seed: int, corpus: Path, found: Path) -> NoReturn:
-    """The process of a target; ends when its time has come, or with the first failure."""
-    log = os.open(found / "log", os.O_WRONLY | os.O_CREAT)
+def _run(name: str, seconds: float, seed: int, corpus: Path, artifacts: Path) -> NoReturn:
+    """Fuzz a target in the child process, until the time is up or an input fails."""
+    log = os.open(artifacts / "log", os.O_WRONLY | os.O_CREAT)
     os.dup2(log, sys.stderr.fileno())
     try:
         seeds = [*TARGETS[name].seeds(), *_DEEP]
         if atheris is not None:
             for function in _functions(TARGETS[name].modules):
                 atheris.instrument_func(function)
-        one = _counted(name, time.process_time() + seconds, found / "input")
+        run_input = _make_callback(name, time.process_time() + seconds, artifacts / "input")
         if atheris is None:
-            _at_random(one, seeds, Random(seed))
+            _fuzz_randomly(run_input, seeds, Random(seed))
         for number, data in enumerate(seeds):
             (corpus / f"seed-{number}").write_bytes(data)
-        _guided(one, corpus, found, seed)
-    except BaseException:  # a forked process has nobody above it who would print this
+        _fuzz_guided(run_input, corpus, artifacts, seed)
+    except BaseException:  # no caller in a forked child would print it
         traceback.print_exc()
-    _end(1)
+    _exit_child(1)
 
 
-def _end(status: int) -> NoReturn:
-    """Ends the process in which the fuzzer is: it lets nobody return from it."""
+def _exit_child(status: int) -> NoReturn:
+    """Exit the child process. The fuzzer's loop never returns."""
     sys.stdout.flush()
     sys.stderr.flush()
     os._exit(status)
 
 
-def _counted(name: str, end: float, found: Path) -> Callable[[bytes], None]:
-    """What the fuzzer calls with each input: examines it, unless the time has come."""
+def _make_callback(name: str, end: float, artifacts: Path) -> Callable[[bytes], None]:
+    """Return the fuzzer's callback, which checks one input or exits when the time is up."""
     count = 0
 
-    def one(data: bytes) -> None:
+    def run_input(data: bytes) -> None:
         nonlocal count
         if time.process_time() >= end:
             print(f"{name:<10} {count:>9,} inputs")
-            _end(0)
+            _exit_child(0)
         count += 1
         try:
-            examine(TARGETS[name], data)
-        except BaseException:  # whatever comes out is a finding, a `SystemExit` too
-            found.write_bytes(data)
+            check_input(TARGETS[name], data)
+        except BaseException:  # every exception is a failure, including SystemExit
+            artifacts.write_bytes(data)
             traceback.print_exc()
-            _end(1)
+            _exit_child(1)
 
-    return one
+    return run_input
 
 
-def _at_random(one: Callable[[bytes], None], seeds: list[bytes], chance: Random) -> NoReturn:
+def _fuzz_randomly(run_input: Callable[[bytes], None], seeds: list[bytes], rng: Random) -> NoReturn:
     for data in seeds:
-        one(data)
+        run_input(data)
     while True:
-        data = chance.choice(seeds)
-        for _ in range(chance.randint(1, 4)):
-            data = changed(data, chance, bytes_changed)
-        one(data[:MAX_INPUT])
+        data = rng.choice(seeds)
+        for _ in range(rng.randint(1, 4)):
+            data = mutate(data, rng, mutate_bytes)
+        run_input(data[:MAX_INPUT])
 
 
 def _functions(names: tuple[str, ...]) -> Iterator[FunctionType]:
-    """All functions of modules, and of the classes in them."""
+    """Yield all functions and methods defined in these modules."""
     for name in names:
         for each in vars(sys.modules[name]).values():
             if getattr(each, "__module__", None) == name:
@@ -125,17 +128,17 @@ def _functions(names: tuple[str, ...]) -> Iterator[FunctionType]:
                         yield function
 
 
-def _guided(one: Callable[[bytes], None], corpus: Path, found: Path, seed: int) -> None:
-    def plainly(data: bytes, _: Random) -> bytes:
+def _fuzz_guided(run_input: Callable[[bytes], None], corpus: Path, artifacts: Path, seed: int) -> None:
+    def mutate_raw(data: bytes, _: Random) -> bytes:
         mutated: bytes = atheris.Mutate(data, max(len(data), MAX_INPUT))
         return mutated
 
     def mutator(data: bytes, size: int, number: int) -> bytes:
-        return changed(data, Random(number), plainly)[:size]
+        return mutate(data, Random(number), mutate_raw)[:size]
 
-    # The limits are for what holds the interpreter, where ours cannot see it.
+    # These limits catch native code, which the alarm in `check_input` cannot interrupt.
     limits = ("-timeout=20", "-rss_limit_mb=1024", f"-max_len={MAX_INPUT}")
-    # Much is decoded by msgspec, which is not Python: nothing new is seen there, whatever a seed reaches.
-    settings = (f"-seed={seed}", f"-artifact_prefix={found}/", "-keep_seed=1", "-verbosity=0")
-    atheris.Setup(["fuzz", str(corpus), *limits, *settings], one, custom_mutator=mutator)
+    # Keep all seeds: msgspec decodes in C, so they add no visible coverage.
+    settings = (f"-seed={seed}", f"-artifact_prefix={artifacts}/", "-keep_seed=1", "-verbosity=0")
+    atheris.Setup(["fuzz", str(corpus), *limits, *settings], run_input, custom_mutator=mutator)
     atheris.Fuzz()

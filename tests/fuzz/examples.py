@@ -1,4 +1,4 @@
-"""Valid encodings of every message that a type allows, made from the type: nobody has to list new ones."""
+"""Derives valid example messages from a codec's type, so new messages are covered automatically."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ __all__ = ["encodings"]
 
 
 def encodings(codec: Codec[Any]) -> Iterator[bytes]:
-    """For each alternative anywhere in the codec's type at least one value that has it, encoded."""
+    """Yield encoded values that together cover every alternative in the codec's type."""
     for tree in _trees(inspect.type_info(codec.of)):
         encoded = msgspec.msgpack.encode(tree)
         codec.decode(encoded)
@@ -22,7 +22,7 @@ def encodings(codec: Codec[Any]) -> Iterator[bytes]:
 
 
 def _trees(of: inspect.Type) -> list[Any]:
-    """Values of a type, as they lie in an encoding: made of lists, dictionaries and scalars."""
+    """Return example values of a type in their encoded shape: lists, dictionaries and scalars."""
     match of:
         case inspect.UnionType():
             return [tree for each in of.types for tree in _trees(each)]
@@ -48,7 +48,7 @@ def _trees(of: inspect.Type) -> list[Any]:
 
 
 def _rows(kinds: list[inspect.Type]) -> list[list[Any]]:
-    """So many rows that each alternative of each field stands in one."""
+    """Return enough rows of field values to use every alternative of every field."""
     columns = [_trees(kind) for kind in kinds]
     count = max(map(len, columns), default=1)
     return [[column[row % len(column)] for column in columns] for row in range(count)]
@@ -69,4 +69,4 @@ def _scalar(of: inspect.Type) -> Any:
         case inspect.NoneType():
             return None
         case _:
-            raise AssertionError(f"a new kind of field, {of}: say here what one looks like")
+            raise AssertionError(f"unsupported field type {of}; add an example value here")

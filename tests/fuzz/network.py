@@ -1,4 +1,4 @@
-"""What reads bytes that strangers and members send."""
+"""Fuzz targets for bytes from the network, sent by members or by unauthenticated peers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from mosaik.transport.address import HostPort
 from mosaik.transport.connection import Connection
 from mosaik.transport.frames import DATA, HEADER, Hello, close_frame, parse_close
 from tests.fuzz.examples import encodings
-from tests.fuzz.target import Target, there_and_back
+from tests.fuzz.target import Target, round_trip
 from tests.tickets import forge
 from tests.tickets.attacks import ATTACKS, text
 from tests.waiting import turns
@@ -33,19 +33,19 @@ NET: Final = Digest("net")
 
 
 def hello(data: bytes) -> None:
-    said = Hello.parse(data)
-    assert Hello.parse(said.frame()[HEADER.size :]) == said
+    message = Hello.parse(data)
+    assert Hello.parse(message.frame()[HEADER.size :]) == message
 
 
 def close(data: bytes) -> None:
-    said = parse_close(data)
-    # What is no text is shown by longer signs, for which a frame may have no room.
-    if len(said[1].encode()) <= 256:
-        assert parse_close(close_frame(*said)[HEADER.size :]) == said
+    message = parse_close(data)
+    # Invalid UTF-8 decodes to longer replacement characters, which may not fit in a frame.
+    if len(message[1].encode()) <= 256:
+        assert parse_close(close_frame(*message)[HEADER.size :]) == message
 
 
-class Wire:
-    """The transport under a connection, which takes everything and sends nothing."""
+class FakeTransport:
+    """A fake asyncio transport that discards all writes."""
 
     def get_extra_info(self, _: str) -> None:
         return None
@@ -60,13 +60,13 @@ class Wire:
     def abort(self) -> None: ...
 
 
-class Heard:
-    """A receiver that notes what it gets."""
+class RecordingReceiver:
+    """A receiver that records its callbacks."""
 
     def __init__(self) -> None:
         self.events: list[object] = []
 
-    def greeted(self, link: Connection, body: bytes) -> Heard:
+    def greeted(self, link: Connection, body: bytes) -> RecordingReceiver:
         try:
             Hello.parse(body)
         except ProtocolViolation as error:
@@ -86,11 +86,11 @@ class Heard:
         self.events.append((code, reason, died))
 
 
-async def heard(data: bytes, sizes: bytes) -> list[object]:
-    """What a connection makes of a stream that arrives in pieces of these sizes, over and over."""
-    receiver = Heard()
+async def receive_all(data: bytes, sizes: bytes) -> list[object]:
+    """Feed a stream to a connection in chunks of these sizes, cyclically, and return the events."""
+    receiver = RecordingReceiver()
     link = Connection(receiver.greeted, "a test")
-    link.connection_made(cast("Any", Wire()))
+    link.connection_made(cast("Any", FakeTransport()))
     at = turn = 0
     while at < len(data) and not any(isinstance(event, str) for event in receiver.events):
         size = sizes[turn % len(sizes)] + 1 if sizes else len(data)
@@ -109,12 +109,12 @@ def loop() -> asyncio.AbstractEventLoop:
 
 
 def stream(data: bytes) -> None:
-    """However a stream is cut, the same frames are in it. The first bytes say how."""
+    """Check that a stream yields the same frames however it is split. The first bytes set the chunk sizes."""
     count, sizes, data = data[:1], data[1:4], data[4:]
     if not count or not sizes:
         return
-    whole = loop().run_until_complete(heard(data, b""))
-    assert loop().run_until_complete(heard(data, sizes)) == whole
+    whole = loop().run_until_complete(receive_all(data, b""))
+    assert loop().run_until_complete(receive_all(data, sizes)) == whole
 
 
 def streams() -> Iterator[bytes]:
@@ -126,16 +126,16 @@ def streams() -> Iterator[bytes]:
         yield sizes + close_frame(101, "no")
 
 
-# -- peer entries and what discovery says ----------------------------------------------------------
+# -- peer entries and discovery messages -----------------------------------------------------------
 
 
-def entry_of_anybody(data: bytes) -> None:
+def unsigned_entry(data: bytes) -> None:
     SignedPeerEntry.peek(data)
     SignedPeerEntry.decode(data)
 
 
-def entry_well_signed(data: bytes) -> None:
-    """What a peer may sign of its own: anything."""
+def signed_entry(data: bytes) -> None:
+    """Decode arbitrary content with a valid signature, which any peer can produce."""
     signature = SECRET.sign(peers._ENTRY_CONTEXT + data)
     raw = peers._wire_signed.encode(peers._WireSigned(data, signature))
     entry = SignedPeerEntry.peek(raw).revised(0)
@@ -159,10 +159,13 @@ def entries() -> Iterator[bytes]:
 
 
 def departure(data: bytes) -> None:
-    """Somebody's goodbye, and the same signed by whom it names, where that is the one whose key we have."""
-    said = discovery._signed.decode(data)
+    """Decode a departure as it is, and again after signing its contents with our key."""
+    message = discovery._signed.decode(data)
     signed = discovery.SignedDeparture.sign(
-        SECRET, Digest.from_bytes(said.network), PeerVersion(said.start_ms, said.update_ms), 1
+        SECRET,
+        Digest.from_bytes(message.network),
+        PeerVersion(message.start_ms, message.update_ms),
+        1,
     )
     assert discovery.SignedDeparture.decode(signed.raw) == signed
     discovery.SignedDeparture.decode(data)
@@ -181,17 +184,17 @@ VALIDATOR: Final = (
 ).max_age(10**6)
 
 
-def judged(data: bytes) -> None:
+def validate_token(data: bytes) -> None:
     assert isinstance(VALIDATOR.validate(data, forge.entry(), forge.NOW), Expiration)
 
 
-def payload_well_signed(data: bytes) -> None:
-    """What an issuer may have signed."""
-    judged(forge.forged(forge.HS, data))
+def signed_payload(data: bytes) -> None:
+    """Validate an arbitrary payload with a valid issuer signature."""
+    validate_token(forge.forged(forge.HS, data))
 
 
-def header_well_signed(data: bytes) -> None:
-    judged(forge.forged(forge.HS, header=data))
+def signed_header(data: bytes) -> None:
+    validate_token(forge.forged(forge.HS, header=data))
 
 
 def tokens() -> Iterator[bytes]:
@@ -204,13 +207,13 @@ def tokens() -> Iterator[bytes]:
 CODEC: Final = ("mosaik.primitives.encoding.codec", "mosaik.primitives.ids")
 
 TARGETS: Final = {
-    "bond": Target(lambda: encodings(bond_codec), (there_and_back(bond_codec),), CODEC),
+    "bond": Target(lambda: encodings(bond_codec), (round_trip(bond_codec),), CODEC),
     "handshake": Target(
         lambda: [*encodings(start_codec), *encodings(end_codec)],
-        (there_and_back(start_codec), there_and_back(end_codec)),
+        (round_trip(start_codec), round_trip(end_codec)),
         CODEC,
     ),
-    "envelope": Target(lambda: encodings(envelope_codec), (there_and_back(envelope_codec),), CODEC),
+    "envelope": Target(lambda: encodings(envelope_codec), (round_trip(envelope_codec),), CODEC),
     "hello": Target(
         lambda: [Hello(NET, bytes(32), "test/1").frame()[HEADER.size :], b"\0\0\0\7why"],
         (hello, close),
@@ -221,15 +224,15 @@ TARGETS: Final = {
     ),
     "entry": Target(
         entries,
-        (entry_of_anybody, entry_well_signed),
+        (unsigned_entry, signed_entry),
         (*CODEC, "mosaik.primitives.peer", "mosaik.transport.address"),
     ),
     "gossip": Target(
-        gossip, (there_and_back(discovery.codec), departure), (*CODEC, "mosaik.discovery.wire")
+        gossip, (round_trip(discovery.codec), departure), (*CODEC, "mosaik.discovery.wire")
     ),
     "ticket": Target(
         tokens,
-        (judged, payload_well_signed, header_well_signed),
+        (validate_token, signed_payload, signed_header),
         tuple(
             f"mosaik.tickets.{name}"
             for name in (

@@ -1,4 +1,4 @@
-"""What reads the line in which an operator's tools ask a running node for something."""
+"""The fuzz target for requests on the control socket."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ __all__ = ["TARGETS"]
 
 
 class Group:
-    """One that has ended but for its backup."""
+    """A fake group whose `inspect` fails and whose backup succeeds."""
 
     async def inspect(self) -> GroupReport:
         raise StorageUnavailable("the group has ended")
@@ -30,22 +30,22 @@ class Group:
 
 @cache
 def sockets() -> tuple[socket.socket, socket.socket]:
-    """Whose other end is this user's."""
+    """Return a connected pair, so that the peer's user id is our own."""
     return socket.socketpair()
 
 
 class Writer:
-    """Keeps what a node answers."""
+    """A fake stream writer that records the response."""
 
     def __init__(self) -> None:
-        self.said = b""
+        self.message = b""
         self.closed = False
 
     def get_extra_info(self, _: str) -> socket.socket:
         return sockets()[0]
 
     def write(self, data: bytes) -> None:
-        self.said += data
+        self.message += data
 
     async def drain(self) -> None: ...
 
@@ -53,21 +53,21 @@ class Writer:
         self.closed = True
 
 
-async def answered(data: bytes) -> None:
+async def check_response(data: bytes) -> None:
     reader, writer = asyncio.StreamReader(limit=MAX_REQUEST), Writer()
     reader.feed_data(data)
     reader.feed_eof()
     await _RequestHandler(Group(), bytes(32), lambda: ()).handle(reader, cast("Any", writer))
     assert writer.closed
-    ends = writer.said.endswith(encode_frame(ControlFrame.END))
-    assert ends or writer.said.startswith(
-        FRAME_HEADER.pack(len(writer.said) - FRAME_HEADER.size, ControlFrame.ERROR)
+    ends = writer.message.endswith(encode_frame(ControlFrame.END))
+    assert ends or writer.message.startswith(
+        FRAME_HEADER.pack(len(writer.message) - FRAME_HEADER.size, ControlFrame.ERROR)
     )
 
 
 def ask(data: bytes) -> None:
-    """Whatever the line is, there is one whole answer, and it says how it ended."""
-    loop().run_until_complete(answered(data))
+    """Check that any request gets one complete response, ending in END or ERROR."""
+    loop().run_until_complete(check_response(data))
 
 
 TARGETS: Final = {

@@ -1,7 +1,8 @@
-"""What reads a disk: stores, backups, keys and settings.
+"""Fuzz targets for bytes from disk: stores, backups, keys and configuration files.
 
-Checksums would keep a fuzzer out of what lies behind them, so each format is read as it comes and again with
-its checksums mended: that is what a bug, or somebody who can write there, would leave.
+Checksums would keep the fuzzer from reaching the code behind them. Each format is therefore read
+both as it is and with its checksums recomputed, as a bug or an attacker with write access would
+leave it.
 """
 
 from __future__ import annotations
@@ -33,30 +34,30 @@ from mosaik.storage.url import StorageURL
 from mosaik.tickets import load_signing_key, load_verifying_key
 from mosaik.transport.identity import read_key_file
 from tests.fuzz.examples import encodings
-from tests.fuzz.target import HeldFile, Target, there_and_back
+from tests.fuzz.target import MemoryFile, Target, round_trip
 from tests.tickets import forge
 
 __all__ = ["TARGETS"]
 
-FILE: Final = HeldFile()
+FILE: Final = MemoryFile()
 
 # -- entries ---------------------------------------------------------------------------------------
 
 
-def mended(data: bytes) -> bytes:
-    """Sealed entries whose indices, chain and checksums are good, whatever else they say."""
-    made: list[bytes] = []
+def reseal(data: bytes) -> bytes:
+    """Rewrite the data as sealed entries with valid indices, chain and checksums."""
+    result: list[bytes] = []
     index = previous = 0
     while len(data) >= HEADER_SIZE:
         head = bytearray(data[:36])
         length = min(int.from_bytes(head[4:8], "big"), len(data) - HEADER_SIZE)
-        index = index + 1 if made else int.from_bytes(head[8:16], "big") % (1 << 62)
+        index = index + 1 if result else int.from_bytes(head[8:16], "big") % (1 << 62)
         head[4:16] = struct.pack(">IQ", length, index)
         head[32:36] = struct.pack(">I", previous)
         payload, data = data[HEADER_SIZE : HEADER_SIZE + length], data[HEADER_SIZE + length :]
         previous = crc32(payload, crc32(head))
-        made += [bytes(head), struct.pack(">I", previous), payload]
-    return b"".join(made)
+        result += [bytes(head), struct.pack(">I", previous), payload]
+    return b"".join(result)
 
 
 def read_run(blob: bytes) -> None:
@@ -72,8 +73,8 @@ def read_run(blob: bytes) -> None:
                 continue
 
 
-def read_run_mended(data: bytes) -> None:
-    read_run(mended(data))
+def read_run_resealed(data: bytes) -> None:
+    read_run(reseal(data))
 
 
 def session(data: bytes) -> None:
@@ -81,27 +82,27 @@ def session(data: bytes) -> None:
     assert data == (command if header is None else wrap(header, command))
 
 
-def in_rows(data: bytes) -> None:
-    """The run in a row of its own: whatever can be read of it is what lies there."""
-    blob = mended(data)
+def in_segment(data: bytes) -> None:
+    """Pack the entries into a segment, and read it back both intact and with the raw data."""
+    blob = reseal(data)
     run = split_sealed(blob)
     if not run:
         return
     [row, *_] = segments.pack(run, [entry.sealed for entry in run])
-    one_row(row.first, row.blob)
-    one_row(row.first, row.blob[: segments.HEAD_SIZE] + data)
+    read_segment(row.first, row.blob)
+    read_segment(row.first, row.blob[: segments.HEAD_SIZE] + data)
 
 
-def one_row(first: int, blob: bytes) -> None:
+def read_segment(first: int, blob: bytes) -> None:
     def read(start: int, end: int, limit: int) -> list[tuple[int, bytes]]:
         return [(first, blob)]
 
     good, last = segments.valid_prefix(first, blob)
-    found: list[Entry[Any]] = (
+    recovered: list[Entry[Any]] = (
         list(segments.read(read, first, good.index, 1 << 20, None)) if good else []
     )
-    assert [entry.index for entry in found] == list(range(first, first + len(found)))
-    assert good is None or found[-1] == good
+    assert [entry.index for entry in recovered] == list(range(first, first + len(recovered)))
+    assert good is None or recovered[-1] == good
     for index in (first, last, last + 1):
         assert segments.find(read, index).entry.index == index
 
@@ -140,24 +141,24 @@ def record_of(codec: metadata.RecordCodec[Any], *, repair: bool) -> Any:
 
 
 def marks(data: bytes) -> None:
-    mark = watermark.Watermark.open(FILE.holding(data))
+    mark = watermark.Watermark.open(FILE.with_content(data))
     assert mark is not None
     try:
         log, newest = bytes(range(32)), watermark.Mark(LogId(1, 2, 3), 4)
         mark.write_header(mark.header._replace(clean=True))
         mark.acknowledge(log, newest)
         mark.flush()
-        again = watermark.Watermark.open(mark._path)
-        assert again is not None
-        again.close()
-        assert again.header == mark.header
-        assert again._marks == mark._marks
-        assert again.mark(log) == newest
+        reopened = watermark.Watermark.open(mark._path)
+        assert reopened is not None
+        reopened.close()
+        assert reopened.header == mark.header
+        assert reopened._marks == mark._marks
+        assert reopened.mark(log) == newest
     finally:
         mark.close()
 
 
-def marks_mended(data: bytes) -> None:
+def marks_resealed(data: bytes) -> None:
     size = watermark.SLOT_SIZE
     slots = [data[at : at + size].ljust(size, b"\0") for at in range(0, len(data), size)]
     marks(b"".join(struct.pack(">I", crc32(slot[4:])) + slot[4:] for slot in slots))
@@ -176,11 +177,11 @@ def slots() -> Iterator[bytes]:
 
 
 def wal(data: bytes) -> None:
-    for found in (0, 1):
-        sqlite_wal._has_dropped_frames(FILE.holding(data), found)
+    for recovered in (0, 1):
+        sqlite_wal._has_dropped_frames(FILE.with_content(data), recovered)
 
 
-def wal_mended(data: bytes) -> None:
+def wal_resealed(data: bytes) -> None:
     if len(data) >= 32:
         head = struct.pack(">I", sqlite_wal._MAGIC) + data[4:24]
         wal(head + struct.pack(">2I", *sqlite_wal._checksum(head, 0)) + data[32:])
@@ -195,26 +196,28 @@ def wals() -> Iterator[bytes]:
 
 
 def restore(data: bytes) -> None:
-    contents = backup.check_backup(FILE.holding(data))
+    contents = backup.check_backup(FILE.with_content(data))
     for log in contents.logs:
-        for run in backup.read_runs(FILE.holding(data), log):
+        for run in backup.read_runs(FILE.with_content(data), log):
             assert split_sealed(join_sealed(run)) == run
 
 
-def restore_mended(data: bytes) -> None:
-    """With good checksums, entries and digest."""
-    made, at, count = backup._PREAMBLE.pack(backup._MAGIC, backup.BACKUP_FORMAT), 6, 0
+def restore_resealed(data: bytes) -> None:
+    """Read the backup with valid checksums, entries and digest."""
+    result, at, count = backup._PREAMBLE.pack(backup._MAGIC, backup.BACKUP_FORMAT), 6, 0
     while at + 9 <= len(data):
         length, _, kind = backup._FRAME_HEADER.unpack_from(data, at)
         body = data[at + 9 : at + 9 + length]
         if kind == backup._ENTRIES:
-            body = mended(body)
+            body = reseal(body)
             count += len(split_sealed(body))
         elif kind == backup._TRAILER:
-            body = backup._trailer_codec.encode(backup.BackupTrailer(count, blake3(made).digest()))
-        made += backup._frame(kind, body)
+            body = backup._trailer_codec.encode(
+                backup.BackupTrailer(count, blake3(result).digest())
+            )
+        result += backup._frame(kind, body)
         at += 9 + length
-    restore(made)
+    restore(result)
 
 
 def backups() -> Iterator[bytes]:
@@ -227,20 +230,20 @@ def backups() -> Iterator[bytes]:
         last_pruned=LogId(),
         last_id=LogId(1, 2, second.checksum),
     )
-    made = backup._PREAMBLE.pack(backup._MAGIC, backup.BACKUP_FORMAT) + head
-    made += backup._frame(backup._LOG, backup._log_codec.encode(log))
-    made += backup._frame(backup._ENTRIES, join_sealed([first, second]))
-    end = backup.BackupTrailer(2, blake3(made).digest())
-    made += backup._frame(backup._TRAILER, backup._trailer_codec.encode(end))
-    backup.check_backup(FILE.holding(made))
-    yield made
+    result = backup._PREAMBLE.pack(backup._MAGIC, backup.BACKUP_FORMAT) + head
+    result += backup._frame(backup._LOG, backup._log_codec.encode(log))
+    result += backup._frame(backup._ENTRIES, join_sealed([first, second]))
+    end = backup.BackupTrailer(2, blake3(result).digest())
+    result += backup._frame(backup._TRAILER, backup._trailer_codec.encode(end))
+    backup.check_backup(FILE.with_content(result))
+    yield result
 
 
-# -- what people write -----------------------------------------------------------------------------
+# -- hand-written input ----------------------------------------------------------------------------
 
 
 def settings(data: bytes) -> None:
-    config = Config.load(FILE.holding(data), environ={})
+    config = Config.load(FILE.with_content(data), environ={})
     if config.storage.url is not None:
         url(config.storage.url.encode())
     ConsensusConfig.from_mapping(config.consensus.settings())
@@ -259,7 +262,7 @@ def plan(data: bytes) -> None:
 def keys(data: bytes) -> None:
     for load in (GroupKey.from_file, read_key_file, load_verifying_key, load_signing_key):
         try:
-            load(FILE.holding(data))
+            load(FILE.with_content(data))
         except MosaikError:
             continue
 
@@ -308,7 +311,7 @@ URLS: Final = (
 TARGETS: Final = {
     "entries": Target(
         runs,
-        (read_run, read_run_mended, session, in_rows),
+        (read_run, read_run_resealed, session, in_segment),
         (
             *("mosaik.primitives.entry", "mosaik.primitives.session_header"),
             *("mosaik.storage.store.format.segments", "mosaik.cli.log.payload"),
@@ -325,19 +328,19 @@ TARGETS: Final = {
             record_of(metadata.store_record, repair=False),
             record_of(metadata.store_record, repair=True),
             record_of(metadata.log_record, repair=True),
-            there_and_back(hard_state_codec),
-            there_and_back(configuration_codec),
+            round_trip(hard_state_codec),
+            round_trip(configuration_codec),
         ),
         ("mosaik.primitives.encoding.codec", "mosaik.storage.store.format.metadata"),
     ),
-    "watermark": Target(slots, (marks, marks_mended), ("mosaik.storage.store.format.watermark",)),
+    "watermark": Target(slots, (marks, marks_resealed), ("mosaik.storage.store.format.watermark",)),
     "engines": Target(
         wals,
-        (wal, wal_mended, rocksdb_wal.find_break),
+        (wal, wal_resealed, rocksdb_wal.find_break),
         ("mosaik.storage.backends.sql.sqlite_wal", "mosaik.storage.backends.rocksdb.wal"),
     ),
     "backup": Target(
-        backups, (restore, restore_mended), ("mosaik.admin.backup", "mosaik.primitives.entry")
+        backups, (restore, restore_resealed), ("mosaik.admin.backup", "mosaik.primitives.entry")
     ),
     "settings": Target(
         lambda: [SETTINGS],

@@ -1,4 +1,4 @@
-"""What a fuzzer runs, and what has to hold for each of its inputs."""
+"""The definition of a fuzz target, and the properties that must hold for every input."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ from typing import Any, Final, NamedTuple
 from mosaik.errors import InternalError, MosaikError
 from mosaik.primitives.encoding.codec import Codec
 
-__all__ = ["MAX_INPUT", "HeldFile", "Target", "Wasteful", "examine", "there_and_back"]
+__all__ = ["MAX_INPUT", "MemoryFile", "Target", "LimitExceeded", "check_input", "round_trip"]
 
-#: Bytes of an input, at most.
+#: Maximum size of an input, in bytes.
 MAX_INPUT: Final = 16 * 1024
-#: Seconds of processor time, and KiB of memory, that one check of one input may take. Far more than any
-#: needs: what is looked for grows with a number that the input names.
+#: CPU seconds and KiB of memory allowed per check and input. The limits are generous, because they
+#: only need to catch costs that grow with a number in the input.
 _SECONDS: Final = 1.0
 _MEMORY: Final = 32 * 1024
 
 
 class Target(NamedTuple):
-    """One group of decoders that read the same bytes.
+    """A set of decoders that read the same bytes.
 
     Attributes:
-        seeds: makes valid inputs to begin with.
-        checks: each is given every input. It may raise a `MosaikError`, and nothing else.
-        modules: which the checks go through, by name: the fuzzer is guided by what it reaches of them.
+        seeds: Returns valid inputs to start from.
+        checks: Each is called with every input, and may raise only `MosaikError`.
+        modules: The modules whose coverage guides the fuzzer.
     """
 
     seeds: Callable[[], Iterable[bytes]]
@@ -36,19 +36,20 @@ class Target(NamedTuple):
     modules: tuple[str, ...]
 
 
-class Wasteful(BaseException):
-    """An input took too much time or memory. No decoder may take this for an error in its input."""
+class LimitExceeded(BaseException):
+    """An input took too much time or memory. It is a BaseException so that decoders do not catch it."""
 
 
-def examine(target: Target, data: bytes) -> None:
-    """Gives an input to all checks.
+def check_input(target: Target, data: bytes) -> None:
+    """Run all of a target's checks on an input.
 
     Raises:
-        Whatever a check raises that is no error of ours. `Wasteful`.
+        LimitExceeded: A check took too much time or memory.
+        Exception: A check raised `InternalError`, or anything other than a `MosaikError`.
     """
-    signal.signal(signal.SIGVTALRM, _late)
+    signal.signal(signal.SIGVTALRM, _on_alarm)
     for check in target.checks:
-        before = _peak()
+        before = _peak_memory()
         signal.setitimer(signal.ITIMER_VIRTUAL, _SECONDS)
         try:
             check(data)
@@ -58,20 +59,20 @@ def examine(target: Target, data: bytes) -> None:
             pass
         finally:
             signal.setitimer(signal.ITIMER_VIRTUAL, 0)
-        if _peak() - before > _MEMORY:
-            raise Wasteful(f"it took {_peak() - before} KiB")
+        if _peak_memory() - before > _MEMORY:
+            raise LimitExceeded(f"it took {_peak_memory() - before} KiB")
 
 
-def _late(*_: object) -> None:
-    raise Wasteful(f"it took more than {_SECONDS:g} s")
+def _on_alarm(*_: object) -> None:
+    raise LimitExceeded(f"it took more than {_SECONDS:g} s")
 
 
-def _peak() -> int:
+def _peak_memory() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
 
 
-def there_and_back(codec: Codec[Any]) -> Callable[[bytes], None]:
-    """The check that what a codec decodes is encoded into an equal value."""
+def round_trip(codec: Codec[Any]) -> Callable[[bytes], None]:
+    """Return a check that a decoded value survives being encoded and decoded again."""
 
     def check(data: bytes) -> None:
         value = codec.decode(data)
@@ -80,14 +81,14 @@ def there_and_back(codec: Codec[Any]) -> Callable[[bytes], None]:
     return check
 
 
-class HeldFile:
-    """A file in memory, for what reads files; readable by its owner alone, and gone with the process."""
+class MemoryFile:
+    """A private, anonymous in-memory file, for decoders that take a path."""
 
     def __init__(self) -> None:
         self._file = TemporaryFile(buffering=0, dir="/dev/shm")  # noqa: SIM115 - open to the end
 
-    def holding(self, data: bytes) -> Path:
-        """The file, with this content."""
+    def with_content(self, data: bytes) -> Path:
+        """Replace the file's content, and return its path."""
         self._file.truncate(0)
         self._file.seek(0)
         self._file.write(data)

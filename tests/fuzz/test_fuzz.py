@@ -1,4 +1,4 @@
-"""Every target for a moment, and the fuzzer itself: it finds what it is there to find."""
+"""A short run of every fuzz target, and tests that the fuzzer detects planted bugs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from mosaik.errors import CodecError, InternalError
-from tests.fuzz.target import Target, Wasteful, examine
+from tests.fuzz.target import LimitExceeded, Target, check_input
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 
@@ -22,29 +22,29 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(240)
-def test_what_arrives_is_a_value_or_an_error_of_ours() -> None:
-    """Five seconds of processor time for all; ``make soak PART=fuzz`` has half an hour."""
+def test_decoders_survive_short_fuzz_run() -> None:
+    """Five CPU seconds in total. ``make soak PART=fuzz`` runs for half an hour."""
     done = run("-m", "tests.fuzz", "--seconds", "5")
     print(done.stdout)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
 def refuse(_: bytes) -> None:
-    raise CodecError("as it should")
+    raise CodecError("an expected rejection")
 
 
-def break_down(_: bytes) -> None:
+def violate_invariant(_: bytes) -> None:
     raise InternalError("an invariant")
 
 
-def take_another_error(data: bytes) -> None:
+def raise_foreign_error(data: bytes) -> None:
     try:
         int(data)
     except ValueError as error:
         raise KeyError from error
 
 
-def turn_for_ever(_: bytes) -> None:
+def loop_forever(_: bytes) -> None:
     while True:
         try:
             while True:
@@ -53,29 +53,29 @@ def turn_for_ever(_: bytes) -> None:
             continue
 
 
-def take_what_is_named(data: bytes) -> int:
+def allocate_requested_size(data: bytes) -> int:
     return len(bytearray(int.from_bytes(data, "big")))
 
 
 @pytest.mark.parametrize(
-    ("check", "data", "found"),
+    ("check", "data", "expected"),
     [
         (refuse, b"", None),
-        (break_down, b"", InternalError),
-        (take_another_error, b"x", KeyError),
-        (turn_for_ever, b"", Wasteful),
-        (take_what_is_named, b"\x20\0\0\0", Wasteful),
+        (violate_invariant, b"", InternalError),
+        (raise_foreign_error, b"x", KeyError),
+        (loop_forever, b"", LimitExceeded),
+        (allocate_requested_size, b"\x20\0\0\0", LimitExceeded),
     ],
 )
-def test_a_check_fails_for_all_but_errors_of_ours(
-    check: Callable[[bytes], object], data: bytes, found: type[BaseException] | None
+def test_check_input_tolerates_only_mosaik_errors(
+    check: Callable[[bytes], object], data: bytes, expected: type[BaseException] | None
 ) -> None:
     target = Target(lambda: [data], (check,), ())
-    if found is None:
-        examine(target, data)
+    if expected is None:
+        check_input(target, data)
     else:
-        with pytest.raises(found):
-            examine(target, data)
+        with pytest.raises(expected):
+            check_input(target, data)
 
 
 PLANTED = """
@@ -99,7 +99,7 @@ sys.exit(not campaign.fuzz("planted", 5, 1, None))
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["guided", "at random"])
-def test_a_planted_bug_is_found_and_said_how_to_repeat(how: str) -> None:
+def test_fuzzer_finds_planted_bug_and_prints_replay_command(how: str) -> None:
     done = run("-c", PLANTED, how)
     assert done.returncode == 1, done.stdout + done.stderr
     assert "AssertionError" in done.stdout
@@ -107,5 +107,5 @@ def test_a_planted_bug_is_found_and_said_how_to_repeat(how: str) -> None:
     assert command.startswith("python -m tests.fuzz planted --input 92cf"), command
 
 
-def test_an_input_can_be_given_again() -> None:
+def test_input_option_replays_one_input() -> None:
     assert run("-m", "tests.fuzz", "bond", "--input", "9101").returncode == 0

@@ -1,4 +1,4 @@
-"""The socket of a running node: for its owner alone, and nothing that is asked there stalls the node."""
+"""The control socket: only its owner may use it, and no client can stall the node."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ REPORT = GroupReport(
 
 
 class Group:
-    """Answers what it was told to, as fast as it is asked."""
+    """A fake group with a fixed report and a scripted backup."""
 
     def __init__(self, *chunks: bytes) -> None:
         self.chunks = chunks
@@ -77,32 +77,33 @@ def served(directory: Path, group: Group) -> AbstractAsyncContextManager[None]:
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """Deeper than a socket's address is long."""
+    """A directory whose path is too long for a socket address."""
     deep = tmp_path / ("d" * 100) / ("e" * 100)
     deep.mkdir(parents=True)
     return deep
 
 
 def somebody(*_: object) -> int:
-    """Another user."""
+    """Return the id of another user."""
     return 12345
 
 
 def counted(_: int) -> None:
-    """Nobody looks."""
+    """Ignore progress."""
 
 
-# -- what is asked ----------------------------------------------------------------------------------
+# -- requests
+# ---------------------------------------------------------------------------------------
 
 
-async def test_a_node_tells_where_it_stands(directory: Path) -> None:
+async def test_inspect_returns_node_report(directory: Path) -> None:
     async with served(directory, Group()):
         found = await inspect_node(directory)
     assert found.group == REPORT
     assert (found.peer, found.pid, found.addresses) == (PEER.hex(), os.getpid(), ("127.0.0.1:1",))
 
 
-async def test_a_backup_arrives_as_it_was_sent(directory: Path, tmp_path: Path) -> None:
+async def test_backup_arrives_unchanged(directory: Path, tmp_path: Path) -> None:
     chunks = (b"a", b"b" * 3_000_000, b"c" * (1 << 20), b"d")
     done: list[int] = []
     async with served(directory, Group(*chunks)):
@@ -112,7 +113,7 @@ async def test_a_backup_arrives_as_it_was_sent(directory: Path, tmp_path: Path) 
     assert stat.S_IMODE(target.stat().st_mode) == 0o600
 
 
-async def test_a_backup_that_fails_leaves_nothing_behind(directory: Path, tmp_path: Path) -> None:
+async def test_failed_backup_leaves_no_file(directory: Path, tmp_path: Path) -> None:
     group = Group(b"x" * 1000)
     group.error = StorageUnavailable("the log was closed")
     async with served(directory, group):
@@ -121,9 +122,7 @@ async def test_a_backup_that_fails_leaves_nothing_behind(directory: Path, tmp_pa
     assert not list(tmp_path.glob("file*"))
 
 
-async def test_a_node_that_ends_in_the_middle_leaves_nothing_behind(
-    directory: Path, tmp_path: Path
-) -> None:
+async def test_node_stopping_during_backup_leaves_no_file(directory: Path, tmp_path: Path) -> None:
     begun = asyncio.Event()
 
     class Hanging(Group):
@@ -145,7 +144,7 @@ async def test_a_node_that_ends_in_the_middle_leaves_nothing_behind(
     assert not list(tmp_path.glob("file*"))
 
 
-async def test_whoever_hangs_up_ends_the_backup(directory: Path) -> None:
+async def test_client_disconnect_ends_backup(directory: Path) -> None:
     group = Group(*[b"x" * 1_000_000] * 1000)
     async with served(directory, group):
         connection = await asyncio.to_thread(connect_socket, directory)
@@ -156,7 +155,7 @@ async def test_whoever_hangs_up_ends_the_backup(directory: Path) -> None:
         await asyncio.wait_for(group.ended.wait(), 10)
 
 
-def test_it_works_on_uvloop(directory: Path) -> None:
+def test_control_socket_works_on_uvloop(directory: Path) -> None:
     uvloop = pytest.importorskip("uvloop")
 
     async def both() -> None:
@@ -167,10 +166,11 @@ def test_it_works_on_uvloop(directory: Path) -> None:
         runner.run(both())
 
 
-# -- who may ask, and how much ----------------------------------------------------------------------
+# -- access control and limits
+# ----------------------------------------------------------------------
 
 
-async def test_the_socket_is_its_owner_s_alone(directory: Path) -> None:
+async def test_socket_is_private_and_removed_on_exit(directory: Path) -> None:
     before = os.umask(0)
     try:
         async with served(directory, Group()):
@@ -181,7 +181,7 @@ async def test_the_socket_is_its_owner_s_alone(directory: Path) -> None:
 
 
 async def ask(directory: Path, request: bytes) -> bytes:
-    """Whatever the node answers to these bytes, until it hangs up."""
+    """Send raw bytes, and return everything that the node sends until it disconnects."""
     connection = await asyncio.to_thread(connect_socket, directory)
     reader, writer = await asyncio.open_unix_connection(sock=connection)
     try:
@@ -192,7 +192,9 @@ async def ask(directory: Path, request: bytes) -> bytes:
         await writer.wait_closed()
 
 
-async def test_another_user_is_refused(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_server_refuses_another_user(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(node_server, "peer_uid", somebody)
     async with served(directory, Group()):
         assert b"user 12345 may not control" in await ask(directory, b'{"op": "inspect"}\n')
@@ -203,13 +205,13 @@ async def test_another_user_is_refused(directory: Path, monkeypatch: pytest.Monk
     [b"\n", b"[]\n", b'{"op": "shutdown"}\n', b'{"op": "inspect", "x": 1}\n', b"x" * 10_000],
     ids=["empty", "array", "unknown", "more", "long"],
 )
-async def test_what_is_no_request_is_refused(directory: Path, request_: bytes) -> None:
+async def test_server_refuses_invalid_request(directory: Path, request_: bytes) -> None:
     async with served(directory, Group()):
         assert b"invalid control request" in await ask(directory, request_)
         assert (await inspect_node(directory)).group == REPORT
 
 
-async def test_who_asks_nothing_is_given_up(
+async def test_server_drops_client_with_incomplete_request(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node_server, "_TIMEOUT", 0.05)
@@ -217,7 +219,7 @@ async def test_who_asks_nothing_is_given_up(
         assert await ask(directory, b'{"op"') == b""
 
 
-async def test_who_takes_no_answer_is_given_up(
+async def test_server_drops_client_that_does_not_read(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node_server, "_TIMEOUT", 0.2)
@@ -229,7 +231,7 @@ async def test_who_takes_no_answer_is_given_up(
         connection.close()
 
 
-async def test_few_are_answered_at_a_time(directory: Path) -> None:
+async def test_server_limits_concurrent_requests(directory: Path) -> None:
     async with served(directory, Group()):
         waiting = [await asyncio.to_thread(connect_socket, directory) for _ in range(4)]
         assert b"too many control requests" in await ask(directory, b'{"op": "inspect"}\n')
@@ -239,10 +241,11 @@ async def test_few_are_answered_at_a_time(directory: Path) -> None:
             each.close()
 
 
-# -- what lies in its place -------------------------------------------------------------------------
+# -- existing files at the socket's path
+# ------------------------------------------------------------
 
 
-async def test_what_a_killed_node_left_is_replaced(directory: Path) -> None:
+async def test_stale_socket_is_replaced(directory: Path) -> None:
     create_listener(directory).close()
     assert (directory / SOCKET_NAME).is_socket()
     with pytest.raises(DialError, match="no `mosaik node` runs"):
@@ -252,7 +255,7 @@ async def test_what_a_killed_node_left_is_replaced(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["file", "link"])
-async def test_nothing_else_is_replaced_or_followed(kind: str, directory: Path) -> None:
+async def test_file_or_symlink_is_neither_replaced_nor_followed(kind: str, directory: Path) -> None:
     place = directory / SOCKET_NAME
     if kind == "file":
         place.write_text("precious")
@@ -268,7 +271,7 @@ async def test_nothing_else_is_replaced_or_followed(kind: str, directory: Path) 
         connect_socket(directory)
 
 
-async def test_another_user_s_socket_is_neither_replaced_nor_asked(
+async def test_another_users_socket_is_neither_replaced_nor_used(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     create_listener(directory).close()
@@ -281,7 +284,7 @@ async def test_another_user_s_socket_is_neither_replaced_nor_asked(
         connect_socket(directory)
 
 
-async def test_a_socket_that_another_user_serves_is_not_believed(
+async def test_client_refuses_listener_of_another_user(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with served(directory, Group()):
@@ -290,7 +293,7 @@ async def test_a_socket_that_another_user_serves_is_not_believed(
             connect_socket(directory)
 
 
-async def test_a_file_system_without_sockets_stops_no_node(
+async def test_node_runs_on_file_system_without_sockets(
     directory: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def refuse(*_: object, **__: object) -> None:
@@ -306,7 +309,7 @@ async def test_a_file_system_without_sockets_stops_no_node(
 
 
 @pytest.mark.parametrize("command", [["inspect"], ["backup", "file"]])
-def test_where_no_node_runs_nothing_is_done(
+def test_node_commands_fail_when_no_node_runs(
     command: list[str], tmp_path: Path, capsys: Capsys
 ) -> None:
     for place in (tmp_path, tmp_path / "nowhere"):
@@ -315,7 +318,7 @@ def test_where_no_node_runs_nothing_is_done(
     assert not list(tmp_path.iterdir())
 
 
-def test_the_node_is_found_by_its_settings(
+def test_node_commands_take_data_dir_from_configuration(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = tmp_path / "mosaik.toml"
@@ -332,7 +335,7 @@ def test_the_node_is_found_by_its_settings(
     assert "--data-dir" in capsys.readouterr().err
 
 
-def test_a_listener_that_says_nonsense_is_named(tmp_path: Path) -> None:
+def test_client_reports_malformed_response(tmp_path: Path) -> None:
     async def speak(nonsense: bytes) -> None:
         listening = create_listener(tmp_path)
 
@@ -363,7 +366,7 @@ def test_a_listener_that_says_nonsense_is_named(tmp_path: Path) -> None:
             asyncio.run(speak(nonsense))
 
 
-def test_the_report_fits_80_columns() -> None:
+def test_node_report_fits_80_columns() -> None:
     member = MemberReport(
         peer=PEER.hex(), store="cd" * 16, incarnation=1, role="voter", bonded=True, is_leader=True
     )
@@ -391,7 +394,7 @@ def test_the_report_fits_80_columns() -> None:
     assert json.dumps(msgspec.to_builtins(report))
 
 
-async def test_who_is_asked_no_more_while_we_connect_is_let_go(
+async def test_client_cancelled_while_connecting_closes_socket(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     ours, theirs = socket.socketpair()

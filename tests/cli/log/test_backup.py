@@ -1,4 +1,4 @@
-"""``mosaik log backup``, ``restore``, ``reset``: kept elsewhere, brought back as somebody new, given up."""
+"""``mosaik log backup``, ``restore`` and ``reset``."""
 
 from __future__ import annotations
 
@@ -45,7 +45,9 @@ def backed_up(directory: Path, capsys: Capsys) -> tuple[str, Path]:
 
 
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
-def test_what_is_restored_is_another_replica(backend: str, tmp_path: Path, capsys: Capsys) -> None:
+def test_restored_log_has_same_entries_and_new_replica_id(
+    backend: str, tmp_path: Path, capsys: Capsys
+) -> None:
     source, file = backed_up(tmp_path, capsys)
     assert file.stat().st_mode & 0o777 == 0o600
     target = url_of(backend, tmp_path / "restored")
@@ -64,7 +66,7 @@ def test_what_is_restored_is_another_replica(backend: str, tmp_path: Path, capsy
         assert log.get_range(0, 9999) == old.log(IDENTITY).get_range(0, 9999)
 
 
-def test_a_backup_in_a_directory_has_a_name_of_its_own(tmp_path: Path, capsys: Capsys) -> None:
+def test_backup_to_directory_generates_file_name(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
     (tmp_path / "backups").mkdir()
     assert main(["log", "backup", url, str(tmp_path / "backups")]) == 0
@@ -73,7 +75,7 @@ def test_a_backup_in_a_directory_has_a_name_of_its_own(tmp_path: Path, capsys: C
     assert f"{file}: 1,000 entries in 1 log, " in capsys.readouterr().out
 
 
-def test_it_becomes_the_node_s_whose_directory_is_named(tmp_path: Path, capsys: Capsys) -> None:
+def test_restore_assigns_store_to_node_in_data_dir(tmp_path: Path, capsys: Capsys) -> None:
     _, file = backed_up(tmp_path, capsys)
     node = tmp_path / "node"
     found = said(capsys, "log", "restore", str(file), "lmdb", "--data-dir", str(node))
@@ -85,7 +87,7 @@ def test_it_becomes_the_node_s_whose_directory_is_named(tmp_path: Path, capsys: 
         store.close()
 
 
-def test_what_was_never_founded_says_why_it_is_empty(tmp_path: Path, capsys: Capsys) -> None:
+def test_restore_explains_empty_log_of_unbootstrapped_group(tmp_path: Path, capsys: Capsys) -> None:
     with closing(open_storage("sqlite", peer=PEER, data_dir=tmp_path)) as store:
         store.log(identity()).append(entries(5))
     file, place = tmp_path / "the.backup", ["--data-dir", str(tmp_path)]
@@ -98,7 +100,7 @@ def test_what_was_never_founded_says_why_it_is_empty(tmp_path: Path, capsys: Cap
     assert "was never bootstrapped" not in capsys.readouterr().out
 
 
-def test_a_new_history_is_asked_about(
+def test_new_cluster_requires_confirmation(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, file = backed_up(tmp_path, capsys)
@@ -121,7 +123,7 @@ def test_a_new_history_is_asked_about(
         assert log.hard_state.cluster_id != CLUSTER_ID
 
 
-def test_a_new_history_is_that_of_the_group_that_is_named(
+def test_new_cluster_applies_only_to_selected_group(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url, file, target = made("sqlite", tmp_path), tmp_path / "the.backup", url_of("lmdb", tmp_path)
@@ -150,7 +152,7 @@ def test_a_new_history_is_that_of_the_group_that_is_named(
     assert logs[other.group.hex()]["cluster_id"] != CLUSTER_ID.hex()
 
 
-def test_a_directory_without_a_key_is_told_of(tmp_path: Path, capsys: Capsys) -> None:
+def test_restore_warns_when_data_dir_has_no_key(tmp_path: Path, capsys: Capsys) -> None:
     _, file = backed_up(tmp_path, capsys)
     arguments = ["log", "restore", str(file), "sqlite", "--data-dir", str(tmp_path / "mistyped")]
     assert main(arguments) == 0
@@ -164,7 +166,7 @@ def test_a_directory_without_a_key_is_told_of(tmp_path: Path, capsys: Capsys) ->
     assert "has no node key" not in capsys.readouterr().err
 
 
-def test_ctrl_c_while_it_is_read_back_leaves_it_quarantined(
+def test_interrupt_during_verification_leaves_log_quarantined(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, file = backed_up(tmp_path, capsys)
@@ -182,7 +184,7 @@ def test_ctrl_c_while_it_is_read_back_leaves_it_quarantined(
 
 
 @pytest.mark.parametrize("background", [False, True])
-def test_sigterm_leaves_no_backup_behind(
+def test_sigterm_leaves_no_partial_backup(
     background: bool, tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url, place = made("sqlite", tmp_path), tmp_path / "backups"
@@ -192,9 +194,9 @@ def test_sigterm_leaves_no_backup_behind(
     def ending(*_: object) -> Generator[Callable[[int], None]]:
         yield lambda _: signal.raise_signal(signal.SIGTERM)
 
-    before = signal.signal(signal.SIGTERM, signal.SIG_IGN)  # the tests go on in any case
+    before = signal.signal(signal.SIGTERM, signal.SIG_IGN)  # keep pytest alive whatever happens
     keyboard = signal.getsignal(signal.SIGINT)
-    if background:  # as a shell starts what a script leaves running
+    if background:  # a shell starts a script's background jobs this way
         signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
         with monkeypatch.context() as patch:
@@ -208,7 +210,9 @@ def test_sigterm_leaves_no_backup_behind(
     said(capsys, "log", "backup", url, str(place / "file"))
 
 
-def test_a_dash_is_no_file(tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dash_is_refused_as_output_file(
+    tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
+) -> None:
     url, _ = backed_up(tmp_path, capsys)
     monkeypatch.chdir(tmp_path)
     for command in (["log", "backup", url, "-"], ["recover", "plan", url, "-o", "-"]):
@@ -217,7 +221,7 @@ def test_a_dash_is_no_file(tmp_path: Path, capsys: Capsys, monkeypatch: pytest.M
         assert not (tmp_path / "-").exists()
 
 
-def test_nothing_is_written_over(tmp_path: Path, capsys: Capsys) -> None:
+def test_backup_and_restore_never_overwrite(tmp_path: Path, capsys: Capsys) -> None:
     url, file = backed_up(tmp_path, capsys)
     before = file.read_bytes()
     assert main(["log", "backup", url, str(file)]) == 1
@@ -239,7 +243,7 @@ def largest_file(size: int) -> Generator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
-def test_a_full_disk_leaves_no_backup_behind(tmp_path: Path, capsys: Capsys) -> None:
+def test_full_disk_leaves_no_partial_backup(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
     place = tmp_path / "backups"
     place.mkdir()
@@ -249,7 +253,7 @@ def test_a_full_disk_leaves_no_backup_behind(tmp_path: Path, capsys: Capsys) -> 
     assert not list(place.iterdir())
 
 
-def test_a_damaged_log_leaves_no_backup_behind(tmp_path: Path, capsys: Capsys) -> None:
+def test_corrupt_log_leaves_no_partial_backup(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
     place = tmp_path / "backups"
     place.mkdir()
@@ -260,9 +264,7 @@ def test_a_damaged_log_leaves_no_backup_behind(tmp_path: Path, capsys: Capsys) -
 
 
 @pytest.mark.parametrize("kept", [0, 4, 1000, -1])
-def test_a_backup_that_was_cut_short_makes_nothing(
-    kept: int, tmp_path: Path, capsys: Capsys
-) -> None:
+def test_truncated_backup_creates_no_store(kept: int, tmp_path: Path, capsys: Capsys) -> None:
     _, file = backed_up(tmp_path, capsys)
     file.write_bytes(file.read_bytes()[:kept])
     assert main(["log", "restore", str(file), url_of("lmdb", tmp_path)]) == 1
@@ -271,9 +273,7 @@ def test_a_backup_that_was_cut_short_makes_nothing(
     assert not (tmp_path / "lmdb").exists()
 
 
-def test_a_disk_that_is_full_leaves_a_store_that_takes_no_part(
-    tmp_path: Path, capsys: Capsys
-) -> None:
+def test_restore_to_full_disk_leaves_log_quarantined(tmp_path: Path, capsys: Capsys) -> None:
     url, file = made("sqlite", tmp_path, 6000), tmp_path / "the.backup"
     said(capsys, "log", "backup", url, str(file))
     target = url_of("lmdb", tmp_path)
@@ -286,7 +286,7 @@ def test_a_disk_that_is_full_leaves_a_store_that_takes_no_part(
 # -- reset ------------------------------------------------------------------------------------------
 
 
-def test_a_log_is_given_up_when_the_word_is_typed(
+def test_reset_discards_log_only_after_confirmation(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = made("sqlite", tmp_path)
@@ -304,7 +304,7 @@ def test_a_log_is_given_up_when_the_word_is_typed(
     assert log["store"] not in ("", ME.store.hex())
 
 
-def test_the_other_groups_of_a_store_stay(tmp_path: Path, capsys: Capsys) -> None:
+def test_reset_of_one_group_keeps_other_groups(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
     with closing(open_storage(url, peer=PEER)) as store:
         store.log(identity("other")).append(entries(5))
@@ -317,7 +317,7 @@ def test_the_other_groups_of_a_store_stay(tmp_path: Path, capsys: Capsys) -> Non
 
 
 @pytest.mark.parametrize("as_json", [False, True])
-def test_what_was_given_up_is_told_when_another_fails(
+def test_reset_reports_discarded_logs_when_later_one_fails(
     as_json: bool, tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = made("sqlite", tmp_path)
@@ -327,7 +327,7 @@ def test_what_was_given_up_is_told_when_another_fails(
 
     def fails(store: EngineStore, group: bytes) -> HardState | None:
         if group.hex() == last:
-            raise StorageFull("no room")
+            raise StorageFull("disk full")
         return reset_log(store, group)
 
     monkeypatch.setattr("mosaik.admin.reset.reset_log", fails)
@@ -339,7 +339,7 @@ def test_what_was_given_up_is_told_when_another_fails(
         assert f"group {first[:10]}: reset; new store id" in out
 
 
-def test_where_nobody_answers_nothing_is_done(
+def test_reset_aborts_when_stdin_is_empty(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = made("sqlite", tmp_path)
@@ -348,7 +348,7 @@ def test_where_nobody_answers_nothing_is_done(
     assert "aborted: no confirmation on standard input; pass --yes" in capsys.readouterr().err
 
 
-def test_a_log_that_lost_its_end_can_be_given_up(tmp_path: Path, capsys: Capsys) -> None:
+def test_reset_accepts_log_with_missing_tail(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
     lose_last_row(tmp_path)
     said(capsys, "log", "inspect", url, status=1)
@@ -357,9 +357,7 @@ def test_a_log_that_lost_its_end_can_be_given_up(tmp_path: Path, capsys: Capsys)
     assert (log["entries"], log["corruption"]) == (0, "")
 
 
-def test_a_log_that_the_engine_lost_is_in_no_backup_and_can_be_given_up(
-    tmp_path: Path, capsys: Capsys
-) -> None:
+def test_missing_log_blocks_backup_and_can_be_reset(tmp_path: Path, capsys: Capsys) -> None:
     url, lost = made("sqlite", tmp_path), identity("other")
     with closing(open_storage(url, peer=PEER)) as store:
         store.log(lost).append(entries(5))
@@ -374,7 +372,7 @@ def test_a_log_that_the_engine_lost_is_in_no_backup_and_can_be_given_up(
         assert store.log(IDENTITY).last().index == 1000
 
 
-def test_a_store_that_cannot_be_opened_is_to_be_removed(tmp_path: Path, capsys: Capsys) -> None:
+def test_reset_of_unopenable_store_advises_removal(tmp_path: Path, capsys: Capsys) -> None:
     url = made("lmdb", tmp_path)
     (tmp_path / "lmdb" / "data.mdb").write_bytes(b"rot" * 5000)
     assert main(["log", "reset", url, "--yes"]) == 1

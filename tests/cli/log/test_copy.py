@@ -1,4 +1,4 @@
-"""``mosaik log copy``: between any two backends, equal or refused, and harmless when it is interrupted."""
+"""``mosaik log copy``: between any two backends, and safe to interrupt."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def file_plugin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     site = tmp_path_factory.mktemp("site")
     example_plugin.install(site)
     with pytest.MonkeyPatch.context() as patch:
-        # pytest leaves this one's parameter untyped.
+        # pytest does not annotate this method's parameter.
         patch.syspath_prepend(str(site))  # pyright: ignore[reportUnknownMemberType]
         yield
     for name in [name for name in sys.modules if name.startswith("mosaik_storage_file")]:
@@ -46,7 +46,7 @@ def file_plugin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def where() -> Iterator[Where]:
-    """The URL of a backend's store in a directory, or of this directory on a server that is named."""
+    """Return a function that maps a backend and a directory to a store URL, on a server if need be."""
     subjects: dict[str, ServerUnderTest] = {}
 
     def url(backend: str, directory: Path) -> str:
@@ -75,7 +75,7 @@ def content(url: str) -> tuple[LogHeader, list[bytes]]:
 @pytest.mark.slow_variants
 @pytest.mark.parametrize(("one", "other"), list(permutations(BACKENDS, 2)))
 @pytest.mark.usefixtures("file_plugin")
-def test_there_and_back_nothing_has_changed(
+def test_round_trip_between_backends_preserves_log(
     one: str, other: str, where: Where, tmp_path: Path, capsys: Capsys
 ) -> None:
     first, second, third = (
@@ -85,7 +85,7 @@ def test_there_and_back_nothing_has_changed(
     with closing(open_storage(first, peer=PEER)) as store:
         bootstrapped(store).prune_prefix(2)
     before = content(first)
-    # What was acknowledged of a server's store is noted there.
+    # The data directory holds the watermark of a store on a server.
     copy = ("log", "copy", "--data-dir", str(tmp_path / "node"))
     found = said(capsys, *copy, first, second)
     assert found["entries"] == {IDENTITY.group.hex(): 998}
@@ -94,7 +94,7 @@ def test_there_and_back_nothing_has_changed(
     assert content(third) == before
 
 
-def test_every_log_is_copied(tmp_path: Path, capsys: Capsys) -> None:
+def test_copy_includes_every_log(tmp_path: Path, capsys: Capsys) -> None:
     made("sqlite", tmp_path)
     with closing(open_storage("sqlite", peer=PEER, data_dir=tmp_path)) as store:
         store.log(identity("other")).append(entries(5))
@@ -112,7 +112,7 @@ def refused(capsys: Capsys, source: str, target: str) -> str:
     return "\n".join(lines)
 
 
-def test_nothing_is_written_over_a_log(tmp_path: Path, capsys: Capsys) -> None:
+def test_copy_refuses_nonempty_target_and_source_itself(tmp_path: Path, capsys: Capsys) -> None:
     source, target = made("sqlite", tmp_path / "a"), made("lmdb", tmp_path / "b")
     before = content(target)
     assert "already has logs" in refused(capsys, source, target)
@@ -120,24 +120,24 @@ def test_nothing_is_written_over_a_log(tmp_path: Path, capsys: Capsys) -> None:
     assert "is the source itself" in refused(capsys, source, source)
 
 
-def test_a_destination_of_another_node_is_refused(tmp_path: Path, capsys: Capsys) -> None:
+def test_copy_refuses_target_of_another_node(tmp_path: Path, capsys: Capsys) -> None:
     source, target = made("sqlite", tmp_path / "a"), url_of("sqlite", tmp_path / "b")
     open_storage(target, peer=OTHER).close()
     assert "belongs to node" in refused(capsys, source, target)
 
 
-def test_a_destination_that_forgets_is_refused(tmp_path: Path, capsys: Capsys) -> None:
+def test_copy_refuses_volatile_target(tmp_path: Path, capsys: Capsys) -> None:
     assert "choose a durable store" in refused(capsys, made("sqlite", tmp_path), "memory")
 
 
-def test_a_destination_that_cannot_be_made_says_why(tmp_path: Path, capsys: Capsys) -> None:
+def test_copy_reports_target_that_cannot_be_created(tmp_path: Path, capsys: Capsys) -> None:
     (tmp_path / "file").touch()
     message = refused(capsys, made("sqlite", tmp_path), f"lmdb://{tmp_path}/file/store")
     assert "cannot be created" in message
     assert "is incomplete" not in message
 
 
-def test_nothing_is_made_of_a_log_that_lost_its_end(tmp_path: Path, capsys: Capsys) -> None:
+def test_copy_refuses_source_with_missing_tail(tmp_path: Path, capsys: Capsys) -> None:
     source = made("sqlite", tmp_path)
     lose_last_row(tmp_path)
     message = refused(capsys, source, url_of("lmdb", tmp_path))
@@ -145,9 +145,7 @@ def test_nothing_is_made_of_a_log_that_lost_its_end(tmp_path: Path, capsys: Caps
     assert not (tmp_path / "lmdb").exists()
 
 
-def test_a_store_that_lost_a_whole_log_is_not_copied_without_it(
-    tmp_path: Path, capsys: Capsys
-) -> None:
+def test_copy_refuses_source_with_missing_log(tmp_path: Path, capsys: Capsys) -> None:
     source = made("sqlite", tmp_path)
     with closing(open_storage(source, peer=PEER)) as store:
         store.log(identity("other")).append(entries(5))
@@ -156,13 +154,14 @@ def test_a_store_that_lost_a_whole_log_is_not_copied_without_it(
     assert not (tmp_path / "lmdb").exists()
 
 
-def test_an_empty_store_is_not_worth_a_copy(tmp_path: Path, capsys: Capsys) -> None:
+def test_copy_refuses_empty_source(tmp_path: Path, capsys: Capsys) -> None:
     source = url_of("sqlite", tmp_path)
     open_storage(source, peer=PEER).close()
     assert "nothing to copy" in refused(capsys, source, url_of("lmdb", tmp_path))
 
 
-# -- broken off -------------------------------------------------------------------------------------
+# -- interrupted
+# ------------------------------------------------------------------------------------
 
 
 def is_quarantined(url: str, capsys: Capsys) -> bool:
@@ -171,7 +170,7 @@ def is_quarantined(url: str, capsys: Capsys) -> bool:
     return quarantined
 
 
-def test_a_damaged_entry_leaves_a_copy_that_takes_no_part(tmp_path: Path, capsys: Capsys) -> None:
+def test_corrupt_source_entry_leaves_copy_quarantined(tmp_path: Path, capsys: Capsys) -> None:
     source, target = made("sqlite", tmp_path), url_of("lmdb", tmp_path)
     damage(tmp_path, 500)
     message = refused(capsys, source, target)
@@ -180,13 +179,13 @@ def test_a_damaged_entry_leaves_a_copy_that_takes_no_part(tmp_path: Path, capsys
     assert is_quarantined(target, capsys)
 
 
-def test_a_full_disk_leaves_a_copy_that_takes_no_part(tmp_path: Path, capsys: Capsys) -> None:
+def test_full_disk_leaves_copy_quarantined(tmp_path: Path, capsys: Capsys) -> None:
     source, target = made("sqlite", tmp_path, 6000), url_of("lmdb", tmp_path)
     assert "is incomplete" in refused(capsys, source, f"full+{target}after=1200KiB")
     assert is_quarantined(target, capsys)
 
 
-def test_ctrl_c_leaves_a_copy_that_can_be_removed(
+def test_interrupted_copy_can_be_removed_and_retried(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, target = made("sqlite", tmp_path, 6000), url_of("lmdb", tmp_path)
@@ -209,7 +208,7 @@ def test_ctrl_c_leaves_a_copy_that_can_be_removed(
 
 
 @pytest.mark.parametrize("phase", ["copying", "comparing"])
-def test_ctrl_c_at_any_moment_leaves_every_log_quarantined(
+def test_interrupt_in_any_phase_leaves_every_log_quarantined(
     phase: str, tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, target = made("sqlite", tmp_path), url_of("lmdb", tmp_path)
@@ -218,7 +217,7 @@ def test_ctrl_c_at_any_moment_leaves_every_log_quarantined(
 
     @contextmanager
     def interrupting(what: str, _: int) -> Generator[Callable[[int], None]]:
-        # The first log is done when this is called.
+        # The first call comes after the first log is complete.
         yield lambda _: signal.raise_signal(signal.SIGINT) if what == phase else None
 
     monkeypatch.setattr("mosaik.cli.log.copy.progress_bar", interrupting)
@@ -228,7 +227,7 @@ def test_ctrl_c_at_any_moment_leaves_every_log_quarantined(
     assert [log["quarantined"] for log in logs] == [True, True]
 
 
-def test_a_copy_that_differs_is_found(
+def test_comparison_detects_differing_copy(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, target = made("sqlite", tmp_path), url_of("lmdb", tmp_path)

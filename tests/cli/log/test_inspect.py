@@ -1,4 +1,4 @@
-"""``mosaik log inspect``: what a closed store holds, and what is wrong with it as far as that shows."""
+"""``mosaik log inspect``: the summary of a store, and the corruption that it detects."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Capsys = pytest.CaptureFixture[str]
 
 
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
-def test_a_store_shows_all_that_its_logs_are(backend: str, tmp_path: Path, capsys: Capsys) -> None:
+def test_inspect_reports_store_and_log_fields(backend: str, tmp_path: Path, capsys: Capsys) -> None:
     url = made(backend, tmp_path)
     with closing(open_storage(url, peer=PEER)) as store:
         log = store.log(IDENTITY)
@@ -56,7 +56,7 @@ def test_a_store_shows_all_that_its_logs_are(backend: str, tmp_path: Path, capsy
     }
 
 
-def test_people_read_it_on_80_columns(tmp_path: Path, capsys: Capsys) -> None:
+def test_inspect_output_fits_80_columns(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
     assert main(["log", "inspect", url]) == 0
     output = capsys.readouterr().out
@@ -65,15 +65,13 @@ def test_people_read_it_on_80_columns(tmp_path: Path, capsys: Capsys) -> None:
     assert max(map(len, output.splitlines()[1:])) <= 80
 
 
-def test_a_store_in_a_data_directory_is_named_by_its_backend(
-    tmp_path: Path, capsys: Capsys
-) -> None:
+def test_inspect_accepts_backend_name_with_data_dir(tmp_path: Path, capsys: Capsys) -> None:
     made("sqlite", tmp_path)
     found = said(capsys, "log", "inspect", "sqlite", "--data-dir", str(tmp_path))
     assert found["logs"][0]["entries"] == 1000
 
 
-def test_all_of_a_store_s_files_count(tmp_path: Path) -> None:
+def test_storage_size_includes_sidecar_files(tmp_path: Path) -> None:
     url = made("sqlite", tmp_path)
     before = storage_size(url)
     (tmp_path / "sqlite.db-wal").write_bytes(bytes(1 << 20))
@@ -82,9 +80,7 @@ def test_all_of_a_store_s_files_count(tmp_path: Path) -> None:
     assert storage_size("memory") == 0
 
 
-def test_a_store_that_does_not_sync_tells_the_start_of_the_machine(
-    tmp_path: Path, capsys: Capsys
-) -> None:
+def test_inspect_shows_boot_id_of_unsynced_store(tmp_path: Path, capsys: Capsys) -> None:
     url = f"{made('sqlite', tmp_path)}sync=os"
     open_storage(url, peer=PEER).close()
     found = said(capsys, "log", "inspect", url)
@@ -92,7 +88,7 @@ def test_a_store_that_does_not_sync_tells_the_start_of_the_machine(
     assert len(found["boot"]) == 32
 
 
-def test_an_end_that_is_gone_is_damage(tmp_path: Path, capsys: Capsys) -> None:
+def test_inspect_reports_missing_tail_as_corruption(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
     last = lose_last_row(tmp_path) - 1
     (log,) = said(capsys, "log", "inspect", url, status=1)["logs"]
@@ -102,7 +98,7 @@ def test_an_end_that_is_gone_is_damage(tmp_path: Path, capsys: Capsys) -> None:
     assert "1000 entries were acknowledged" in capsys.readouterr().out
 
 
-def test_a_store_that_cannot_be_opened_says_why(tmp_path: Path, capsys: Capsys) -> None:
+def test_inspect_reports_why_store_cannot_be_opened(tmp_path: Path, capsys: Capsys) -> None:
     url = made("lmdb", tmp_path)
     (tmp_path / "lmdb" / "data.mdb").write_bytes(b"rot" * 5000)
     found = said(capsys, "log", "inspect", url, status=1)
@@ -113,7 +109,7 @@ def test_a_store_that_cannot_be_opened_says_why(tmp_path: Path, capsys: Capsys) 
 
 
 @pytest.mark.parametrize("command", ["inspect", "verify"])
-def test_a_password_is_never_shown(command: str, tmp_path: Path, capsys: Capsys) -> None:
+def test_output_never_contains_password(command: str, tmp_path: Path, capsys: Capsys) -> None:
     made("lmdb", tmp_path)
     (tmp_path / "lmdb" / "data.mdb").write_bytes(b"rot" * 5000)
     url = f"lmdb://me:secret@{tmp_path}/lmdb"
@@ -122,7 +118,7 @@ def test_a_password_is_never_shown(command: str, tmp_path: Path, capsys: Capsys)
     assert "secret" not in "".join(capsys.readouterr())
 
 
-def test_one_damaged_record_hides_no_other_log(tmp_path: Path, capsys: Capsys) -> None:
+def test_corrupt_metadata_does_not_hide_other_logs(tmp_path: Path, capsys: Capsys) -> None:
     import sqlite3
 
     url = made("sqlite", tmp_path)
@@ -148,7 +144,7 @@ def test_one_damaged_record_hides_no_other_log(tmp_path: Path, capsys: Capsys) -
         ("memory", "there is no store"),
     ],
 )
-def test_what_names_no_store_is_one_line(
+def test_invalid_store_url_is_reported_in_one_line(
     command: str, url: str, message: str, capsys: Capsys
 ) -> None:
     assert main(["log", command, url]) == 1
@@ -157,9 +153,7 @@ def test_what_names_no_store_is_one_line(
 
 
 @pytest.mark.parametrize("command", ["inspect", "verify", "dump"])
-def test_a_store_that_is_open_names_its_holder(
-    command: str, tmp_path: Path, capsys: Capsys
-) -> None:
+def test_locked_store_reports_holding_process(command: str, tmp_path: Path, capsys: Capsys) -> None:
     import os
 
     url = made("sqlite", tmp_path)
@@ -170,13 +164,13 @@ def test_a_store_that_is_open_names_its_holder(
     assert main(["log", command, url]) == 0
 
 
-def test_long_values_go_on_below_themselves() -> None:
+def test_format_fields_wraps_long_values() -> None:
     assert format_fields([("a", 1), ("bcd", "")]) == ["  a    1", "  bcd"]
     lines = format_fields([("name", "word " * 30)])
     assert [len(line) <= 80 for line in lines] == [True, True, True]
     assert lines[1].startswith("        word")
 
 
-def test_a_terminal_is_told_nothing() -> None:
+def test_printable_escapes_control_characters() -> None:
     assert printable("grün €") == "grün €"
     assert printable("a\x1b[2Jb\x9bc\u202ed") == "a\\x1b[2Jb\\x9bc\\u202ed"

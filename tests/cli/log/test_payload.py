@@ -1,4 +1,4 @@
-"""What a log's entry is, in one line: also a session's."""
+"""Formatting of entry payloads, with and without a session header."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ def entry(payload: bytes) -> Entry[Any]:
         (b"\xc1\x02", "c102"),
     ],
 )
-def test_a_payload_is_one_line(payload: bytes, text: str) -> None:
+def test_format_payload_describes_commands_and_sessions(payload: bytes, text: str) -> None:
     assert format_payload(entry(payload), 200) == text
 
 
-def test_json_names_the_session_beside_the_command() -> None:
+def test_entry_fields_separate_session_from_command() -> None:
     fields = entry_fields(entry(wrap(SessionHeader(SessionOp.COMMAND, 7, 3, 2), COMMAND)))
     assert fields["session"] == {
         "op": "command",

@@ -1,4 +1,4 @@
-"""``mosaik log rebind``: the cure that the error about a changed parameter names."""
+"""``mosaik log rebind``: the remedy for a deliberately changed group parameter."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ heartbeat_interval = {heartbeat}
 """
 
 
-def test_a_log_is_carried_over_to_changed_parameters(
+def test_rebind_keeps_log_across_changed_parameter(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     durable = ("sqlite", "lmdb", "rocksdb")
@@ -79,7 +79,7 @@ def test_a_log_is_carried_over_to_changed_parameters(
     identity.close()
 
 
-def test_tickets_that_are_asked_for_from_now_on_make_another_group(
+def test_rebind_reports_newly_required_ticket(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     key, issuer = GroupKey.generate(), Es256SigningKey.random().verifying_key()
@@ -116,7 +116,7 @@ def test_data_dir_option_overrides_the_settings(
     assert "heartbeat_interval: " in capsys.readouterr().out
 
 
-def test_settings_without_a_store_are_refused(
+def test_rebind_refuses_configuration_without_store(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     settings = tmp_path / "mosaik.toml"
@@ -125,7 +125,7 @@ def test_settings_without_a_store_are_refused(
     assert "[storage] url" in capsys.readouterr().err
 
 
-def test_a_log_is_not_given_to_a_machine_that_does_not_know_its_commands(
+def test_rebind_refuses_machine_that_cannot_decode_log(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     durable = ("sqlite", "lmdb", "rocksdb")
@@ -156,7 +156,7 @@ def test_a_log_is_not_given_to_a_machine_that_does_not_know_its_commands(
 
 
 class Node:
-    """A stopped node whose settings changed since its log was made, in a store that is elsewhere."""
+    """A stopped node whose configuration changed after it wrote its log, to a store given by URL."""
 
     def __init__(self, directory: Path, storage: str, *, at: str | None = None) -> None:
         key_file, self.settings = directory / "group.key", directory / "mosaik.toml"
@@ -181,7 +181,7 @@ class Node:
         return main(["log", "rebind", *arguments, "--config", str(self.settings)])
 
 
-def test_a_store_that_is_not_there_is_not_made(
+def test_rebind_does_not_create_missing_store(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     require("sqlite")
@@ -199,7 +199,7 @@ def test_a_store_that_is_not_there_is_not_made(
     assert json.loads(capsys.readouterr().out)["changed"] == {}
 
 
-def test_a_data_directory_that_is_not_there_is_not_made(
+def test_rebind_does_not_create_missing_data_dir(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     require("sqlite")
@@ -210,7 +210,7 @@ def test_a_data_directory_that_is_not_there_is_not_made(
     assert not (tmp_path / "nod").exists()
 
 
-def test_no_key_is_made_for_a_node_that_never_ran(
+def test_rebind_does_not_create_missing_node_key(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     require("sqlite")

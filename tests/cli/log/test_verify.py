@@ -1,4 +1,4 @@
-"""``mosaik log verify`` and ``dump``: every bad entry by name, and the good ones to read."""
+"""``mosaik log verify`` and ``dump``."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ Capsys = pytest.CaptureFixture[str]
 
 
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
-def test_a_good_store_is_said_to_be_good(backend: str, tmp_path: Path, capsys: Capsys) -> None:
+def test_verify_accepts_intact_store(backend: str, tmp_path: Path, capsys: Capsys) -> None:
     url = made(backend, tmp_path)
     found = said(capsys, "log", "verify", url)
     assert found["ok"] is True
@@ -39,7 +39,7 @@ def test_a_good_store_is_said_to_be_good(backend: str, tmp_path: Path, capsys: C
     assert "1,000 entries, all intact" in capsys.readouterr().out
 
 
-def test_every_bad_entry_is_named(tmp_path: Path, capsys: Capsys) -> None:
+def test_verify_lists_every_corrupt_entry(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
     damage(tmp_path, 3, 500, 501, 1000)
     found = said(capsys, "log", "verify", url, status=1)
@@ -56,15 +56,13 @@ def test_every_bad_entry_is_named(tmp_path: Path, capsys: Capsys) -> None:
     assert "entry 1000:" in output
 
 
-def test_damage_of_the_store_itself_is_named(tmp_path: Path, capsys: Capsys) -> None:
+def test_verify_reports_corrupt_store_file(tmp_path: Path, capsys: Capsys) -> None:
     url = made("lmdb", tmp_path)
     (tmp_path / "lmdb" / "data.mdb").write_bytes(b"rot" * 5000)
     assert "LMDB" in said(capsys, "log", "verify", url, status=1)["corruption"]
 
 
-def test_a_log_that_the_engine_lost_is_named_beside_the_good_ones(
-    tmp_path: Path, capsys: Capsys
-) -> None:
+def test_verify_reports_missing_log_beside_intact_one(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
     other = identity("other").group
     with closing(open_storage(url, peer=PEER)) as store:
@@ -77,13 +75,13 @@ def test_a_log_that_the_engine_lost_is_named_beside_the_good_ones(
     assert "the log is gone, including its acknowledged data" in finding["reason"]
 
 
-def test_a_store_without_logs_is_good(tmp_path: Path, capsys: Capsys) -> None:
+def test_verify_accepts_store_without_logs(tmp_path: Path, capsys: Capsys) -> None:
     open_storage("sqlite", peer=PEER, data_dir=tmp_path).close()
     assert main(["log", "verify", "sqlite", "--data-dir", str(tmp_path)]) == 0
     assert "holds no logs" in capsys.readouterr().out
 
 
-def test_a_terminal_gets_a_bar_and_a_pipe_does_not(tmp_path: Path) -> None:
+def test_progress_bar_appears_only_on_terminal(tmp_path: Path) -> None:
     pytest.importorskip("rich")
     url = made("sqlite", tmp_path)
     command = [sys.executable, "-m", "mosaik", "log", "verify", url]
@@ -116,7 +114,7 @@ def commands(*payloads: bytes) -> list[Entry[Any]]:
     return made
 
 
-def test_entries_are_printed_one_a_line(tmp_path: Path, capsys: Capsys) -> None:
+def test_dump_prints_one_entry_per_line(tmp_path: Path, capsys: Capsys) -> None:
     raw = b"\xc1 not MessagePack"
     value = {"colour": "rot\x1b[31m\x9b", "n": [1, 2.5, None, True], "raw": b"\0\1"}
     with closing(open_storage("sqlite", peer=PEER, data_dir=tmp_path)) as store:
@@ -139,7 +137,7 @@ def test_entries_are_printed_one_a_line(tmp_path: Path, capsys: Capsys) -> None:
     assert (three["payload"], three["size"]) == (None, 0)
 
 
-def test_a_part_of_one_group_is_dumped(tmp_path: Path, capsys: Capsys) -> None:
+def test_dump_filters_by_group_and_index_range(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
     with closing(open_storage(url, peer=PEER)) as store:
         store.log(identity("other")).append(entries(5))
@@ -157,14 +155,14 @@ def test_a_part_of_one_group_is_dumped(tmp_path: Path, capsys: Capsys) -> None:
     assert "no group id starts with 'ffff'" in capsys.readouterr().err
 
 
-def test_members_are_named(tmp_path: Path, capsys: Capsys) -> None:
+def test_dump_lists_members_of_configuration_entry(tmp_path: Path, capsys: Capsys) -> None:
     assert main(["log", "dump", made("sqlite", tmp_path), "--to", "2"]) == 0
     config, founding = capsys.readouterr().out.splitlines()
     assert "config   voter 6f6f6f6f6f/6f7468.0, voter 7070707070/666972.3" in config
     assert founding.endswith("bootstrapped")
 
 
-def test_what_cannot_be_read_says_so_in_its_place(tmp_path: Path, capsys: Capsys) -> None:
+def test_dump_reports_corrupt_entries_in_place(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
     damage(tmp_path, 500, 1000)
     assert main(["log", "dump", url, "--from", "499"]) == 1
@@ -181,14 +179,14 @@ def test_what_cannot_be_read_says_so_in_its_place(tmp_path: Path, capsys: Capsys
 @pytest.mark.parametrize(
     "payload",
     [
-        b"\x91" * 100_000,  # arrays in arrays, deeper than anybody reads
+        b"\x91" * 100_000,  # deeply nested arrays
         b"\xcb\x7f\xf0" + bytes(6),  # infinity
-        b"\xc7\x01\x05x",  # an extension that only its writer knows
+        b"\xc7\x01\x05x",  # an unknown extension type
         b"\x81\x90\xc0",  # a key that is a list
-        b"\xa2\xff\xfe",  # text that is none
+        b"\xa2\xff\xfe",  # invalid UTF-8
     ],
 )
-def test_what_has_no_meaning_here_is_shown_in_hex(payload: bytes) -> None:
+def test_undecodable_payload_is_shown_in_hex(payload: bytes) -> None:
     with pytest.raises(ValueError, match="cannot convert the payload"):
         decode_payload(payload)
     text = format_payload(commands(payload)[0], 40)
@@ -196,16 +194,17 @@ def test_what_has_no_meaning_here_is_shown_in_hex(payload: bytes) -> None:
     assert len(text) <= 40 + len("... (100,000 bytes)")
 
 
-def test_a_long_payload_is_cut() -> None:
+def test_long_payload_is_shortened() -> None:
     (entry,) = commands(msgspec.msgpack.encode("x" * 1000))
     assert format_payload(entry, 10) == '"xxxxxxxxx... (1,003 bytes)'
 
 
-# -- what was never finished ------------------------------------------------------------------------
+# -- incomplete copies
+# ------------------------------------------------------------------------------
 
 
-def test_an_unfinished_copy_is_not_called_good(tmp_path: Path, capsys: Capsys) -> None:
-    """The process that wrote it was killed, so that nobody was told."""
+def test_incomplete_copy_is_rejected_by_every_command(tmp_path: Path, capsys: Capsys) -> None:
+    """The copying process was killed, so it printed no warning."""
     source = made("sqlite", tmp_path)
     target = f"sqlite://{tmp_path / 'copy.db'}"
     with (

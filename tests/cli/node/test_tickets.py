@@ -1,4 +1,4 @@
-"""SIGHUP at a node: its keys and its ticket are exchanged, and never for worse."""
+"""Reloading a node's ticket and issuer keys, as on SIGHUP, never replaces valid ones with invalid ones."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.storage.stores import ROOT
 
 
 class Settings:
-    """A node's settings, which somebody edits while it runs."""
+    """A node's ticket settings, which the test edits while the node runs."""
 
     def __init__(self, directory: Path, node: Node) -> None:
         self.directory = directory
@@ -51,7 +51,7 @@ class Settings:
         return ticket.data
 
     def counts(self) -> bool:
-        """Whether the node's ticket counts by the node's own keys."""
+        """Return True if the node's ticket is valid under the node's own issuer keys."""
         return not self.tickets._rejection_reason(self.shown, self.node.discovery.me())
 
 
@@ -62,7 +62,7 @@ async def settings(tmp_path: Path) -> AsyncIterator[Settings]:
     await net.close()
 
 
-async def test_keys_are_exchanged_by_the_settings(settings: Settings) -> None:
+async def test_reload_rotates_issuer_keys(settings: Settings) -> None:
     settings.names("old.pub", "new.pub")
     settings.renew()
     settings.give(settings.new)
@@ -74,11 +74,11 @@ async def test_keys_are_exchanged_by_the_settings(settings: Settings) -> None:
     assert settings.counts()
     settings.give(settings.old)
     settings.renew()
-    assert settings.shown != settings.ticket.read_bytes(), "the old key does not count any more"
+    assert settings.shown != settings.ticket.read_bytes(), "the old key is no longer accepted"
 
 
 @pytest.mark.parametrize("keys", [(), ("old.pub", "missing.pub")])
-async def test_keys_that_cannot_be_read_change_nothing(
+async def test_reload_keeps_keys_when_new_ones_are_unreadable(
     settings: Settings, keys: tuple[str, ...], caplog: pytest.LogCaptureFixture
 ) -> None:
     settings.names(*keys)
@@ -88,13 +88,13 @@ async def test_keys_that_cannot_be_read_change_nothing(
 
 
 @pytest.mark.parametrize("what", ["nothing", "nonsense", "expired", "a stranger's"])
-async def test_a_ticket_that_counts_stays(
+async def test_reload_keeps_valid_ticket_when_new_one_is_invalid(
     settings: Settings,
     what: str,
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A shell has emptied the file before the command that fills it has failed."""
+    """For example, a shell truncated the file and the command that should fill it failed."""
     before = settings.shown
     if what == "expired":
         settings.give(settings.old, 1)
@@ -109,8 +109,8 @@ async def test_a_ticket_that_counts_stays(
     assert "goes on with its old ticket" in caplog.text
 
 
-def test_one_file_holds_one_key(tmp_path: Path) -> None:
-    """The second would be passed over, and nobody would know."""
+def test_key_file_with_two_keys_is_refused(tmp_path: Path) -> None:
+    """Otherwise the second key would be ignored silently."""
     parts: list[bytes] = []
     for name in ("one", "two"):
         Es256SigningKey.random().verifying_key().write_file(tmp_path / name)
@@ -124,7 +124,7 @@ def test_one_file_holds_one_key(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_reader_that_reads_no_more_keeps_no_node_from_ending() -> None:
+def test_stalled_event_reader_does_not_block_exit() -> None:
     program = (
         "from mosaik.cli.node.stdio import EventWriter\n"
         "writer = EventWriter()\n"

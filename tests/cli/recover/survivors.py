@@ -1,4 +1,4 @@
-"""Stores that are left of a group."""
+"""Helpers that create the surviving stores of a group."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def survivor(
     url: str = "",
     **changes: Any,
 ) -> str:
-    """The URL of a closed store with a log of so many entries, the last ones of a term."""
+    """Create a store with ``count`` entries, the last ones in ``term``, and return its URL."""
     require("sqlite")
     me, url = replica(number), url or url_of(directory, number)
     members = Configuration(tuple(Member(replica(each), Role.VOTER) for each in voters))
@@ -81,7 +81,7 @@ def contents(url: str, number: int) -> tuple[HardState, list[Entry[Any]]]:
 def damaged_since(
     directory: Path, number: int, *later: Configuration, acknowledged: bool = False
 ) -> str:
-    """The URL of a store that got these configurations and some commands, of which it can read nothing."""
+    """Append these configurations and some commands, corrupt them all, and return the store's URL."""
     url, peer = url_of(directory, number), replica(number).peer
     [watermark] = directory.glob(f"{number}*.watermark")
     early = watermark.read_bytes()
@@ -98,6 +98,6 @@ def damaged_since(
         hard = msgspec.structs.replace(log.hard_state, configs=configs)
         log.write(WriteBatch(hard_state=hard, entries=run))
     if not acknowledged:
-        watermark.write_bytes(early)  # it runs behind the acknowledgements
+        watermark.write_bytes(early)  # the watermark may lag behind acknowledgements
     damage(directory / f"{number}.db", *range(first, run[-1].index + 1))
     return url

@@ -1,4 +1,4 @@
-"""``mosaik recover`` where the end of a log is damaged: how much of it goes on, and what that proves."""
+"""``mosaik recover`` and ``log backup --salvage`` on corrupt logs."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ from tests.cli.stores import damage
 from tests.storage.support import end_of, entries, identity
 
 
-def test_a_damaged_end_is_cut_where_nobody_can_supply_it(
+def test_recovery_truncates_corrupt_tail_that_no_peer_can_supply(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """As with an only voter whose learner, which may have had it, is gone for good."""
+    """The only voter survives. Its learner, which may have held the tail, is lost permanently."""
     url = survivor(tmp_path, 1, voters=(1,), count=100)
     hard, before = contents(url, 1)
     [watermark] = tmp_path.glob("*.watermark")
@@ -44,7 +44,7 @@ def test_a_damaged_end_is_cut_where_nobody_can_supply_it(
         admission = seal(EntryKind.CONFIG, end.index + 1, 3, 9, payload, end.checksum)
         hard = msgspec.structs.replace(hard, term=3, configs=(1, admission.index))
         log.write(WriteBatch(hard_state=hard, entries=[admission]))
-    watermark.write_bytes(early)  # it runs behind the acknowledgements
+    watermark.write_bytes(early)  # the watermark may lag behind acknowledgements
     damage(tmp_path / "1.db", 103, 111)
     file = str(tmp_path / "plan.json")
     assert main(["recover", "plan", url, "-o", file]) == 0
@@ -60,7 +60,7 @@ def test_a_damaged_end_is_cut_where_nobody_can_supply_it(
     assert found.configs == (1, 103)
 
 
-def test_commands_that_were_cut_are_named_no_more(tmp_path: Path) -> None:
+def test_recovery_clears_first_command_in_truncated_tail(tmp_path: Path) -> None:
     url = survivor(tmp_path, 1, voters=(1,), count=2)
     _ = damaged_since(tmp_path, 1)
     assert apply_plan(make_plan([url]), url)
@@ -68,8 +68,8 @@ def test_commands_that_were_cut_are_named_no_more(tmp_path: Path) -> None:
     assert (len(run), hard.first_command) == (3, 0)
 
 
-def test_whoever_a_damaged_end_admitted_may_have_gone_on(tmp_path: Path) -> None:
-    """One of three voters is left, and made two changes that nobody can read."""
+def test_plan_is_incomplete_when_corrupt_tail_hides_configurations(tmp_path: Path) -> None:
+    """One of three voters survives, with two unreadable membership changes."""
     _ = survivor(tmp_path, 1)
     members = Configuration(tuple(Member(replica(each), Role.VOTER) for each in (1, 2, 3)))
     admitted = members.with_member(Member(replica(4), Role.LEARNER))
@@ -80,10 +80,10 @@ def test_whoever_a_damaged_end_admitted_may_have_gone_on(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("promoted", [True, False])
-def test_a_damaged_learner_may_have_gone_on_with_the_lost_voter(
+def test_plan_is_incomplete_when_corrupt_learner_may_be_promoted(
     tmp_path: Path, promoted: bool
 ) -> None:
-    """One of two voters is whole and heard of no promotion; the learner cannot say whether there was one."""
+    """One of two voters is intact and saw no promotion. The learner cannot tell whether there was one."""
     learner = Member(replica(4), Role.LEARNER)
     urls = [survivor(tmp_path, each, voters=(1, 2), learner=learner) for each in (2, 4)]
     voters = Configuration(tuple(Member(replica(each), Role.VOTER) for each in (1, 2, 4)))
@@ -94,8 +94,8 @@ def test_a_damaged_learner_may_have_gone_on_with_the_lost_voter(
     assert len(plan.possibly_promoted_learners) == 1
 
 
-def test_a_log_that_others_can_mend_is_not_given_up_for_a_shorter_one(tmp_path: Path) -> None:
-    """Two of four are left. That is no majority, and enough to give each other back what is damaged."""
+def test_plan_refuses_to_discard_longer_repairable_log(tmp_path: Path) -> None:
+    """Two of four voters survive. That is no quorum, but enough to repair each other."""
     voters = (1, 2, 3, 4)
     short, long = (
         survivor(tmp_path, 1, voters=voters),
@@ -104,15 +104,15 @@ def test_a_log_that_others_can_mend_is_not_given_up_for_a_shorter_one(tmp_path: 
     damage(tmp_path / "2.db", 8)
     with pytest.raises(ConfigError, match="`mosaik recover repair` on these stores"):
         make_plan([short, long])
-    assert make_plan([short]).chosen == short, "without the other one it is not waited for"
+    assert make_plan([short]).chosen == short, "the corrupt store can be left out"
 
 
 @pytest.mark.parametrize("voters", [(1, 2, 3), (1, 2, 3, 4)])
 @pytest.mark.parametrize("shared_row", [False, True])
-def test_a_log_that_waits_for_a_leader_is_not_given_up_for_a_shorter_one(
+def test_plan_refuses_to_discard_longer_log_awaiting_repair(
     tmp_path: Path, voters: tuple[int, ...], shared_row: bool
 ) -> None:
-    """Its node did without an entry for a while, and voted; with whoever led then its end is lost, too."""
+    """The node marked an entry as faulty and voted afterwards. The leader that could supply it is lost."""
     short, long = (survivor(tmp_path, each, voters=voters, count=20) for each in (1, 2))
     me = identity(peer=replica(2).peer)
     with closing(open_storage(long, peer=me.peer)) as store:
@@ -127,7 +127,7 @@ def test_a_log_that_waits_for_a_leader_is_not_given_up_for_a_shorter_one(
         assert store.mark_faulty(me, 8)
         log = store.log(me)
         log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=5)))
-    for _ in range(2):  # looking changes nothing
+    for _ in range(2):  # planning changes nothing
         with pytest.raises(ConfigError, match="`mosaik recover repair`"):
             make_plan([short, long])
     assert main(["recover", "repair", short, long]) == 0
@@ -140,8 +140,8 @@ def test_a_log_that_waits_for_a_leader_is_not_given_up_for_a_shorter_one(
     assert (hard.term, after) == (5, before)
 
 
-def test_a_log_that_waits_and_ends_in_one_row_is_mended(tmp_path: Path) -> None:
-    """The watermark followed what was left of it, and does not say how it ended."""
+def test_repair_restores_faulty_log_within_one_segment(tmp_path: Path) -> None:
+    """The watermark moved back to the intact prefix, so it does not record the original end."""
     urls = [survivor(tmp_path, each, voters=(1, 2, 3, 4), count=20) for each in (1, 2)]
     before = contents(urls[1], 2)[1]
     damage(tmp_path / "2.db", 8, 15)
@@ -155,7 +155,7 @@ def test_a_log_that_waits_and_ends_in_one_row_is_mended(tmp_path: Path) -> None:
     assert contents(urls[1], 2)[1] == before
 
 
-def test_of_the_only_log_that_is_left_all_before_the_damage_goes_on(
+def test_salvage_keeps_entries_before_corruption(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     only = survivor(tmp_path, 1, count=500)
@@ -165,14 +165,12 @@ def test_of_the_only_log_that_is_left_all_before_the_damage_goes_on(
     assert main(["log", "backup", "--salvage", only, file]) == 0
     assert "the backup ends at entry 479" in capsys.readouterr().err
     assert main(["log", "restore", "--new-cluster", "--yes", file, target]) == 0
-    assert "480 entries" in capsys.readouterr().out, "the last one begins the new history"
+    assert "480 entries" in capsys.readouterr().out, "the last entry starts the new cluster"
 
 
 @pytest.mark.parametrize("anew", [["--new-cluster", "--yes"], []])
-def test_a_log_whose_acknowledged_end_is_damaged_forgets_the_configuration_there(
-    tmp_path: Path, anew: list[str]
-) -> None:
-    """A node that starts on what was restored would miss it."""
+def test_salvage_drops_reference_to_corrupt_configuration(tmp_path: Path, anew: list[str]) -> None:
+    """Otherwise a node on the restored store would fail to find that entry."""
     only, peer = survivor(tmp_path, 1), replica(1).peer
     members = Configuration(tuple(Member(replica(each), Role.VOTER) for each in (1, 2, 3, 4)))
     _ = damaged_since(tmp_path, 1, members, acknowledged=True)
@@ -184,10 +182,10 @@ def test_a_log_whose_acknowledged_end_is_damaged_forgets_the_configuration_there
     assert [index for index, _ in found.configurations] == ([1, 101] if anew else [1])
 
 
-def test_a_log_that_has_lost_more_than_entries_is_not_cut(
+def test_salvage_refuses_log_that_lost_a_truncation(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """It ends with entries that were truncated, and in whose place others were acknowledged."""
+    """The log ends with entries that were truncated and replaced by acknowledged ones."""
     url = survivor(tmp_path, 1, count=12)
     before = (tmp_path / "1.db").read_bytes()
     with closing(open_storage(url, peer=replica(1).peer)) as store:
@@ -204,17 +202,19 @@ def test_a_log_that_has_lost_more_than_entries_is_not_cut(
     assert not file.exists()
 
 
-def test_nothing_is_no_backup(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_salvage_refuses_log_with_corrupt_first_entry(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     url = survivor(tmp_path, 1, count=12)
     damage(tmp_path / "1.db", 1)
     assert main(["log", "backup", "--salvage", url, str(tmp_path / "kept.backup")]) == 1
     assert "no intact entry precedes the corruption" in capsys.readouterr().err
 
 
-def test_a_log_that_waits_for_a_leader_is_cut_where_it_waits(
+def test_salvage_stops_at_entry_awaiting_repair(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Its node was started, met the damage, and nobody could give the entry back."""
+    """The node detected the corruption while running, and no peer supplied the entry."""
     url = survivor(tmp_path, 1, count=500)
     damage(tmp_path / "1.db", 480)
     with closing(open_storage(url, peer=replica(1).peer)) as store:

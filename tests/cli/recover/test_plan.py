@@ -1,4 +1,6 @@
-"""``mosaik recover``: the store that goes on, what is lost, and that it can be interrupted and done again."""
+"""``mosaik recover plan`` and ``apply``: choosing a store, reporting loss, and resuming after
+interruption.
+"""
 
 from __future__ import annotations
 
@@ -40,16 +42,14 @@ from tests.consensus.transcript import Transcript
 from tests.storage.support import entries, identity
 
 Capsys = pytest.CaptureFixture[str]
-#: Entries that fill several rows: whoever looks at the end of such a log does not see its beginning.
+#: Enough entries for several segments, so that reading the end does not read the beginning.
 MANY = 2000
 
 
 # -- planning ---------------------------------------------------------------------------------------
 
 
-def test_the_newest_end_goes_on_and_what_may_be_lost_is_said(
-    tmp_path: Path, capsys: Capsys
-) -> None:
+def test_plan_chooses_most_up_to_date_log_and_warns_of_loss(tmp_path: Path, capsys: Capsys) -> None:
     voters = (1, 2, 3, 4, 5)
     urls = [
         survivor(tmp_path, 1, voters=voters, count=200, term=2),
@@ -66,14 +66,14 @@ def test_the_newest_end_goes_on_and_what_may_be_lost_is_said(
     assert [each.voter for each in plan.surviving_stores] == [True, True]
     assert not plan.complete
     status = main(["recover", "plan", *urls, "-o", str(output)])
-    assert status == 1, "nothing is written over"
+    assert status == 1, "an existing plan is not overwritten"
     assert "already exists" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("voters", [(1, 2), (1, 2, 3, 4)])
-def test_half_of_the_voters_hold_everything(tmp_path: Path, voters: tuple[int, ...]) -> None:
+def test_plan_is_complete_with_half_of_the_voters(tmp_path: Path, voters: tuple[int, ...]) -> None:
     left = voters[: len(voters) // 2]
-    observer = Member(replica(9), Role.LEARNER, observer=True)  # which never votes
+    observer = Member(replica(9), Role.LEARNER, observer=True)  # can never be promoted
     plan = make_plan(
         [survivor(tmp_path, number, voters=voters, learner=observer) for number in left]
     )
@@ -83,14 +83,15 @@ def test_half_of_the_voters_hold_everything(tmp_path: Path, voters: tuple[int, .
 
 @pytest.fixture
 def unheard(tmp_path: Path) -> tuple[str, str, list[bytes]]:
-    """One of two voters, cut off when the other made a learner a voter and went on with it.
+    """One of two voters was partitioned while the other promoted a learner and kept committing.
 
-    The URLs of its store and of the learner's, and the commands that were acknowledged without it.
+    Returns the URLs of the partitioned voter's and the learner's stores, and the commands that were
+    acknowledged during the partition.
     """
     run = Transcript()
     for command in (
         *("node 1 2 expect=2", "bond all", "run 2"),
-        *("node 3 expect=1", "bond all", "run 2.5"),  # at the next heartbeat it is a voter
+        *("node 3 expect=1", "bond all", "run 2.5"),  # the next heartbeat would promote it
         *("cut 2/1,3", "run 0.5", "submit 1 acknowledged", "run 0.5"),
     ):
         run.execute(command)
@@ -107,7 +108,7 @@ def unheard(tmp_path: Path) -> tuple[str, str, list[bytes]]:
     return urls[0], urls[1], [e.payload for e in committed if e.kind is EntryKind.COMMAND]
 
 
-def test_half_of_the_voters_may_have_gone_on_with_a_learner(
+def test_plan_is_incomplete_when_lost_learner_may_be_promoted(
     unheard: tuple[str, str, list[bytes]], tmp_path: Path, capsys: Capsys
 ) -> None:
     left, learner, committed = unheard
@@ -126,7 +127,7 @@ def test_half_of_the_voters_may_have_gone_on_with_a_learner(
         make_plan([left, learner])
 
 
-def test_a_majority_needs_no_recovery(tmp_path: Path) -> None:
+def test_plan_is_refused_when_quorum_survives(tmp_path: Path) -> None:
     urls = [survivor(tmp_path, number) for number in (1, 2)]
     with pytest.raises(ConfigError, match="2 of 3 voters are left, which is a majority: start"):
         make_plan(urls)
@@ -140,7 +141,7 @@ def test_a_majority_needs_no_recovery(tmp_path: Path) -> None:
         ({"abandon": 2}, "was being abandoned"),
     ],
 )
-def test_one_that_cannot_answer_for_itself_is_not_chosen_and_does_not_count(
+def test_unusable_store_is_neither_chosen_nor_counted(
     tmp_path: Path, changes: dict[str, Any], trouble: str
 ) -> None:
     urls = [survivor(tmp_path, 1, count=50), survivor(tmp_path, 2, **changes)]
@@ -151,9 +152,7 @@ def test_one_that_cannot_answer_for_itself_is_not_chosen_and_does_not_count(
         make_plan(urls[1:])
 
 
-def test_a_log_with_rot_inside_is_not_chosen_over_a_good_one(
-    tmp_path: Path, capsys: Capsys
-) -> None:
+def test_intact_log_is_chosen_over_corrupt_one(tmp_path: Path, capsys: Capsys) -> None:
     urls = [survivor(tmp_path, number, voters=range(1, 6), count=MANY) for number in (1, 2)]
     damage(tmp_path / "1.db", 5)
     before = contents(urls[1], 2)[1]
@@ -161,7 +160,7 @@ def test_a_log_with_rot_inside_is_not_chosen_over_a_good_one(
     planned = said(capsys, "recover", "plan", *urls, "-o", file)
     assert planned["chosen"] == urls[1]
     assert "entry 5: its checksum" in planned["surviving_stores"][0]["problem"]
-    assert len(planned["lost_voters"]) == 4, "what is damaged does not count"
+    assert len(planned["lost_voters"]) == 4, "a corrupt store counts as lost"
     for url in urls:
         assert main(["recover", "apply", file, url, "--yes"]) == 0
     assert contents(urls[1], 2)[1][:-1] == before
@@ -169,10 +168,10 @@ def test_a_log_with_rot_inside_is_not_chosen_over_a_good_one(
 
 
 @pytest.mark.parametrize("left", [2, 3])
-def test_a_majority_that_can_mend_its_logs_is_not_given_up(
+def test_plan_is_refused_when_repairable_quorum_survives(
     tmp_path: Path, capsys: Capsys, left: int
 ) -> None:
-    """Each has lost another entry, and one that is whole lacks the newest."""
+    """Two stores have different corrupt entries, and the intact one lacks the newest entries."""
     ends = (100, 100, 90)[:left]
     urls = [survivor(tmp_path, number, count=end) for number, end in enumerate(ends, 1)]
     damage(tmp_path / "1.db", 5)
@@ -186,10 +185,8 @@ def test_a_majority_that_can_mend_its_logs_is_not_given_up(
         assert main([*plan, urls[2]]) == 0
 
 
-def test_a_store_that_another_one_saw_further_proves_nothing(
-    tmp_path: Path, capsys: Capsys
-) -> None:
-    """Its files are a copy of last night's, with their watermark."""
+def test_plan_detects_rollback_from_peer_acked_position(tmp_path: Path, capsys: Capsys) -> None:
+    """The store is an old copy, together with its watermark."""
     seen = ((replica(1), Cursor(2, 200)),)
     urls = [
         survivor(tmp_path, number, voters=range(1, 5), acked_positions=seen if number == 2 else ())
@@ -201,7 +198,7 @@ def test_a_store_that_another_one_saw_further_proves_nothing(
     assert "COMMANDS MAY BE LOST" in said
 
 
-def test_one_that_cannot_be_read_is_listed_with_its_trouble(tmp_path: Path, capsys: Capsys) -> None:
+def test_plan_lists_unreadable_store_with_its_problem(tmp_path: Path, capsys: Capsys) -> None:
     urls = [survivor(tmp_path, number, voters=range(1, 8), count=10) for number in (1, 2, 3)]
     (tmp_path / "1.db").write_bytes(b"rot" * 5000)
     with closing(sqlite3.connect(tmp_path / "2.db")) as connection, connection:
@@ -221,12 +218,12 @@ def test_one_that_cannot_be_read_is_listed_with_its_trouble(tmp_path: Path, caps
 
 
 @pytest.mark.parametrize("named", ["sqlite", "/var/lib/app/raft.db"])
-def test_what_does_not_tell_one_store_from_another_is_refused(named: str, capsys: Capsys) -> None:
+def test_plan_requires_full_urls(named: str, capsys: Capsys) -> None:
     assert main(["recover", "plan", named]) == 1
     assert "sqlite:///var/lib/app/raft.db" in capsys.readouterr().err
 
 
-def test_a_plan_that_cannot_be_written_leaves_no_file(
+def test_unwritable_plan_leaves_no_file(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url, file = survivor(tmp_path, 1), tmp_path / "plan.json"
@@ -246,13 +243,13 @@ def test_a_plan_that_cannot_be_written_leaves_no_file(
     assert main(["recover", "plan", url, "-o", str(file)]) == 0
 
 
-def test_a_learner_s_log_may_go_on(tmp_path: Path) -> None:
+def test_plan_can_choose_a_learner(tmp_path: Path) -> None:
     plan = make_plan([survivor(tmp_path, 9)])
     assert not plan.surviving_stores[0].voter
     assert len(plan.lost_voters) == 3
 
 
-def test_stores_that_do_not_belong_together_are_refused(tmp_path: Path) -> None:
+def test_plan_refuses_different_clusters_and_duplicates(tmp_path: Path) -> None:
     one = survivor(tmp_path, 1)
     other = survivor(tmp_path, 2, cluster_id=b"o" * 32)
     with pytest.raises(ConfigError, match="logs of 2 clusters"):
@@ -264,7 +261,7 @@ def test_stores_that_do_not_belong_together_are_refused(tmp_path: Path) -> None:
 # -- applying ---------------------------------------------------------------------------------------
 
 
-def test_the_chosen_log_begins_a_new_history_and_the_other_is_emptied(
+def test_apply_forces_new_cluster_on_chosen_store_and_resets_other(
     tmp_path: Path, capsys: Capsys
 ) -> None:
     voters = (1, 2, 3, 4, 5)
@@ -279,7 +276,7 @@ def test_the_chosen_log_begins_a_new_history_and_the_other_is_emptied(
     found = said(capsys, "recover", "apply", file, chosen, "--yes")
     assert found == {"url": chosen, "chosen": True, "already_applied": False}
     hard, after = contents(chosen, 1)
-    assert after[:-1] == before, "every command stays as it was"
+    assert after[:-1] == before, "every entry is preserved"
     assert after[-1].kind is EntryKind.CONFIG
     (member,) = configuration_codec.decode(after[-1].payload).members
     assert member.role is Role.VOTER
@@ -295,7 +292,7 @@ def test_the_chosen_log_begins_a_new_history_and_the_other_is_emptied(
     assert contents(chosen, 1) == (hard, after)
 
 
-def test_nothing_is_done_without_the_word(
+def test_apply_requires_confirmation(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = survivor(tmp_path, 1)
@@ -311,7 +308,7 @@ def test_nothing_is_done_without_the_word(
     assert contents(url, 1) == before
 
 
-def test_a_store_that_went_on_since_is_left_alone(tmp_path: Path) -> None:
+def test_apply_refuses_store_changed_since_plan(tmp_path: Path) -> None:
     chosen = survivor(tmp_path, 1, count=50)
     plan = make_plan([chosen])
     with closing(open_storage(chosen, peer=replica(1).peer)) as store:
@@ -325,10 +322,8 @@ def test_a_store_that_went_on_since_is_left_alone(tmp_path: Path) -> None:
         apply_plan(plan, survivor(tmp_path, 2))
 
 
-def test_a_plan_of_copies_is_applied_to_the_stores_themselves(
-    tmp_path: Path, capsys: Capsys
-) -> None:
-    """As when each store is on a machine of its own: there all may have the same URL, or others."""
+def test_plan_made_from_copies_applies_to_originals(tmp_path: Path, capsys: Capsys) -> None:
+    """Stores on different machines are copied to one place for planning, so their URLs differ."""
     together = tmp_path / "together"
     together.mkdir()
     stores = [survivor(tmp_path, n, voters=range(1, 6), count=90 + n) for n in (1, 2)]
@@ -343,7 +338,7 @@ def test_a_plan_of_copies_is_applied_to_the_stores_themselves(
     assert len(contents(copies[1], 2)[1]) == 92
 
 
-def test_a_chosen_log_that_rotted_since_does_not_go_on(tmp_path: Path) -> None:
+def test_apply_refuses_chosen_log_corrupted_since_plan(tmp_path: Path) -> None:
     url = survivor(tmp_path, 1, count=MANY)
     plan = make_plan([url])
     damage(tmp_path / "1.db", 50)
@@ -351,8 +346,8 @@ def test_a_chosen_log_that_rotted_since_does_not_go_on(tmp_path: Path) -> None:
         apply_plan(plan, url)
 
 
-def test_the_planted_bug_that_does_not_compare_would_lose_a_command(tmp_path: Path) -> None:
-    """An emptied store that has gone on: what it acknowledged since would be gone."""
+def test_planted_bug_skipping_unchanged_check_loses_commands(tmp_path: Path) -> None:
+    """A store that was to be reset has accepted more entries since the plan was made."""
     urls = [survivor(tmp_path, 1, voters=(1, 2, 3, 4, 5), count=50)]
     urls.append(survivor(tmp_path, 2, voters=(1, 2, 3, 4, 5), count=40))
     plan = make_plan(urls)
@@ -362,7 +357,7 @@ def test_the_planted_bug_that_does_not_compare_would_lose_a_command(tmp_path: Pa
         log.append(entries(20, after=log.last_id, term=2, time_ms=9))
 
     def unchecked(*_: object) -> None:
-        """Whatever the store is now."""
+        """Accept the store in any state."""
 
     with pytest.raises(StorageMismatch):
         apply_plan(plan, urls[1])
@@ -374,8 +369,8 @@ def test_the_planted_bug_that_does_not_compare_would_lose_a_command(tmp_path: Pa
 
 
 @pytest.mark.parametrize("lands", [False, True])
-def test_it_can_be_interrupted_at_its_only_write(tmp_path: Path, lands: bool) -> None:
-    """Before the transaction nothing has happened; after it everything has."""
+def test_apply_resumes_after_interruption_at_its_only_write(tmp_path: Path, lands: bool) -> None:
+    """The single transaction takes effect entirely or not at all."""
     url = survivor(tmp_path, 1)
     before = contents(url, 1)
     plan = make_plan([url])
@@ -402,7 +397,7 @@ def test_it_can_be_interrupted_at_its_only_write(tmp_path: Path, lands: bool) ->
 
 
 def lie_elsewhere(monkeypatch: pytest.MonkeyPatch, held: Mapping[str, str]) -> None:
-    """Makes URLs lead to stores that have others."""
+    """Redirect these URLs to other stores."""
 
     def elsewhere(url: str) -> AbstractContextManager[Store]:
         return open_offline(held[url])
@@ -411,7 +406,7 @@ def lie_elsewhere(monkeypatch: pytest.MonkeyPatch, held: Mapping[str, str]) -> N
         monkeypatch.setattr(module, "open_offline", elsewhere)
 
 
-def test_a_plan_holds_no_password_and_is_its_owner_s(
+def test_plan_file_is_private_and_holds_no_password(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     held = {
@@ -432,10 +427,10 @@ def test_a_plan_holds_no_password_and_is_its_owner_s(
     assert "s3cret" not in out + err + file.read_text()
 
 
-def test_of_two_stores_that_are_shown_alike_one_goes_on(
+def test_one_store_is_chosen_among_identical_redacted_urls(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What may have a password in it, such as a name with an @, is not shown."""
+    """Redaction hides anything that may contain a password, such as a name with an @."""
     both = [survivor(tmp_path, n, voters=range(1, 6), count=90 + n) for n in (2, 3)]
     held = {f"mariadb://host/app?store=raft%40{n}": url for n, url in enumerate(both, 2)}
     lie_elsewhere(monkeypatch, held)
@@ -456,12 +451,12 @@ def test_of_two_stores_that_are_shown_alike_one_goes_on(
         (b"x" * (2 << 20), "the limit is"),
     ],
 )
-def test_what_is_no_plan_is_refused(text: bytes, why: str) -> None:
+def test_invalid_plan_file_is_refused(text: bytes, why: str) -> None:
     with pytest.raises(ConfigError, match=why):
         plan_from_bytes(text)
 
 
-def test_a_newer_plan_is_refused(tmp_path: Path) -> None:
+def test_plan_of_newer_version_is_refused(tmp_path: Path) -> None:
     plan = json.loads(plan_to_bytes(make_plan([survivor(tmp_path, 1)])))
     assert plan_from_bytes(json.dumps(plan).encode()).version == 2
     plan["version"] = 3
@@ -469,8 +464,8 @@ def test_a_newer_plan_is_refused(tmp_path: Path) -> None:
         plan_from_bytes(json.dumps(plan).encode())
 
 
-def test_an_emptying_that_was_cut_short_is_finished(tmp_path: Path) -> None:
-    """The watermark still says what the log held, and its node would miss that."""
+def test_apply_finishes_interrupted_reset(tmp_path: Path) -> None:
+    """The watermark still covers the discarded entries, so the node would report them as lost."""
     urls = [survivor(tmp_path, n, voters=(1, 2, 3, 4, 5), count=60 - n) for n in (1, 2)]
     plan = make_plan(urls)
 
@@ -490,10 +485,10 @@ def test_an_emptying_that_was_cut_short_is_finished(tmp_path: Path) -> None:
     assert contents(urls[1], 2) == emptied
 
 
-def test_a_store_that_may_be_an_old_one_does_not_make_a_plan_complete(
+def test_plan_is_incomplete_with_store_without_watermark(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As one on a server, which may have been restored from a backup: only its node's directory tells."""
+    """A store on a server may have been rolled back, and only the node's data directory can tell."""
     url = survivor(tmp_path, 1, voters=(1, 2))
     assert make_plan([url]).complete
     monkeypatch.setattr(EngineStore, "header", None)

@@ -1,4 +1,4 @@
-"""``mosaik recover repair``: what one store has lost and another one of the group can read."""
+"""``mosaik recover repair``: replacing corrupt entries with copies from the group's other stores."""
 
 from __future__ import annotations
 
@@ -20,10 +20,8 @@ from tests.storage.support import end_of, entries, identity
 FOUR = (1, 2, 3, 4)
 
 
-def test_two_that_are_left_give_each_other_back_what_each_has_lost(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """Without a majority nobody leads, and their nodes would not even read these entries."""
+def test_two_stores_repair_each_other(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """Without a quorum there is no leader, so running nodes would not even read these entries."""
     short = survivor(tmp_path, 1, voters=FOUR, count=100)
     long = survivor(tmp_path, 2, voters=FOUR, count=500)
     before = [contents(url, number) for number, url in enumerate([short, long], 1)]
@@ -40,7 +38,9 @@ def test_two_that_are_left_give_each_other_back_what_each_has_lost(
     assert capsys.readouterr().out.count("no corruption") == 2
 
 
-def test_what_none_of_them_has_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_repair_reports_entries_that_no_store_has(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     short = survivor(tmp_path, 1, voters=FOUR, count=100)
     long = survivor(tmp_path, 2, voters=FOUR, count=2000)
     damage(tmp_path / "2.db", 8, 1500)
@@ -48,12 +48,12 @@ def test_what_none_of_them_has_is_named(tmp_path: Path, capsys: pytest.CaptureFi
     made = json.loads(capsys.readouterr().out)
     assert [each["repaired"] for each in made] == [0, 1]
     assert [finding["first"] for finding in made[1]["remaining"]] == [1500]
-    assert make_plan([short]).chosen == short, "as the refused plan says"
+    assert make_plan([short]).chosen == short, "as the refusal to plan advises"
 
 
 @pytest.mark.slow
-def test_a_gap_of_many_rows_is_filled(tmp_path: Path) -> None:
-    """More of the other log is read until it is long enough."""
+def test_repair_fills_gap_of_many_segments(tmp_path: Path) -> None:
+    """The amount read from the other log grows until it covers the gap."""
     one, other = (survivor(tmp_path, each, voters=FOUR, count=4000) for each in (1, 2))
     before = contents(one, 1)
     damage(tmp_path / "1.db", *range(5, 3500))
@@ -61,8 +61,8 @@ def test_a_gap_of_many_rows_is_filled(tmp_path: Path) -> None:
     assert contents(one, 1) == before
 
 
-def test_an_entry_that_another_leader_put_there_is_not_taken(tmp_path: Path) -> None:
-    """The other store was not told yet that its end is to be truncated."""
+def test_repair_rejects_conflicting_entry_at_same_index(tmp_path: Path) -> None:
+    """The other store has a divergent tail that was not truncated yet."""
     one, other = (survivor(tmp_path, each, voters=FOUR, count=100) for each in (1, 2))
     with closing(open_storage(other, peer=replica(2).peer)) as store:
         log = store.log(identity(peer=replica(2).peer))
@@ -75,13 +75,13 @@ def test_an_entry_that_another_leader_put_there_is_not_taken(tmp_path: Path) -> 
     assert main(["log", "verify", one]) == 1
 
 
-def test_a_path_names_no_store_of_several(capsys: pytest.CaptureFixture[str]) -> None:
+def test_repair_requires_full_urls(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["recover", "repair", "one.db", "two.db"]) != 0
     assert "pass each store as a full URL" in capsys.readouterr().err
 
 
-def test_neighbours_that_are_larger_than_a_row_are_put_back(tmp_path: Path) -> None:
-    """However many bytes are asked for, at least one entry comes: that may not be all there is."""
+def test_repair_restores_adjacent_entries_larger_than_segment(tmp_path: Path) -> None:
+    """A read returns at least one entry whatever its byte limit, so more entries may follow."""
     one, other = (survivor(tmp_path, each, voters=FOUR, count=10) for each in (1, 2))
     for number, url in enumerate([one, other], 1):
         with closing(open_storage(url, peer=replica(number).peer)) as store:
@@ -93,15 +93,15 @@ def test_neighbours_that_are_larger_than_a_row_are_put_back(tmp_path: Path) -> N
     assert contents(one, 1) == before
 
 
-def test_a_store_that_lost_a_truncation_is_named_and_not_mended_for_ever(
+def test_repair_terminates_and_reports_lost_truncation(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Both hold the entry that was truncated, and one of them had acknowledged another in its place."""
+    """Both stores hold the truncated entry, but one had acknowledged its replacement."""
     one, other = (survivor(tmp_path, each, voters=FOUR, count=12) for each in (1, 2))
     for number, url in enumerate([one, other], 1):
         with closing(open_storage(url, peer=replica(number).peer)) as store:
             log = store.log(identity(peer=replica(number).peer))
-            for _ in range(4):  # each in a row of its own
+            for _ in range(4):  # one segment per entry
                 log.append(entries(1, after=log.last_id, term=2, time_ms=9))
     old = (tmp_path / "1.db").read_bytes()
     with closing(open_storage(one, peer=replica(1).peer)) as store:
@@ -116,9 +116,7 @@ def test_a_store_that_lost_a_truncation_is_named_and_not_mended_for_ever(
     assert "it is not the entry that was acknowledged" in capsys.readouterr().out
 
 
-def test_a_store_named_twice_is_a_mistake(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_repair_refuses_duplicate_url(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     one = survivor(tmp_path, 1)
     assert main(["recover", "repair", one, one]) != 0
     assert "listed twice" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""``mosaik storage bench``: what is measured, what is advised, and that nothing is left of it."""
+"""``mosaik storage bench``: its measurements, its recommendation and its cleanup."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.storage.stores import require
 Capsys = pytest.CaptureFixture[str]
 
 
-def test_every_durable_backend_is_measured_beside_a_file(tmp_path: Path, capsys: Capsys) -> None:
+def test_bench_measures_every_durable_backend_and_bare_file(tmp_path: Path, capsys: Capsys) -> None:
     require("sqlite")
     require("lmdb")
     arguments = ["storage", "bench", "--directory", str(tmp_path), "--seconds", "0.02"]
@@ -42,7 +42,7 @@ def test_every_durable_backend_is_measured_beside_a_file(tmp_path: Path, capsys:
     assert not pool._table, "every store is closed"
 
 
-def test_a_url_s_options_count_and_its_store_is_not_touched(tmp_path: Path, capsys: Capsys) -> None:
+def test_bench_uses_url_options_and_leaves_store_untouched(tmp_path: Path, capsys: Capsys) -> None:
     url = made("sqlite", tmp_path)
     before = sorted((path, path.stat().st_mtime_ns) for path in tmp_path.iterdir())
     slow = f"slow+{url}delay=30ms&sync=os"
@@ -54,15 +54,15 @@ def test_a_url_s_options_count_and_its_store_is_not_touched(tmp_path: Path, caps
     assert sorted((path, path.stat().st_mtime_ns) for path in tmp_path.iterdir()) == before
 
 
-def test_the_time_is_bounded_and_shared(tmp_path: Path, capsys: Capsys) -> None:
+def test_bench_respects_time_limit(tmp_path: Path, capsys: Capsys) -> None:
     require("sqlite")
     url = f"slow+sqlite://{tmp_path}/x.db?delay=10ms"
     rows = said(capsys, "storage", "bench", url, "--seconds", "0.2")["measurements"]
     appends = {each["entries"]: each["appends"] for each in rows if each["store"] == url}
-    assert 5 <= appends[1] <= 20 + 5  # one more in each turn than fits
+    assert 5 <= appends[1] <= 20 + 5  # each round may overrun by one append
 
 
-def test_people_get_a_table_of_80_columns(tmp_path: Path, capsys: Capsys) -> None:
+def test_bench_table_fits_80_columns(tmp_path: Path, capsys: Capsys) -> None:
     require("lmdb")
     url = f"lmdb://{tmp_path}/{'deep' * 10}/store"
     here = ["--directory", str(tmp_path), "--seconds", "0.01"]
@@ -75,7 +75,7 @@ def test_people_get_a_table_of_80_columns(tmp_path: Path, capsys: Capsys) -> Non
     assert sentence.endswith(".")
 
 
-def test_ctrl_c_leaves_nothing_behind(
+def test_interrupted_bench_leaves_no_files(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     require("sqlite")
@@ -90,7 +90,7 @@ def test_ctrl_c_leaves_nothing_behind(
     assert not list(tmp_path.iterdir())
 
 
-def test_what_cannot_be_measured_says_why(tmp_path: Path, capsys: Capsys) -> None:
+def test_bench_explains_unusable_urls(tmp_path: Path, capsys: Capsys) -> None:
     assert main(["storage", "bench", "slqite"]) == 1
     assert "did you mean sqlite" in capsys.readouterr().err
     assert main(["storage", "bench", "lmdb://host/x"]) == 1
@@ -121,13 +121,14 @@ def test_the_bare_file_syncs_each_batch(tmp_path: Path, monkeypatch: pytest.Monk
     assert (tmp_path / "file").read_bytes() == b"abcdef"
 
 
-def test_a_quantile_is_one_of_the_values() -> None:
+def test_quantile_uses_nearest_rank() -> None:
     values = [float(each) for each in range(100, 0, -1)]
     assert (_quantile(values, 0.5), _quantile(values, 0.99)) == (50, 99)
     assert (_quantile([3, 1, 2], 0.5), _quantile([3, 1, 2], 0.99), _quantile([7], 0.5)) == (2, 3, 7)
 
 
-# -- the recommend -------------------------------------------------------------------------------------
+# -- the recommendation
+# -----------------------------------------------------------------------------
 
 
 def measured(store: str, times: Sequence[float], *, safe: bool = True, at: str = "/d") -> Any:
@@ -149,25 +150,25 @@ def measured(store: str, times: Sequence[float], *, safe: bool = True, at: str =
 FILE = measured("bare file", (1, 1, 1))
 
 
-def test_the_least_cost_fits_best() -> None:
+def test_recommendation_names_fastest_backend() -> None:
     found = [*FILE, *measured("a", (4, 1, 2)), *measured("b", (3, 3, 3))]
     assert recommend(found) == (
         "a is fastest on this disk: 2.0x the latency of a bare file (b 3.0x)."
     )
 
 
-def test_equals_are_named_together() -> None:
+def test_recommendation_names_tied_backends_together() -> None:
     found = [*FILE, *measured("a", (2, 2, 2)), *measured("b", (2.1, 2.1, 2.1))]
     assert recommend(found).startswith("a and b are fastest on this disk: 2.0x")
 
 
-def test_what_forgets_is_not_advised() -> None:
+def test_recommendation_excludes_stores_that_are_not_power_safe() -> None:
     found = [*FILE, *measured("a", (1, 1, 1), safe=False), *measured("b", (3, 3, 3))]
     assert recommend(found).startswith("b is fastest")
     assert recommend([*FILE, *measured("a", (1, 1, 1), safe=False)]).startswith("None of these")
 
 
-def test_a_disk_that_is_none_is_named() -> None:
+def test_recommendation_flags_implausibly_fast_sync() -> None:
     quick = measured("bare file", (0.01, 0.01, 0.01), at="/shm")
     assert "too fast for a disk" in recommend([*quick, *measured("a", (1, 1, 1), at="/shm")])
     found = [*quick, *FILE, *measured("a", (1, 1, 1), at="/shm"), *measured("b", (3, 3, 3))]

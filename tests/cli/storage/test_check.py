@@ -1,4 +1,4 @@
-"""``mosaik storage check``: the card of a backend, for people and for machines."""
+"""``mosaik storage check``: the report card as text and as JSON."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from mosaik.cli.storage.check import url_template
 from mosaik.errors import ConfigError
 
 
-def test_a_card_says_which_marks_are_earned(capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_prints_verdict_for_each_guarantee(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", "check", "memory", "--only", "GROUP", "--only", "READ-06"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == "memory://{dir}/store · memory"
@@ -28,7 +28,7 @@ def test_a_card_says_which_marks_are_earned(capsys: pytest.CaptureFixture[str]) 
     assert "not asked" not in "\n".join(lines)
 
 
-def test_a_card_can_be_read_by_machines(capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_prints_report_card_as_json(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", "check", "memory", "--only", "LOG-01", "--json"]) == 0
     card = json.loads(capsys.readouterr().out)
     assert card["passed"] is True
@@ -37,8 +37,8 @@ def test_a_card_can_be_read_by_machines(capsys: pytest.CaptureFixture[str]) -> N
     assert [(each["rule"], each["outcome"]) for each in tried] == [("LOG-01", "passed")]
 
 
-def test_a_broken_promise_ends_with_status_one(capsys: pytest.CaptureFixture[str]) -> None:
-    """A disk that is always full keeps no rule that appends."""
+def test_check_exits_with_status_one_on_failed_rule(capsys: pytest.CaptureFixture[str]) -> None:
+    """A store whose writes always fail cannot pass a rule that appends."""
     url = "faulty+memory://{dir}?fail_write_at=1"
     assert main(["storage", "check", url, "--only", "LOG-02"]) == 1
     out = capsys.readouterr().out
@@ -54,17 +54,17 @@ def test_a_broken_promise_ends_with_status_one(capsys: pytest.CaptureFixture[str
         ("postgresql://host/db?store={name}", "postgresql://host/db?store={name}"),
     ],
 )
-def test_a_template_names_stores_that_nobody_has(url: str, template: str) -> None:
+def test_url_template_contains_placeholder(url: str, template: str) -> None:
     assert url_template(url) == template
 
 
 @pytest.mark.parametrize("url", ["sqlite:///var/lib/raft.db", "postgresql://host/db"])
-def test_the_url_of_a_store_is_refused(url: str) -> None:
+def test_url_template_refuses_specific_store(url: str) -> None:
     with pytest.raises(ConfigError, match=r"names a specific store.*write \{dir\}"):
         url_template(url)
 
 
-def test_a_password_is_not_printed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_never_prints_password(capsys: pytest.CaptureFixture[str]) -> None:
     url = "memory://me:se{cr@et@{name}.example"
     assert main(["storage", "check", url, "--only", "LOG-01"]) == 0
     assert "memory://me:***@{name}.example" in (out := capsys.readouterr().out)
@@ -74,6 +74,6 @@ def test_a_password_is_not_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert "secret" not in str(caught.value)
 
 
-def test_a_misspelt_rule_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_refuses_unknown_rule(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", "check", "memory", "--only", "LOX"]) == 1
     assert "unknown rule LOX; " in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""``mosaik storage upgrade``: an older store becomes this version's, and keeps what it holds."""
+"""``mosaik storage upgrade``: an older store gets the current format and keeps its contents."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Capsys = pytest.CaptureFixture[str]
 
 @pytest.fixture
 def tomorrow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Makes this process the mosaik of tomorrow, which knows one revision more; where its scripts are."""
+    """Add a schema revision, as a future mosaik would. Return the directory of the migration scripts."""
     from mosaik.storage.backends.sql import schema
 
     scripts = tmp_path / "migrations"
@@ -31,13 +31,13 @@ def tomorrow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return scripts
 
 
-def test_an_older_store_is_upgraded_once(tmp_path: Path, capsys: Capsys, tomorrow: Path) -> None:
+def test_upgrade_migrates_older_store_once(tmp_path: Path, capsys: Capsys, tomorrow: Path) -> None:
     require("sqlite")
     shutil.copytree(GOLDEN / "format-1", tmp_path, dirs_exist_ok=True)
     url = f"sqlite://{place_of('sqlite', tmp_path)}"
     before = [log["last"] for log in said(capsys, "log", "inspect", url)["logs"]]
     shutil.copytree(GOLDEN / "format-1", tmp_path, dirs_exist_ok=True)
-    assert storage_format(url) == (FIRST, NEW)  # looking changes nothing
+    assert storage_format(url) == (FIRST, NEW)  # reading the format does not upgrade
     found = said(capsys, "storage", "upgrade", url)
     assert found == {"url": url, "from": FIRST, "to": NEW, "upgraded": True}
     found = said(capsys, "storage", "upgrade", url)
@@ -46,7 +46,7 @@ def test_an_older_store_is_upgraded_once(tmp_path: Path, capsys: Capsys, tomorro
     assert main(["log", "verify", url]) == 0
 
 
-def test_people_are_told_what_was_done(tmp_path: Path, capsys: Capsys, tomorrow: Path) -> None:
+def test_upgrade_prints_old_and_new_format(tmp_path: Path, capsys: Capsys, tomorrow: Path) -> None:
     require("sqlite")
     shutil.copytree(GOLDEN / "format-1", tmp_path, dirs_exist_ok=True)
     settings = tmp_path / "mosaik.toml"
@@ -58,7 +58,7 @@ def test_people_are_told_what_was_done(tmp_path: Path, capsys: Capsys, tomorrow:
     assert f"format {NEW} is up to date" in capsys.readouterr().out
 
 
-def test_a_migration_that_fails_leaves_the_store_as_it_was(
+def test_failed_migration_leaves_store_unchanged(
     tmp_path: Path, capsys: Capsys, tomorrow: Path
 ) -> None:
     require("sqlite")
@@ -71,13 +71,15 @@ def test_a_migration_that_fails_leaves_the_store_as_it_was(
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_a_store_of_today_has_nothing_to_do(backend: str, tmp_path: Path, capsys: Capsys) -> None:
+def test_upgrade_leaves_current_store_unchanged(
+    backend: str, tmp_path: Path, capsys: Capsys
+) -> None:
     found = said(capsys, "storage", "upgrade", made(backend, tmp_path))
     assert found["from"] == found["to"] != ""
     assert found["upgraded"] is False
 
 
-def test_a_newer_store_is_refused(tmp_path: Path, capsys: Capsys) -> None:
+def test_upgrade_refuses_newer_store(tmp_path: Path, capsys: Capsys) -> None:
     import sqlite3
 
     url = made("sqlite", tmp_path)
@@ -90,7 +92,7 @@ def test_a_newer_store_is_refused(tmp_path: Path, capsys: Capsys) -> None:
     assert storage_format(url).current == "9999"
 
 
-def test_there_must_be_a_store(tmp_path: Path, capsys: Capsys) -> None:
+def test_upgrade_requires_exactly_one_existing_store(tmp_path: Path, capsys: Capsys) -> None:
     assert main(["storage", "upgrade", f"sqlite://{tmp_path}/none.db"]) == 1
     assert "there is no store" in capsys.readouterr().err
     assert not list(tmp_path.iterdir())

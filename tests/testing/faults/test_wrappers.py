@@ -419,7 +419,7 @@ def test_wrappers_are_listed_as_such(capsys: pytest.CaptureFixture[str]) -> None
     assert "sqlite" not in marked
     assert main(["storage", "list"]) == 0
     lines = {line.split()[0]: line for line in capsys.readouterr().out.splitlines()}
-    assert lines["faulty"].endswith("wraps another")
+    assert lines["faulty"].endswith("(those of the wrapped backend)")
     assert "wraps" not in lines["sqlite"]
 
 
