@@ -72,7 +72,9 @@ def table(
             stats = summarize(samples)
             failed = f", {stats.failed} failed" if stats.failed else ""
             rate = f"{stats.rate:,.0f} ({stats.low:,.0f}-{stats.high:,.0f}){failed}"
-            lines.append(f"| {system.name} | {count} | {rate} | {stats.p50:.2f} | {stats.p99:.2f} | {conditions} |")
+            lines.append(
+                f"| {system.name} | {count} | {rate} | {stats.p50:.2f} | {stats.p99:.2f} | {conditions} |"
+            )
     return "\n".join(lines)
 
 

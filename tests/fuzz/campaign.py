@@ -43,7 +43,10 @@ def fuzz(name: str, seconds: float, seed: int, corpus: Path | None) -> bool:
         True if the target passed.
     """
     with tempfile.TemporaryDirectory() as scratch:
-        corpus_dir, artifacts = (corpus or Path(scratch, "corpus")) / name, Path(scratch, "artifacts")
+        corpus_dir, artifacts = (
+            (corpus or Path(scratch, "corpus")) / name,
+            Path(scratch, "artifacts"),
+        )
         corpus_dir.mkdir(parents=True, exist_ok=True)
         artifacts.mkdir()
         sys.stdout.flush()
@@ -128,7 +131,9 @@ def _functions(names: tuple[str, ...]) -> Iterator[FunctionType]:
                         yield function
 
 
-def _fuzz_guided(run_input: Callable[[bytes], None], corpus: Path, artifacts: Path, seed: int) -> None:
+def _fuzz_guided(
+    run_input: Callable[[bytes], None], corpus: Path, artifacts: Path, seed: int
+) -> None:
     def mutate_raw(data: bytes, _: Random) -> bytes:
         mutated: bytes = atheris.Mutate(data, max(len(data), MAX_INPUT))
         return mutated

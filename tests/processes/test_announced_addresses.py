@@ -29,10 +29,10 @@ def hosts() -> Generator[NetworkNamespaces]:
     """Three hosts on one switch, without a default route."""
     with ExitStack() as stack:
         try:
-            made = stack.enter_context(NetworkNamespaces(3))
+            namespaces = stack.enter_context(NetworkNamespaces(3))
         except ConfigError as error:
             pytest.skip(str(error))
-        yield made
+        yield namespaces
 
 
 def ip(host: NetworkNamespace, *commands: str) -> None:
@@ -41,7 +41,7 @@ def ip(host: NetworkNamespace, *commands: str) -> None:
 
 
 def add_dead_end(host: NetworkNamespace) -> None:
-    """A second interface that has the default route and leads to no peer."""
+    """Add a second interface that has the default route and reaches no peer."""
     ip(
         host,
         "link add uplink type veth peer name nowhere",
@@ -54,7 +54,7 @@ def add_dead_end(host: NetworkNamespace) -> None:
 
 @asynccontextmanager
 async def node(host: NetworkNamespace, listen: str, *bootstrap: str) -> AsyncGenerator[Network]:
-    """A node on a thread that has entered the host's namespace. Read its catalog, not its addresses."""
+    """Run a node on a thread inside the host's namespace. From outside, read only its discovery catalog."""
     started: Future[Network] = Future()
     stop: Future[None] = Future()
 
@@ -82,7 +82,7 @@ async def node(host: NetworkNamespace, listen: str, *bootstrap: str) -> AsyncGen
 
 
 async def announces(network: Network, to: Network, *addresses: str) -> None:
-    """Waits until a peer's entry of the node holds exactly these addresses."""
+    """Wait until a peer's entry for the node has exactly these addresses."""
     seen: list[tuple[str, ...]] = [()]
 
     def holds() -> bool:
@@ -121,7 +121,7 @@ async def test_wildcard_nodes_announce_the_addresses_that_reach_each_other(
         await until(lambda: third.peer in second.discovery().neighbours())
 
 
-async def test_first_node_announces_each_network_that_it_has_peers_on(
+async def test_first_node_announces_each_network_with_peers(
     hosts: NetworkNamespaces,
 ) -> None:
     ip(

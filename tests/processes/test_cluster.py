@@ -1,4 +1,4 @@
-"""Real nodes: killed, frozen, restarted."""
+"""Node processes that are killed, paused and restarted."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
 
 
 @pytest.mark.slow
-async def test_a_command_given_to_one_node_is_read_from_every_other(cluster: Cluster) -> None:
+async def test_commands_are_visible_on_every_node(cluster: Cluster) -> None:
     await cluster.wait_online()
     for number, node in enumerate(cluster.nodes):
         await node.execute(Map.Insert(f"key-{number}", node.name))
@@ -40,7 +40,7 @@ async def test_a_command_given_to_one_node_is_read_from_every_other(cluster: Clu
         assert await node.query(Map.Items()) == expected
 
 
-async def test_a_killed_leader_is_replaced_and_comes_back_with_everything(cluster: Cluster) -> None:
+async def test_killed_leader_is_replaced_and_catches_up(cluster: Cluster) -> None:
     leader = await cluster.leader()
     index, _ = await leader.execute(Map.Insert("colour", "red"))
     await leader.kill()
@@ -54,7 +54,7 @@ async def test_a_killed_leader_is_replaced_and_comes_back_with_everything(cluste
 
 
 @pytest.mark.slow
-async def test_a_frozen_leader_is_replaced_and_follows_when_it_thaws(cluster: Cluster) -> None:
+async def test_paused_leader_is_replaced_and_follows_after_resuming(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await leader.execute(Map.Insert("colour", "red"))
     others = [node for node in cluster.nodes if node is not leader]
@@ -66,7 +66,7 @@ async def test_a_frozen_leader_is_replaced_and_follows_when_it_thaws(cluster: Cl
 
 
 @pytest.mark.slow
-async def test_all_killed_at_once_come_back_with_equal_logs(cluster: Cluster) -> None:
+async def test_logs_are_equal_after_killing_all_nodes(cluster: Cluster) -> None:
     leader = await cluster.leader()
     for number in range(20):
         await leader.execute(Map.Insert(f"key-{number}", "x"))
@@ -86,13 +86,13 @@ async def test_all_killed_at_once_come_back_with_equal_logs(cluster: Cluster) ->
 
 
 @pytest.mark.slow
-async def test_a_clean_stop_has_exit_status_zero(cluster: Cluster) -> None:
+async def test_graceful_stop_exits_with_status_zero(cluster: Cluster) -> None:
     await cluster.wait_online()
     assert [await node.process.stop() for node in cluster.nodes] == [0, 0, 0]
 
 
 @pytest.mark.slow
-async def test_a_port_in_use_is_named(tmp_path: Path) -> None:
+async def test_node_reports_port_in_use(tmp_path: Path) -> None:
     async with Cluster(tmp_path / "one", nodes=1, consensus=FAST) as first:
         second = Cluster(tmp_path / "two", nodes=1, consensus=FAST)
         second.nodes[0].settings["network"]["listen"] = first.nodes[0].address
@@ -101,7 +101,7 @@ async def test_a_port_in_use_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_a_data_directory_in_use_is_named(tmp_path: Path) -> None:
+async def test_node_reports_data_directory_in_use(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=1, consensus=FAST):
         second = Cluster(tmp_path, nodes=1, consensus=FAST)
         with pytest.raises(ProcessEnded, match="is in use by process"):
@@ -109,7 +109,7 @@ async def test_a_data_directory_in_use_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_nodes_die_with_the_process_that_started_them(tmp_path: Path) -> None:
+async def test_nodes_exit_when_parent_process_is_killed(tmp_path: Path) -> None:
     program = (
         "import asyncio, sys\n"
         "from mosaik.testing import Cluster\n"
@@ -127,7 +127,8 @@ async def test_nodes_die_with_the_process_that_started_them(tmp_path: Path) -> N
     assert parent.stdout is not None
     with parent.stdin, parent.stdout:
         host, _, port = (await asyncio.to_thread(parent.stdout.readline)).strip().rpartition(":")
-        # It is paused and accepts nothing, but its kernel does; and says when the process is gone.
+        # The node is paused, but the kernel accepts the connection and closes it when the process
+        # exits.
         reader, writer = await asyncio.open_connection(host, int(port))
         with closing(writer):
             parent.send_signal(signal.SIGKILL)
@@ -139,7 +140,7 @@ async def test_nodes_die_with_the_process_that_started_them(tmp_path: Path) -> N
 
 @pytest.mark.slow
 @pytest.mark.parametrize("storage", ["sqlite", "lmdb", "rocksdb"])
-async def test_a_changed_parameter_over_an_existing_log_is_named(
+async def test_node_reports_parameter_that_differs_from_its_log(
     tmp_path: Path, storage: str
 ) -> None:
     async with Cluster(tmp_path, nodes=1, storage=storage, consensus=FAST) as cluster:
@@ -162,36 +163,36 @@ async def test_a_changed_parameter_over_an_existing_log_is_named(
 
 
 @pytest.mark.slow
-async def test_a_group_may_have_more_nodes_than_it_has_voters_by_default(tmp_path: Path) -> None:
+async def test_cluster_works_with_more_nodes_than_default_voter_limit(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=6, storage="memory", consensus=FAST) as cluster:
         leader = await cluster.leader()
         await leader.execute(Map.Insert("colour", "red"))
 
 
-class TouchyMap(Map[str, str]):
-    """Raises for a key that it does not have."""
+class StrictMap(Map[str, str]):
+    """Raises KeyError for a missing key."""
 
     def query(self, query: Any) -> Any:
         return self._items[query.key]
 
 
-def touchy_map() -> TouchyMap:
-    return TouchyMap(str, str)
+def strict_map() -> StrictMap:
+    return StrictMap(str, str)
 
 
 @pytest.mark.slow
-async def test_a_query_that_raises_ends_nobody_but_its_caller(tmp_path: Path) -> None:
-    machine = f"{__name__}:touchy_map"
+async def test_query_exception_fails_only_that_query(tmp_path: Path) -> None:
+    machine = f"{__name__}:strict_map"
     async with Cluster(tmp_path, nodes=1, machine=machine, consensus=FAST) as cluster:
         (node,) = cluster.nodes
         await node.wait_for_event("online")
         with pytest.raises(RequestFailed, match="KeyError"):
-            await node.query(Map.Get("what it has never heard of"))
+            await node.query(Map.Get("missing key"))
         await node.execute(Map.Insert("colour", "red"))
         assert await node.query(Map.Get("colour")) == "red"
 
 
-async def test_a_line_that_is_no_request_ends_nothing(tmp_path: Path) -> None:
+async def test_invalid_stdin_request_does_not_stop_node(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=1, storage="memory", consensus=FAST) as cluster:
         await cluster.wait_online()
         (node,) = cluster.nodes

@@ -1,4 +1,4 @@
-"""A cluster in containers: of Docker's engine where one answers, and in any case of what stands in for it."""
+"""Clusters in containers, on a fake engine and, if one is available, on Docker."""
 
 from __future__ import annotations
 
@@ -20,52 +20,53 @@ from mosaik.errors import ConfigError
 from mosaik.machines import Counter, Map
 from mosaik.testing import Cluster, Container, Recorder, assert_nothing_lost, containers
 from mosaik.testing.processes.namespaces import run_tool
-from tests.processes.support.container_engine import stand_in
+from tests.processes.support.container_engine import fake_engine
 from tests.processes.support.kills import FAST
 
 
 @pytest.fixture
-def standing_in(monkeypatch: pytest.MonkeyPatch) -> Generator[None]:
-    monkeypatch.setattr(testcontainers_config, "ryuk_disabled", True)  # the reaper is an image
-    # What somebody has set up for a real engine is not meant for this one.
+def fake_docker(monkeypatch: pytest.MonkeyPatch) -> Generator[None]:
+    # the reaper needs a real image
+    monkeypatch.setattr(testcontainers_config, "ryuk_disabled", True)
+    # Ignore the user's settings for a real engine.
     monkeypatch.setattr(testcontainers_config, "tc_properties", {})
     monkeypatch.setattr(testcontainers_config, "docker_auth_config", None)
     monkeypatch.setattr(testcontainers_config, "hub_image_name_prefix", "")
     monkeypatch.delenv("DOCKER_TLS_VERIFY", raising=False)
     monkeypatch.delenv("DOCKER_CERT_PATH", raising=False)
-    with stand_in() as variables:
+    with fake_engine() as variables:
         for name, value in variables.items():
             monkeypatch.setenv(name, value)
         yield
 
 
-#: The first test on a real engine fetches images.
+#: The first test on a real engine pulls images.
 DOCKER = pytest.param("docker", marks=pytest.mark.timeout(280))
 
 
-@pytest.fixture(params=[DOCKER, "stand-in"])
+@pytest.fixture(params=[DOCKER, "fake"])
 def engine(request: pytest.FixtureRequest) -> Generator[DockerClient]:
-    if request.param == "stand-in":
-        request.getfixturevalue("standing_in")
+    if request.param == "fake":
+        request.getfixturevalue("fake_docker")
     try:
-        run_tool("docker", "version", hint="only the stand-in is tried")
+        run_tool("docker", "version", hint="only the fake engine is tested")
     except ConfigError as error:
-        if request.param == "stand-in":
+        if request.param == "fake":
             raise
-        pytest.skip(f"no Docker engine answers: {error}")
-    found = DockerClient()
-    with closing(found.client):
-        yield found
+        pytest.skip(f"no Docker engine is available: {error}")
+    client = DockerClient()
+    with closing(client.client):
+        yield client
 
 
 @pytest.fixture
 def hosts(engine: DockerClient, tmp_path: Path) -> Generator[Sequence[Container]]:
-    with containers(3, tmp_path / "cluster") as made:
-        yield made
+    with containers(3, tmp_path / "cluster") as hosts:
+        yield hosts
 
 
 @pytest.mark.slow
-async def test_a_cluster_in_containers_is_one_like_any_other(
+async def test_container_cluster_survives_kill_and_pause(
     tmp_path: Path, hosts: Sequence[Container]
 ) -> None:
     recorder = Recorder()
@@ -92,15 +93,13 @@ async def test_a_cluster_in_containers_is_one_like_any_other(
 
 
 @pytest.mark.slow
-async def test_a_node_that_is_killed_while_it_starts_can_start_again(
-    engine: DockerClient, tmp_path: Path
-) -> None:
+async def test_node_killed_during_startup_can_restart(engine: DockerClient, tmp_path: Path) -> None:
     with containers(1, tmp_path) as hosts:
         async with Cluster(tmp_path, nodes=1, consensus=FAST, hosts=hosts) as cluster:
             (node,) = cluster.nodes
             await node.kill()
             for _ in range(3):
-                await node.process.start()  # does not wait for a word of it
+                await node.process.start()  # does not wait for any event
                 await node.kill()
                 assert node.process.exit_status == 128 + signal.SIGKILL
             await node.start()
@@ -108,27 +107,27 @@ async def test_a_node_that_is_killed_while_it_starts_can_start_again(
 
 
 @pytest.mark.slow
-async def test_a_node_has_its_wrapper_and_its_own_machine(
+async def test_container_node_uses_wrapper_and_mounted_machine(
     engine: DockerClient, tmp_path: Path
 ) -> None:
-    source, place = tmp_path / "my source", tmp_path / "my cluster"
+    source, directory = tmp_path / "my source", tmp_path / "my cluster"
     source.mkdir()
     (source / "mine.py").write_text(
         "import os, mosaik.machines\nmake = getattr(mosaik.machines, os.environ['MACHINE'])\n"
     )
     wrapper = ["env", "MACHINE=Counter"]
-    with containers(1, place, path=[source]) as hosts:
+    with containers(1, directory, path=[source]) as hosts:
         with pytest.raises(ConfigError, match="sees only what is mounted"):
-            Cluster(place, nodes=1, path=[source], hosts=hosts)
+            Cluster(directory, nodes=1, path=[source], hosts=hosts)
         async with Cluster(
-            place, nodes=1, consensus=FAST, machine="mine:make", wrapper=wrapper, hosts=hosts
+            directory, nodes=1, consensus=FAST, machine="mine:make", wrapper=wrapper, hosts=hosts
         ) as cluster:
             leader = await cluster.leader()
             _, value = await leader.execute(Counter.Increment(5))
     assert value == 5
 
 
-def test_two_clusters_stand_side_by_side_and_leave_nothing(
+def test_two_container_clusters_coexist_and_are_removed(
     engine: DockerClient, tmp_path: Path
 ) -> None:
     with containers(1, tmp_path / "a") as (one,), containers(1, tmp_path / "b") as (other,):
@@ -142,7 +141,7 @@ def test_two_clusters_stand_side_by_side_and_leave_nothing(
 
 
 @pytest.mark.parametrize("engine", [DOCKER], indirect=True)
-def test_a_container_ends_when_its_test_is_killed(engine: DockerClient, tmp_path: Path) -> None:
+def test_container_exits_when_test_process_is_killed(engine: DockerClient, tmp_path: Path) -> None:
     program = (
         "from mosaik.testing import containers\n"
         "with containers(1, '.') as (host,): input(host.id + '\\n')"
@@ -163,24 +162,26 @@ def test_a_container_ends_when_its_test_is_killed(engine: DockerClient, tmp_path
         engine.client.networks.get(container.attrs["HostConfig"]["NetworkMode"]).remove()
 
 
-@pytest.mark.parametrize("engine", ["stand-in"], indirect=True)
+@pytest.mark.parametrize("engine", ["fake"], indirect=True)
 @pytest.mark.parametrize(("security", "user"), [("[]", "1234:567"), ("[name=rootless]", "0:0")])
-def test_a_container_is_our_user_and_writes_to_the_cluster_alone(
+def test_container_runs_as_current_user_with_one_writable_mount(
     engine: DockerClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, security: str, user: str
 ) -> None:
-    monkeypatch.setenv("STAND_IN_SECURITY", security)
-    monkeypatch.setattr(os, "getuid", lambda: 1234)  # root would be the same in both
+    monkeypatch.setenv("FAKE_DOCKER_SECURITY", security)
+    monkeypatch.setattr(os, "getuid", lambda: 1234)  # as root, both cases would give 0:0
     monkeypatch.setattr(os, "getgid", lambda: 567)
     with containers(1, tmp_path) as (host,):
-        made = engine.client.containers.get(host.id).attrs
-    assert made["Config"]["User"] == user
-    mounts, packages = made["HostConfig"]["Binds"], sysconfig.get_path("purelib")
+        attrs = engine.client.containers.get(host.id).attrs
+    assert attrs["Config"]["User"] == user
+    mounts, packages = attrs["HostConfig"]["Binds"], sysconfig.get_path("purelib")
     assert f"{packages}:{packages}:ro" in mounts
     assert [each for each in mounts if each.endswith(":rw")] == [f"{tmp_path}:{tmp_path}:rw"]
 
 
-@pytest.mark.usefixtures("standing_in")
-def test_whatever_is_missing_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("fake_docker")
+def test_missing_prerequisites_are_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def refusal(*path: Path) -> str:
         with pytest.raises(ConfigError) as raised, ExitStack() as stack:
             stack.enter_context(containers(1, tmp_path, image="none", path=path))
@@ -196,7 +197,7 @@ def test_whatever_is_missing_is_named(tmp_path: Path, monkeypatch: pytest.Monkey
     assert "extra `containers`" in refusal()
 
 
-def test_a_command_that_hangs_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hanging_tool_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mosaik.testing.processes.namespaces._TOOL_TIMEOUT", 0.1)
     with pytest.raises(ConfigError, match=r"timed out.*an engine"):
         run_tool("sleep", "5", hint="an engine")  # as `docker` does when its engine is stuck

@@ -71,7 +71,7 @@ def test_child_keeps_an_application_socket_that_reuses_a_number() -> None:
 
 def test_child_keeps_no_file_of_a_user_store_with_a_path(tmp_path: Path) -> None:
     class Wrapper:
-        """Keeps a file of its own open at its path, and the log elsewhere."""
+        """Keeps a file open at its own path, and stores the log elsewhere."""
 
         durable = True
         path = tmp_path / "raft"
@@ -99,26 +99,26 @@ def test_child_keeps_no_file_of_a_user_store_with_a_path(tmp_path: Path) -> None
 
 
 def test_fork_waits_for_a_socket_that_another_thread_is_registering() -> None:
-    made: list[socket.socket] = []
+    sockets: list[socket.socket] = []
     created = threading.Event()
 
     def create() -> None:
         with tracking:
-            made.append(socket.socket())
+            sockets.append(socket.socket())
             created.set()
             time.sleep(0.1)  # the fork begins meanwhile
-            track_socket(made[0].fileno())
+            track_socket(sockets[0].fileno())
 
     thread = threading.Thread(target=create)
     thread.start()
     assert created.wait(10)
-    assert forked(lambda: descriptors()[made[0].fileno()])() == repr(os.devnull)
+    assert forked(lambda: descriptors()[sockets[0].fileno()])() == repr(os.devnull)
     thread.join()
-    made[0].close()
+    sockets[0].close()
 
 
 def machine_with_worker() -> Counter:
-    """A machine for `mosaik node` that forks a worker and terminates it, as a pool does."""
+    """Fork a worker and terminate it, as a process pool does, then return a machine for `mosaik node`."""
     reader, writer = os.pipe()
     if (worker := os.fork()) == 0:
         os.write(writer, b".")

@@ -1,4 +1,4 @@
-"""A thousand strangers who begin to speak and stop, each somewhere else."""
+"""A thousand unauthenticated peers that stall at different stages of the handshake."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from mosaik.transport import certificates, tls
 from mosaik.transport.frames import Hello
 from tests.processes.test_cluster import FAST
 
-STRANGERS: Final = 1000
+PEERS: Final = 1000
 Link = tuple[asyncio.StreamReader, asyncio.StreamWriter]
-#: Sockets that a node keeps of those who have not said hello, and whose first frame has not come; what it has
-#: besides; and KiB of memory that they may take.
+#: Limits for the node. Descriptors: connections before the hello, those before the first frame, and
+#: the node's other files. Memory: growth in KiB.
 _CONNECTIONS: Final = tls.MAX_HALF_OPEN + 256 + 50
 _MEMORY: Final = 64 * 1024
 
 
 def memory(pid: int) -> int:
-    """The most that a process ever had in memory, in KiB."""
+    """Return a process's peak resident memory, in KiB."""
     status = Path(f"/proc/{pid}/status").read_text()
     return int(status.partition("VmHWM:")[2].split()[0])
 
@@ -36,8 +36,8 @@ def descriptors(pid: int) -> int:
     return len(list(Path(f"/proc/{pid}/fd").iterdir()))
 
 
-async def stall(address: str, context: ssl.SSLContext | None, said: bytes) -> Link | None:
-    """A connection that gets so far and stays there; None if the node closed it before."""
+async def stall(address: str, context: ssl.SSLContext | None, data: bytes) -> Link | None:
+    """Open a connection, send these bytes and stall. Return None if the node closed it first."""
     host, _, port = address.rpartition(":")
     try:
         reader, writer = await asyncio.open_connection(
@@ -45,12 +45,12 @@ async def stall(address: str, context: ssl.SSLContext | None, said: bytes) -> Li
         )
     except (OSError, ssl.SSLError):
         return None
-    writer.write(said)
+    writer.write(data)
     return reader, writer
 
 
-async def ended(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Waits until the node has closed it."""
+async def wait_closed(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Wait until the node closes the connection."""
     try:
         await reader.read()
     except (OSError, ssl.SSLError):
@@ -60,7 +60,7 @@ async def ended(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 
 
 @pytest.mark.slow
-async def test_a_thousand_half_open_connections_cost_a_bounded_lot(tmp_path: Path) -> None:
+async def test_half_open_connections_use_bounded_descriptors_and_memory(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=1, consensus=FAST) as cluster:
         await cluster.wait_online()
         [node] = cluster.nodes
@@ -69,8 +69,9 @@ async def test_a_thousand_half_open_connections_cost_a_bounded_lot(tmp_path: Pat
         contexts = [certificates.client_context(SecretKey.generate()) for _ in range(50)]
         hello = Hello.fresh(network, PROTOCOL).frame()
         links: list[Link | None] = []
-        for batch in range(0, STRANGERS, 100):
-            # Half before TLS, a fifth before the hello, the others before the group's handshake.
+        for batch in range(0, PEERS, 100):
+            # Half stall before TLS, a fifth before the hello, and the rest before the group's
+            # handshake.
             numbers = range(batch, batch + 100)
             links += await asyncio.gather(
                 *(stall(node.address, None, b"") for _ in numbers[:50]),
@@ -80,6 +81,6 @@ async def test_a_thousand_half_open_connections_cost_a_bounded_lot(tmp_path: Pat
             await node.execute(Map.Insert(f"key-{batch}", "served"))
             assert descriptors(pid) < _CONNECTIONS
         async with asyncio.timeout(10):
-            await asyncio.gather(*(ended(*link) for link in links if link is not None))
+            await asyncio.gather(*(wait_closed(*link) for link in links if link is not None))
         assert memory(pid) - before < _MEMORY
-        assert len(await node.query(Map.Items())) == STRANGERS / 100
+        assert len(await node.query(Map.Items())) == PEERS / 100

@@ -1,4 +1,4 @@
-"""Three hosts on a switch, and a wire that is really pulled."""
+"""Three hosts in network namespaces, with real network partitions."""
 
 from __future__ import annotations
 
@@ -31,27 +31,27 @@ def hosts() -> Generator[NetworkNamespaces]:
     row = next(each for each in list_backends() if each.scheme == "sqlite")
     if not row.importable:
         pytest.skip(row.problem)
-    made = NetworkNamespaces(3)
+    hosts = NetworkNamespaces(3)
     try:
-        made.__enter__()
+        hosts.__enter__()
     except ConfigError as error:
         pytest.skip(str(error))
-    with made._cleanup:
-        yield made
+    with hosts._cleanup:
+        yield hosts
 
 
-def test_what_a_killed_process_left_is_deleted(hosts: NetworkNamespaces) -> None:
+def test_namespaces_of_dead_process_are_deleted(hosts: NetworkNamespaces) -> None:
     with subprocess.Popen(["true"]) as dead:
         pass
-    left = [f"mosaik-{dead.pid}-1-switch", hosts[0].namespace]
-    subprocess.run(["ip", "netns", "add", left[0]], check=True)
+    names = [f"mosaik-{dead.pid}-1-switch", hosts[0].namespace]
+    subprocess.run(["ip", "netns", "add", names[0]], check=True)
     with NetworkNamespaces(1):
-        there = [(Path("/run/netns") / name).exists() for name in left]
-    assert there == [False, True], "this process lives, and keeps its own"
+        exists = [(Path("/run/netns") / name).exists() for name in names]
+    assert exists == [False, True], "a running process keeps its namespaces"
 
 
 @pytest.mark.slow
-async def test_a_leader_whose_wire_is_pulled_acknowledges_nothing(
+async def test_partitioned_leader_acknowledges_nothing(
     tmp_path: Path, hosts: NetworkNamespaces
 ) -> None:
     recorder = Recorder()
@@ -62,12 +62,12 @@ async def test_a_leader_whose_wire_is_pulled_acknowledges_nothing(
         await recorder.execute(leader, Map.Insert("a", "before"))
         seen = leader.event_count
         hosts.unplug(leader)
-        doomed = asyncio.ensure_future(recorder.execute(leader, Map.Insert("a", "lost?")))
+        pending = asyncio.ensure_future(recorder.execute(leader, Map.Insert("a", "lost?")))
         successor = await cluster.leader(among=others)
         await recorder.execute(successor, Map.Insert("a", "after"))
         await leader.wait_for_event("offline", after=seen)
         with pytest.raises(RequestFailed) as error:
-            await doomed
+            await pending
         assert error.value.kind == "OutcomeUnknown"
         hosts.plug(leader)
         await leader.wait_for_event("online", after=seen)
@@ -78,7 +78,7 @@ async def test_a_leader_whose_wire_is_pulled_acknowledges_nothing(
     assert_nothing_lost(recorder.acknowledged, await cluster.read_logs(Map(str, str).command_type))
 
 
-def test_nothing_is_left_of_the_hosts(hosts: NetworkNamespaces) -> None:
+def test_namespaces_are_removed_on_exit(hosts: NetworkNamespaces) -> None:
     def namespaces() -> str:
         return subprocess.run(["ip", "netns"], capture_output=True, text=True, check=True).stdout
 
@@ -87,7 +87,9 @@ def test_nothing_is_left_of_the_hosts(hosts: NetworkNamespaces) -> None:
     assert not any(host.namespace in namespaces() for host in hosts)
 
 
-def test_what_cannot_be_is_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_few_hosts_and_missing_ip_command_are_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with pytest.raises(ConfigError, match="3 nodes need 3 hosts"):
         Cluster(tmp_path, hosts=NetworkNamespaces(2))
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -95,10 +97,10 @@ def test_what_cannot_be_is_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         NetworkNamespaces(1).__enter__()
 
 
-def test_what_others_called_mosaik_is_left_alone(
+def test_cleanup_ignores_unrelated_namespaces(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Only what a process has made that is gone is deleted."""
+    """Only namespaces that belong to an exited process are deleted."""
     gone = subprocess.Popen(["true"])
     gone.wait()
     for name in (f"mosaik-{gone.pid}-1-2", f"mosaik-{os.getpid()}-1-switch", "mosaik-prod-db"):

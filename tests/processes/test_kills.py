@@ -1,4 +1,4 @@
-"""Twenty nodes killed under load: nothing is lost, and what clients were told has an order."""
+"""Twenty kills under load lose no acknowledged command, and the clients' history is linearizable."""
 
 from __future__ import annotations
 
@@ -12,28 +12,28 @@ from mosaik.testing import ClusterNode
 from mosaik.testing.linearizability import NotLinearizable
 from tests.processes.support import kills
 
-#: By backend; twenty together.
+#: Kills per backend, twenty in total.
 KILLS = {"sqlite": 7, "lmdb": 7, "rocksdb": 6}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("backend", KILLS)
-async def test_nothing_is_lost_and_every_history_has_an_order(backend: str, tmp_path: Path) -> None:
+async def test_kills_lose_nothing_and_history_is_linearizable(backend: str, tmp_path: Path) -> None:
     row = next(each for each in list_backends() if each.scheme == backend)
     if not row.importable:
         pytest.skip(row.problem)
-    found = await kills.run(backend, KILLS[backend], seed=1, directory=tmp_path)
-    print(found)
-    assert found["kills"] == KILLS[backend]
-    assert found["leaders killed"] > 0
-    assert found["acknowledged"] >= 20 * KILLS[backend]
+    result = await kills.run(backend, KILLS[backend], seed=1, directory=tmp_path)
+    print(result)
+    assert result["kills"] == KILLS[backend]
+    assert result["leaders killed"] > 0
+    assert result["acknowledged"] >= 20 * KILLS[backend]
 
 
 @pytest.mark.slow
-async def test_the_planted_bug_that_reads_weakly_is_found(
+async def test_planted_weak_reads_fail_linearizability_check(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each node answers from what it has applied itself."""
+    """Each node serves reads from its local state, without a read index."""
 
     async def weak(node: ClusterNode, query: Any, **options: Any) -> Any:
         return await query_(node, query, **{**options, "strong": False})
@@ -45,9 +45,9 @@ async def test_the_planted_bug_that_reads_weakly_is_found(
 
 
 @pytest.mark.slow
-async def test_a_node_that_ended_by_itself_does_not_pass_for_killed(
+async def test_node_that_exited_on_its_own_is_not_counted_as_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ClusterNode, "kill", ClusterNode.stop)
-    with pytest.RaisesGroup(pytest.RaisesExc(AssertionError, match="had ended by itself")):
+    with pytest.RaisesGroup(pytest.RaisesExc(AssertionError, match="exited on its own")):
         await kills.run("lmdb", 1, seed=1, directory=tmp_path)

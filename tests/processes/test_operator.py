@@ -1,4 +1,4 @@
-"""An operator asks a node that runs, and makes another of its backup."""
+"""Operating real nodes: inspect, backup, restore and leave on shutdown."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ FAST = {
 
 
 async def mosaik(*arguments: str, status: int = 0) -> Any:
-    """What a command prints with ``--json``; what it complains of when it is to fail."""
+    """Run a command with ``--json``. Return its parsed output, or its error text if it is expected to
+    fail.
+    """
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         "-m",
@@ -32,9 +34,9 @@ async def mosaik(*arguments: str, status: int = 0) -> Any:
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
     )
-    output, complaint = await process.communicate()
-    assert process.returncode == status, complaint.decode()
-    return complaint.decode() if status else json.loads(output)
+    output, errors = await process.communicate()
+    assert process.returncode == status, errors.decode()
+    return errors.decode() if status else json.loads(output)
 
 
 async def keep_writing(node: ClusterNode, written: list[int]) -> None:
@@ -44,44 +46,44 @@ async def keep_writing(node: ClusterNode, written: list[int]) -> None:
 
 
 @pytest.mark.slow
-async def test_a_node_is_asked_and_backed_up_while_it_works(tmp_path: Path) -> None:
+async def test_running_node_can_be_inspected_backed_up_and_restored(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=1, storage="sqlite", consensus=FAST) as cluster:
         (node,) = cluster.nodes
         await cluster.leader()
         last = 0
         for number in range(20):
             last, _ = await node.execute(Map.Insert(f"key-{number}", "red"))
-        place = str(node.data_dir)
-        found = await mosaik("node", "inspect", "--data-dir", place)
-        assert (found["peer"], found["group"]["role"]) == (str(node.peer), "leader")
-        assert found["group"]["commit_index"] >= last
+        data_dir = str(node.data_dir)
+        report = await mosaik("node", "inspect", "--data-dir", data_dir)
+        assert (report["peer"], report["group"]["role"]) == (str(node.peer), "leader")
+        assert report["group"]["commit_index"] >= last
         assert "only one process can open a store" in await mosaik(
-            "log", "inspect", "sqlite", "--data-dir", place, status=1
+            "log", "inspect", "sqlite", "--data-dir", data_dir, status=1
         )
 
         file, written = tmp_path / "the.backup", list[int]()
         writing = asyncio.create_task(keep_writing(node, written))
-        made = await mosaik("node", "backup", str(file), "--data-dir", place)
-        assert made == {"file": str(file), "bytes": file.stat().st_size}
+        backup = await mosaik("node", "backup", str(file), "--data-dir", data_dir)
+        assert backup == {"file": str(file), "bytes": file.stat().st_size}
         writing.cancel()
         with pytest.raises(asyncio.CancelledError):
             await writing
-        assert written, "the node went on"
+        assert written, "the node kept serving during the backup"
         await node.kill()
         assert "no `mosaik node` runs" in await mosaik(
-            "node", "inspect", "--data-dir", place, status=1
+            "node", "inspect", "--data-dir", data_dir, status=1
         )
-        # The socket that it left does not keep it from coming back.
+        # The stale socket does not prevent a restart.
         await node.start()
         await node.wait_for_event("online")
-        await mosaik("node", "inspect", "--data-dir", place)
+        await mosaik("node", "inspect", "--data-dir", data_dir)
         await node.stop()
         assert not (node.data_dir / "node.sock").exists()
 
-        # Its disk is lost for good, and it was the only voter.
+        # The only voter loses its disk permanently.
         (node.data_dir / "sqlite.db").unlink()
         (node.data_dir / "sqlite.db.watermark").unlink()
-        restore = ["log", "restore", str(file), "sqlite", "--data-dir", place]
+        restore = ["log", "restore", str(file), "sqlite", "--data-dir", data_dir]
         (restored,) = (await mosaik(*restore, "--new-cluster", "--yes"))["logs"]
         assert restored["entries"] > last
         await node.start()
@@ -104,8 +106,8 @@ async def test_node_leaves_on_shutdown_unless_it_is_the_last_voter(tmp_path: Pat
         await first.execute(Map.Insert("key", "red"))
         await first.stop()
         assert "left" in [event["event"] for event in first.process.events]
-        found = await mosaik("node", "inspect", "--data-dir", str(last.data_dir))
-        assert [member["peer"] for member in found["group"]["members"]] == [str(last.peer)]
+        report = await mosaik("node", "inspect", "--data-dir", str(last.data_dir))
+        assert [member["peer"] for member in report["group"]["members"]] == [str(last.peer)]
         await last.stop()
         assert "left" not in [event["event"] for event in last.process.events]
         await last.start()
@@ -120,13 +122,13 @@ async def test_backup_of_a_volatile_group_restored_as_a_new_cluster_is_durable(
     async with Cluster(tmp_path, nodes=1, storage="memory", consensus=FAST) as cluster:
         node = await cluster.leader()
         await node.execute(Map.Insert("key", "red"))
-        place, file = ("--data-dir", str(node.data_dir)), str(tmp_path / "the.backup")
-        assert (await mosaik("node", "inspect", *place))["group"]["kind"] == "volatile"
-        await mosaik("node", "backup", file, *place)
+        data_dir, file = ("--data-dir", str(node.data_dir)), str(tmp_path / "the.backup")
+        assert (await mosaik("node", "inspect", *data_dir))["group"]["kind"] == "volatile"
+        await mosaik("node", "backup", file, *data_dir)
         await node.stop()
-        await mosaik("log", "restore", file, "sqlite", *place, "--new-cluster", "--yes")
+        await mosaik("log", "restore", file, "sqlite", *data_dir, "--new-cluster", "--yes")
         node.settings["storage"]["url"] = "sqlite"
         await node.start()
         await node.wait_for_event("online")
         assert await node.query(Map.Get("key")) == "red"
-        assert (await mosaik("node", "inspect", *place))["group"]["kind"] == "durable"
+        assert (await mosaik("node", "inspect", *data_dir))["group"]["kind"] == "durable"

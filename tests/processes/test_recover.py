@@ -1,4 +1,4 @@
-"""Two of three disks are lost: one node goes on with what it has, and an old voter is not heard."""
+"""Two of three disks are lost. The survivor forces a new cluster, which rejects a returning old voter."""
 
 from __future__ import annotations
 
@@ -25,54 +25,56 @@ FAST = {
 
 
 @pytest.mark.slow
-async def test_one_of_three_goes_on_and_the_others_join_it(tmp_path: Path) -> None:
+async def test_forced_new_cluster_admits_reset_nodes_and_rejects_old_voter(tmp_path: Path) -> None:
     row = next(each for each in list_backends() if each.scheme == "sqlite")
     if not row.importable:
         pytest.skip(row.problem)
     cluster = Cluster(tmp_path / "cluster", storage="sqlite", consensus=FAST)
-    left, second, third = cluster.nodes
+    survivor, second, third = cluster.nodes
     async with cluster:
         await cluster.wait_online()
         last = 0
         for number in range(20):
-            last, _ = await left.execute(Map.Insert(f"key-{number}", str(number)))
+            last, _ = await survivor.execute(Map.Insert(f"key-{number}", str(number)))
         for node in cluster.nodes:
             await node.wait_applied(last)
         await cluster.kill()
-    kept = tmp_path / "kept"
+    old_disk = tmp_path / "old_disk"
     no_socket = shutil.ignore_patterns("*.sock")
-    shutil.copytree(third.data_dir, kept, ignore=no_socket)  # it will turn up again
+    shutil.copytree(third.data_dir, old_disk, ignore=no_socket)  # restored below
     for node in (second, third):
         for file in node.data_dir.glob("sqlite.db*"):
             file.unlink()
         assert main(["log", "reset", "--data-dir", str(node.data_dir), "--yes"]) == 0
 
-    url = f"sqlite://{left.data_dir}/sqlite.db"
+    url = f"sqlite://{survivor.data_dir}/sqlite.db"
     plan = await asyncio.to_thread(make_plan, [url])
     assert len(plan.lost_voters) == 2
     assert await asyncio.to_thread(apply_plan, plan, url)
 
-    async with cluster:  # the disks of the others are new and empty
+    async with cluster:  # the other two nodes have empty stores
         leader = await cluster.leader()
-        assert leader is left
-        assert await left.query(Map.Get("key-19")) == "19"
-        last, _ = await left.execute(Map.Insert("after", "all"))
+        assert leader is survivor
+        assert await survivor.query(Map.Get("key-19")) == "19"
+        last, _ = await survivor.execute(Map.Insert("after", "all"))
         for node in (second, third):
             await node.wait_applied(last)
             assert await node.query(Map.Get("key-7")) == "7"
 
-        # A voter of the old history comes back with its disk.
+        # A voter of the old cluster returns with its old disk.
         await third.kill()
         shutil.rmtree(third.data_dir)
-        shutil.copytree(kept, third.data_dir)
+        shutil.copytree(old_disk, third.data_dir)
         await third.start()
-        last, _ = await left.execute(Map.Insert("still", "there"))
+        last, _ = await survivor.execute(Map.Insert("still", "there"))
         with pytest.raises((RequestFailed, ProcessEnded)):
             await third.execute(Map.Insert("from", "the past"), timeout=4.0)
-        assert await left.query(Map.Get("from")) is None
-        await told(cluster.directory / f"{third.name}.log", "`mosaik recover` gave this replica up")
+        assert await survivor.query(Map.Get("from")) is None
+        await wait_for_log_line(
+            cluster.directory / f"{third.name}.log", "`mosaik recover` gave this replica up"
+        )
 
 
-async def told(log: Path, text: str) -> None:
-    """Waits until a node has told its people something; there is no event of it."""
+async def wait_for_log_line(log: Path, text: str) -> None:
+    """Wait until a node's log contains this text. There is no event for it."""
     await until(lambda: text in log.read_text(), 20)

@@ -18,7 +18,7 @@ from tests.waiting import turns
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone]
 
-#: Seconds that each fdatasync takes, and that an event loop may stand still.
+#: Seconds that each fdatasync takes, and the longest acceptable stall of an event loop.
 SYNC = 0.2
 STALL = 0.010
 WINDOWS = 10
@@ -31,7 +31,7 @@ SLOW = [
 
 
 def can_trace() -> bool:
-    """Whether strace is there and allowed to do this."""
+    """Return True if strace is installed and permitted to inject delays."""
     if shutil.which("strace") is None:
         return False
     return subprocess.run([*SLOW, "true"], capture_output=True, check=False).returncode == 0
@@ -39,7 +39,7 @@ def can_trace() -> bool:
 
 @pytest.mark.skipif(not can_trace(), reason="strace is missing, or may not trace here")
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
-async def test_no_event_loop_waits_for_the_disk(tmp_path: Path, backend: str) -> None:
+async def test_slow_sync_does_not_stall_event_loop(tmp_path: Path, backend: str) -> None:
     row = next(each for each in list_backends() if each.scheme == backend)
     if not row.importable:
         pytest.skip(row.problem)
@@ -47,11 +47,11 @@ async def test_no_event_loop_waits_for_the_disk(tmp_path: Path, backend: str) ->
     async with Cluster(tmp_path, storage=backend, consensus=consensus, wrapper=SLOW) as cluster:
         await cluster.wait_online()
         stalls: list[float] = []
-        # Another program on this machine may keep a node off its core for longer than that, now and
-        # then; a loop that waits for the disk waits in every window.
+        # Other programs can occasionally delay a node for longer than the limit. A loop that blocks
+        # on the disk would stall in every window, so one good window suffices.
         for _ in range(WINDOWS):
             worst, latency = await under_load(cluster, seconds=2.0)
-            assert latency >= SYNC, "the syncs were not slowed down, so this shows nothing"
+            assert latency >= SYNC, "the syncs were not slowed down, so the test is vacuous"
             stalls.append(worst)
             if worst <= STALL:
                 break
@@ -59,7 +59,7 @@ async def test_no_event_loop_waits_for_the_disk(tmp_path: Path, backend: str) ->
 
 
 async def under_load(cluster: Cluster, seconds: float) -> tuple[float, float]:
-    """The longest stall of any node while commands come in, and the quickest command."""
+    """Return the longest stall of any node under load, and the lowest command latency."""
     async with Network(cluster.network, bootstrap=cluster.addresses) as network:
         builder = network.groups().with_key(cluster.key).with_state_machine(Map(str, str))
         config = cluster.consensus.with_leadership(Observer())
@@ -82,7 +82,7 @@ async def under_load(cluster: Cluster, seconds: float) -> tuple[float, float]:
             return max(await watching), quickest
 
 
-async def test_a_loop_that_is_blocked_is_noticed(tmp_path: Path) -> None:
+async def test_planted_blocking_machine_is_detected(tmp_path: Path) -> None:
     machine = "tests.processes.support.blocking:blocking_map"
     consensus = {"bootstrap_delay": 0.3}
     async with Cluster(
@@ -91,6 +91,6 @@ async def test_a_loop_that_is_blocked_is_noticed(tmp_path: Path) -> None:
         await cluster.wait_online()
         node = cluster.nodes[0]
         watching = asyncio.create_task(node.longest_stall(1.0))
-        await turns()  # its request goes first
+        await turns()  # let the measurement start first
         await node.execute(Map.Insert("key", "value"))
         assert await watching > STALL

@@ -1,4 +1,4 @@
-"""No event loop stands still: not over a million entries, not over ten thousand commands at once."""
+"""Event loops do not stall while replaying a million entries or proposing ten thousand commands."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ import pytest
 from mosaik.groups import GroupKey
 from mosaik.storage import list_backends
 from mosaik.testing import Cluster
-from tests.processes.support.batches import BATCH, Outcome, Settings, give_batches
+from tests.processes.support.batches import BATCH, Outcome, Settings, propose_batches
 from tests.processes.support.loopwatch import LoopWatch, Stall, worst
 from tests.processes.support.replay import (
     KEYS,
@@ -34,9 +34,9 @@ from tests.processes.support.watched import BLOCKING_KEY
 from tests.waiting import leave_time, turns
 
 MILLION = 1_000_000
-#: A node that joins late is sent so many entries.
+#: The number of entries that a late joiner must catch up on.
 BEHIND = 200_000
-#: The best of several rounds tells, and each has a limit of its own.
+#: Tests take the best of several rounds, so the timeout allows for all of them.
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(ROUNDS * 60)]
 
 
@@ -51,17 +51,15 @@ def backend(request: pytest.FixtureRequest) -> str:
 # -- a long log -------------------------------------------------------------------------------------
 
 
-async def test_a_million_entries_are_replayed_and_the_loop_turns(
-    tmp_path: Path, backend: str
-) -> None:
+async def test_replay_of_million_entries_does_not_stall(tmp_path: Path, backend: str) -> None:
     async with cluster_of_one(tmp_path, backend) as cluster:
         (node,) = cluster.nodes
         await prepare(node, MILLION)
-        found = await best_replay(node, MILLION)
-    assert found.stall <= STALL, found
+        result = await best_replay(node, MILLION)
+    assert result.stall <= STALL, result
 
 
-async def test_a_member_that_comes_late_is_sent_the_log_and_both_loops_turn(
+async def test_catch_up_stalls_neither_leader_nor_joiner(
     tmp_path: Path,
 ) -> None:
     async with cluster_of_one(tmp_path, "sqlite") as cluster:
@@ -70,19 +68,19 @@ async def test_a_member_that_comes_late_is_sent_the_log_and_both_loops_turn(
         await replay(node, BEHIND)
 
         async def catch_up() -> list[Stall]:
-            await stalls_of(node, forget=True)
-            outcome = await give_batches(observing(cluster, behind=BEHIND), tmp_path / "late.log")
-            return [outcome.joining, outcome.giving, *await stalls_of(node)]
+            await stalls_of(node, clear=True)
+            outcome = await propose_batches(
+                observer_settings(cluster, behind=BEHIND), tmp_path / "late.log"
+            )
+            return [outcome.joining, outcome.proposing, *await stalls_of(node)]
 
-        await require_turning(catch_up)
+        await assert_no_stall(catch_up)
 
 
 # -- many commands at once --------------------------------------------------------------------------
 
 
-async def test_ten_thousand_commands_at_once_in_a_group_of_three(
-    tmp_path: Path, backend: str
-) -> None:
+async def test_large_batches_do_not_stall_three_nodes(tmp_path: Path, backend: str) -> None:
     cluster = Cluster(
         tmp_path,
         storage=backend,
@@ -92,23 +90,21 @@ async def test_ten_thousand_commands_at_once_in_a_group_of_three(
     async with cluster:
         await cluster.wait_online()
 
-        async def give() -> list[Stall]:
+        async def propose() -> list[Stall]:
             for node in cluster.nodes:
-                await stalls_of(node, forget=True)
-            outcome = await give_batches(observing(cluster), tmp_path / "giving.log")
-            require_done(outcome)
-            stalls = [outcome.giving]
+                await stalls_of(node, clear=True)
+            outcome = await propose_batches(observer_settings(cluster), tmp_path / "giving.log")
+            assert_complete(outcome)
+            stalls = [outcome.proposing]
             for node in cluster.nodes:
                 await node.wait_applied(outcome.last)
                 stalls += await stalls_of(node)
             return stalls
 
-        await require_turning(give)
+        await assert_no_stall(propose)
 
 
-async def test_ten_thousand_commands_at_once_in_a_group_of_one(
-    tmp_path: Path, backend: str
-) -> None:
+async def test_large_batches_do_not_stall_single_node(tmp_path: Path, backend: str) -> None:
     key_file = tmp_path / "group.key"
     GroupKey.generate().write_file(key_file)
     settings = Settings(
@@ -119,16 +115,16 @@ async def test_ten_thousand_commands_at_once_in_a_group_of_one(
         data_dir=str(tmp_path / "node"),
     )
 
-    async def give() -> list[Stall]:
-        outcome = await give_batches(settings, tmp_path / "giving.log")
-        require_done(outcome)
-        return [outcome.giving]
+    async def propose() -> list[Stall]:
+        outcome = await propose_batches(settings, tmp_path / "giving.log")
+        assert_complete(outcome)
+        return [outcome.proposing]
 
-    await require_turning(give)
+    await assert_no_stall(propose)
 
 
-def observing(cluster: Cluster, behind: int = 0) -> Settings:
-    """What a process is told that gives its commands to a cluster from outside."""
+def observer_settings(cluster: Cluster, behind: int = 0) -> Settings:
+    """Return the settings of an observer process that proposes commands to a cluster."""
     return Settings(
         network=cluster.network,
         key_file=str(cluster.directory / "group.key"),
@@ -138,31 +134,32 @@ def observing(cluster: Cluster, behind: int = 0) -> Settings:
     )
 
 
-def require_done(outcome: Outcome) -> None:
+def assert_complete(outcome: Outcome) -> None:
     assert outcome.size == BATCH
     assert outcome.last >= BATCH
 
 
-async def require_turning(attempt: Callable[[], Awaitable[list[Stall]]]) -> None:
-    """No loop stands still for too long, in the best of several rounds."""
-    found = [worst(await attempt())]
-    while found[-1].seconds > STALL and len(found) < ROUNDS:
-        found.append(worst(await attempt()))
-    assert min(found).seconds <= STALL, found
+async def assert_no_stall(attempt: Callable[[], Awaitable[list[Stall]]]) -> None:
+    """Assert that no loop stalls for too long in the best of several rounds."""
+    result = [worst(await attempt())]
+    while result[-1].seconds > STALL and len(result) < ROUNDS:
+        result.append(worst(await attempt()))
+    assert min(result).seconds <= STALL, result
 
 
-# -- the watch sees what it is there for ------------------------------------------------------------
+# -- the watcher detects stalls
+# ---------------------------------------------------------------------
 
 
-async def test_one_command_that_blocks_a_replay_is_noticed(tmp_path: Path) -> None:
-    found = await replayed(tmp_path, 3 * KEYS, "blocking_map", BLOCKING_KEY)
-    assert found.applying.seconds > STALL
-    assert found.applying.progress >= KEYS, "it stands in the middle of the log"
+async def test_planted_blocking_command_is_detected(tmp_path: Path) -> None:
+    result = await replayed(tmp_path, 3 * KEYS, "blocking_map", BLOCKING_KEY)
+    assert result.applying.seconds > STALL
+    assert result.applying.progress >= KEYS, "the command is in the middle of the log"
 
 
-async def test_a_replay_in_one_go_is_noticed(tmp_path: Path) -> None:
-    found = await replayed(tmp_path, 5 * KEYS, "unsliced_map")
-    assert found.applying.seconds > 3 * STALL
+async def test_planted_unsliced_replay_is_detected(tmp_path: Path) -> None:
+    result = await replayed(tmp_path, 5 * KEYS, "unsliced_map")
+    assert result.applying.seconds > 3 * STALL
 
 
 async def replayed(directory: Path, length: int, machine: str, blocking: str = "") -> Replay:
@@ -177,21 +174,21 @@ def sleep() -> None:
 
 
 def collect() -> None:
-    """A garbage collection that has much to walk."""
+    """Run a garbage collection over many objects."""
     kept = [[number] for number in range(1_000_000)]
     gc.collect()
     assert kept
 
 
-def keep_the_interpreter() -> None:
-    """Another thread that lets nobody else run: one call of a built-in function."""
+def hold_gil() -> None:
+    """Hold the GIL in another thread, with one long call of a built-in function."""
     threading.Thread(target=lambda: sum(range(10_000_000))).start()
 
 
-@pytest.mark.parametrize("blocks", [sleep, collect, keep_the_interpreter])
-async def test_a_watch_sees_what_keeps_its_loop(blocks: Callable[[], None]) -> None:
+@pytest.mark.parametrize("blocks", [sleep, collect, hold_gil])
+async def test_loop_watch_detects_blocked_loop(blocks: Callable[[], None]) -> None:
     watch = LoopWatch()
-    await turns()  # it has begun
+    await turns()  # let the watch start
     blocks()
     await leave_time(0.1)
     watch.close()
@@ -199,13 +196,14 @@ async def test_a_watch_sees_what_keeps_its_loop(blocks: Callable[[], None]) -> N
 
 
 @pytest.mark.skipif(
-    not Path("/proc/thread-self/schedstat").exists(), reason="this kernel keeps no accounts"
+    not Path("/proc/thread-self/schedstat").exists(),
+    reason="this kernel has no scheduler statistics",
 )
-async def test_a_watch_takes_off_the_wait_for_a_core() -> None:
-    """Four busy processes share the loop's only core: a callback of a few milliseconds takes long."""
+async def test_loop_watch_subtracts_run_queue_wait() -> None:
+    """Four busy processes share the loop's only core, so a short callback takes long in wall time."""
     allowed = os.sched_getaffinity(0)
     os.sched_setaffinity(0, {min(allowed)})
-    rivals = [subprocess.Popen([sys.executable, "-c", "while True: pass"]) for _ in range(4)]
+    competitors = [subprocess.Popen([sys.executable, "-c", "while True: pass"]) for _ in range(4)]
     try:
         watch = LoopWatch()
         for _ in range(50):
@@ -216,9 +214,9 @@ async def test_a_watch_takes_off_the_wait_for_a_core() -> None:
         watch.close()
     finally:
         os.sched_setaffinity(0, allowed)
-        for rival in rivals:
-            rival.kill()
-            rival.wait()
+        for competitor in competitors:
+            competitor.kill()
+            competitor.wait()
     stalls = watch.stalls()
     assert median(stall.elapsed for stall in stalls) > STALL, stalls
     assert median(stall.seconds for stall in stalls) <= STALL, stalls

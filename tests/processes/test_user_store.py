@@ -1,4 +1,4 @@
-"""Three node processes on the store that the documentation shows, named in their configuration files."""
+"""Three node processes on the example user-defined store, selected in their configuration files."""
 
 from __future__ import annotations
 

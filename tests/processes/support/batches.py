@@ -1,7 +1,6 @@
-"""A process that gives its group batches of ten thousand commands and has its own event loop watched.
+"""A process that proposes batches of ten thousand commands while it watches its own event loop.
 
-``python -m tests.processes.support.batches SETTINGS`` takes `Settings` as JSON and reports ``done`` on standard
-output as a node does.
+Run as a module, it takes `Settings` as JSON and prints a ``done`` event in the format of a node.
 """
 
 from __future__ import annotations
@@ -24,24 +23,25 @@ from mosaik.testing import Process
 from tests.processes.support.loopwatch import TICK, Stall, worst
 from tests.processes.support.watched import Stalls, WatchedMap
 
-__all__ = ["BATCH", "Outcome", "Settings", "give_batches"]
+__all__ = ["BATCH", "Outcome", "Settings", "propose_batches"]
 
-#: Commands in a batch, and batches one after the other.
+#: Commands per batch, and the number of batches.
 BATCH: Final = 10_000
 _BATCHES: Final = 5
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """Which group it joins, and as what.
+    """The group to join, and the role in it.
 
     Attributes:
-        network: the network's name.
-        key_file: the group's key.
-        consensus: the group's parameters.
-        bootstrap: nodes of the group that it observes; none to be the only member of its own.
-        storage: where its log is kept.
-        data_dir: its directory, for a log that is durable.
-        behind: the group's log is so long already, and is applied here before the batches are given.
+        network: The network's name.
+        key_file: The group key file.
+        consensus: The group's parameters.
+        bootstrap: Nodes of the group to observe. If empty, the process is the only member of its
+            own group.
+        storage: The storage URL.
+        data_dir: The data directory, for durable storage.
+        behind: The index to apply up to before proposing.
     """
 
     network: str
@@ -54,23 +54,23 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """What became of the batches.
+    """The result of a run.
 
     Attributes:
-        last: the index of the last command.
-        size: how many keys a query found.
-        joining: the worst stall of this process's own loop before the first batch.
-        giving: and from then on.
+        last: The index of the last command.
+        size: The number of keys in the map.
+        joining: The longest stall of this process's loop before the first batch.
+        proposing: The longest stall from then on.
     """
 
     last: int
     size: int
     joining: Stall
-    giving: Stall
+    proposing: Stall
 
 
-async def give_batches(settings: Settings, log: Path) -> Outcome:
-    """Runs such a process and awaits what it reports."""
+async def propose_batches(settings: Settings, log: Path) -> Outcome:
+    """Run this module in a child process, and return its result."""
     text = msgspec.json.encode(settings).decode()
     process = Process([sys.executable, "-m", __name__, text], log=log)
     await process.start()
@@ -85,7 +85,7 @@ async def _main(settings: Settings) -> Outcome:
     leadership = Observer() if settings.bootstrap else Normal()
     config = ConsensusConfig.from_mapping(settings.consensus).with_leadership(leadership)
     machine = WatchedMap()
-    # As `mosaik node` does: what is loaded by now stays, and no collection has to walk it again.
+    # As in `mosaik node`, exempt all objects so far from garbage collection.
     gc.collect()
     gc.freeze()
     async with Network(
@@ -96,16 +96,16 @@ async def _main(settings: Settings) -> Outcome:
         async with stage.with_consensus_config(config).join() as group:
             await group.when().online()
             await group.when().committed().reaches(settings.behind)
-            return await _give(group, machine)
+            return await _propose(group, machine)
 
 
-async def _give(group: Group[Any, Any, Any], machine: WatchedMap) -> Outcome:
+async def _propose(group: Group[Any, Any, Any], machine: WatchedMap) -> Outcome:
     joining = worst(machine.stalls(Stalls()))
     batch = [Map.Insert(f"key-{number}", "value") for number in range(BATCH)]
     await group.query(Map.Size(), Consistency.WEAK)
-    # To make the commands was this program's own affair: the watch sees it in a later turn, and forgets.
+    # Building the batch stalled the loop. Let the watch record that stall, then discard it.
     await asyncio.sleep(2 * TICK)
-    machine.stalls(Stalls(forget=True))
+    machine.stalls(Stalls(clear=True))
     last = size = 0
     for _ in range(_BATCHES):
         applied = await group.execute_many(batch)
@@ -116,6 +116,6 @@ async def _give(group: Group[Any, Any, Any], machine: WatchedMap) -> Outcome:
 
 
 if __name__ == "__main__":
-    given = msgspec.json.decode(sys.argv[1], type=Settings)
-    outcome = msgspec.to_builtins(run_async(_main(given)))
+    options = msgspec.json.decode(sys.argv[1], type=Settings)
+    outcome = msgspec.to_builtins(run_async(_main(options)))
     print(json.dumps({"event": "done", "outcome": outcome}), flush=True)

@@ -1,8 +1,8 @@
-"""Stands in for Docker where no engine answers: for its API, and for the command ``docker exec``.
+"""A fake Docker engine, covering the API and the ``docker exec`` command.
 
-A container is a directory that holds what it was made with, and has an address of the loopback network.
-As with an engine, what runs in it gets nothing of the caller's environment, and is not the process that the
-caller started. Nothing is isolated, and nothing is mounted.
+A container is a directory that holds its creation request, and has a loopback address. As with a
+real engine, a command in a container runs in a separate process and does not inherit the caller's
+environment. Nothing is isolated or mounted.
 """
 
 from __future__ import annotations
@@ -23,64 +23,64 @@ from socketserver import UnixStreamServer
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-__all__ = ["stand_in"]
+__all__ = ["fake_engine"]
 
 
 @contextmanager
-def stand_in() -> Generator[Mapping[str, str]]:
-    """An engine, as long as the block lasts; yields the variables that lead to it."""
-    # Not a test's own directory: the path of a socket has to be short.
-    with tempfile.TemporaryDirectory() as place, _Engine(Path(place)) as engine:
-        command = Path(place, "docker")
-        command.write_text(f'#!/bin/sh\nexec "{sys.executable}" "{__file__}" "{place}" "$@"\n')
+def fake_engine() -> Generator[Mapping[str, str]]:
+    """Run the engine during the block, and yield the environment variables that select it."""
+    # The test's own directory could be too long for a socket address.
+    with tempfile.TemporaryDirectory() as root, _Engine(Path(root)) as engine:
+        command = Path(root, "docker")
+        command.write_text(f'#!/bin/sh\nexec "{sys.executable}" "{__file__}" "{root}" "$@"\n')
         command.chmod(0o755)
         threading.Thread(target=engine.serve_forever, args=[0.05]).start()
         try:
-            path = os.pathsep.join([place, os.environ["PATH"]])
-            yield {"DOCKER_HOST": f"unix://{place}/socket", "PATH": path}
+            path = os.pathsep.join([root, os.environ["PATH"]])
+            yield {"DOCKER_HOST": f"unix://{root}/socket", "PATH": path}
         finally:
             engine.shutdown()
 
 
 class _Engine(UnixStreamServer):
-    """As much of the API as `testcontainers` asks for."""
+    """The part of the API that `testcontainers` uses."""
 
-    def __init__(self, place: Path) -> None:
-        super().__init__(str(place / "socket"), _Request)
-        self._place = place
+    def __init__(self, root: Path) -> None:
+        super().__init__(str(root / "socket"), _Request)
+        self._root = root
         self._numbers = count(1)
 
     def answer(self, words: list[str], query: Mapping[str, list[str]], body: bytes) -> Any:
-        """None for what is not there."""
+        """Return the JSON response to a request, or None for a 404."""
         match words:
             case ["GET", "version"]:
                 return {"ApiVersion": "1.41"}
             case ["POST", _, "networks" | "containers", "create"]:
-                made = self._place / (json.loads(body).get("Name") or str(next(self._numbers)))
-                made.mkdir()
-                (made / "made.json").write_bytes(body)
-                return {"Id": made.name}
+                path = self._root / (json.loads(body).get("Name") or str(next(self._numbers)))
+                path.mkdir()
+                (path / "request.json").write_bytes(body)
+                return {"Id": path.name}
             case ["GET", _, "containers", "json"]:
                 return [self._listed(each) for each in json.loads(query["filters"][0])["id"]]
             case ["GET", _, "images", name, "json"] if name.startswith("python:"):
                 return {}
             case ["POST", _, "containers", _, "start"]:
                 return {}
-            case ["GET", _, "networks" | "containers", name, *_] if (self._place / name).exists():
-                asked = _made(self._place / name)
-                return {"Id": name, "Config": asked, "HostConfig": asked.get("HostConfig")}
+            case ["GET", _, "networks" | "containers", name, *_] if (self._root / name).exists():
+                request = _creation_request(self._root / name)
+                return {"Id": name, "Config": request, "HostConfig": request.get("HostConfig")}
             case ["DELETE", _, "networks" | "containers", name]:
-                shutil.rmtree(self._place / name)
+                shutil.rmtree(self._root / name)
                 return {}
             case _:
                 return None
 
     def _listed(self, name: str) -> Any:
-        made = _made(self._place / name)
-        # Tests that run side by side have addresses of their own.
+        spec = _creation_request(self._root / name)
+        # Include the pid, so that concurrent tests get different addresses.
         address = f"127.{1 + os.getpid() // 256 % 254}.{os.getpid() % 256}.{name}"
-        networks = {made["HostConfig"]["NetworkMode"]: {"IPAddress": address}}
-        return made | {"NetworkSettings": {"Networks": networks}}
+        networks = {spec["HostConfig"]["NetworkMode"]: {"IPAddress": address}}
+        return spec | {"NetworkSettings": {"Networks": networks}}
 
 
 class _Request(BaseHTTPRequestHandler):
@@ -97,26 +97,26 @@ class _Request(BaseHTTPRequestHandler):
     do_POST = do_DELETE = do_GET
 
 
-def _made(container: Path) -> Any:
-    return json.loads((container / "made.json").read_text())
+def _creation_request(container: Path) -> Any:
+    return json.loads((container / "request.json").read_text())
 
 
-def _docker(place: str, *words: str) -> int | str:
+def _docker(root: str, *words: str) -> int | str:
     match words:
         case ["version"]:
-            return 0 if place in os.environ["DOCKER_HOST"] else "no engine answers"
+            return 0 if root in os.environ["DOCKER_HOST"] else "no engine answers"
         case ["info", "--format", "{{.SecurityOptions}}"]:
-            print(os.environ.get("STAND_IN_SECURITY", "[name=seccomp]"))
+            print(os.environ.get("FAKE_DOCKER_SECURITY", "[name=seccomp]"))
             return 0
         case ["exec", "--interactive", name, *command]:
-            made = _made(Path(place, name))
-            environ = dict(each.split("=", 1) for each in made["Env"])
+            spec = _creation_request(Path(root, name))
+            environ = dict(each.split("=", 1) for each in spec["Env"])
             environ["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), os.defpath])
-            environ["TMPDIR"] = str(Path(place, name))
-            status = subprocess.call(command, env=environ, cwd=made["WorkingDir"])
+            environ["TMPDIR"] = str(Path(root, name))
+            status = subprocess.call(command, env=environ, cwd=spec["WorkingDir"])
             return status if status >= 0 else 128 - status
         case _:
-            return f"the stand-in does not know {words}"
+            return f"the fake engine does not support {words}"
 
 
 if __name__ == "__main__":

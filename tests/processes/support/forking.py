@@ -29,15 +29,15 @@ KEY = GroupKey.from_secret("a key for the tests of forking")
 
 
 def descriptors(pid: int | str = "self") -> dict[int, str]:
-    found: dict[int, str] = {}
+    names: dict[int, str] = {}
     for path in Path(f"/proc/{pid}/fd").iterdir():
         with suppress(FileNotFoundError):
-            found[int(path.name)] = os.readlink(path)
-    return found
+            names[int(path.name)] = os.readlink(path)
+    return names
 
 
-def name_of(made: socket.socket) -> str:
-    return descriptors()[made.fileno()]
+def name_of(sock: socket.socket) -> str:
+    return descriptors()[sock.fileno()]
 
 
 async def join(
@@ -59,7 +59,7 @@ async def own_node(directory: Path) -> None:
 
 
 def work(root: Path, log: int) -> None:
-    """The child: stops to be looked at, then uses the application's file and runs a node."""
+    """Run the child: stop for inspection, then use the application's file and run a node."""
     os.kill(os.getpid(), signal.SIGSTOP)
     signal.alarm(60)
     os.write(log, b"child")
@@ -80,10 +80,10 @@ def fork(how: str, child: Callable[[], None]) -> int:
     os._exit(0)
 
 
-async def unfinished(
+async def open_incomplete_connections(
     stack: AsyncExitStack, network: Network, group: Group[Any, Any, Any]
 ) -> set[str]:
-    """Starts connections that stay incomplete. Returns the application's ends of them."""
+    """Start connections that stay incomplete, and return the application's ends of them."""
     assert network.data_dir is not None
     await stack.enter_async_context(
         serve_control_socket(network.data_dir, group, network.peer, tuple)
@@ -117,8 +117,8 @@ async def main(how: str, url: str, root: Path) -> None:
         other = await join(stack, two, "sqlite", 2)
         await other.when().online()
         await other.execute(Counter.Increment(1))
-        if how != "unwind":  # what the test itself holds open would be closed by an unwinding child
-            application |= await unfinished(stack, one, group)
+        if how != "unwind":  # an unwinding child would close the test's own connections
+            application |= await open_incomplete_connections(stack, one, group)
         nodes = {
             name
             for name in set(descriptors().values()) - application
@@ -143,7 +143,7 @@ async def main(how: str, url: str, root: Path) -> None:
 
 
 async def require_wakeups() -> None:
-    """A thread still wakes the loop; otherwise each call would wait for the next timer."""
+    """Assert that threads still wake the loop. Otherwise each call would wait for the next timer."""
     began = time.monotonic()
     for _ in range(200):
         await asyncio.to_thread(time.sleep, 0.001)

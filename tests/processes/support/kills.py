@@ -1,7 +1,7 @@
-"""Three real nodes under load, one of them killed again and again, and what clients saw meanwhile.
+"""Kills nodes of a three-node cluster repeatedly under load, and checks the clients' history.
 
-``python -m tests.processes.support.kills BACKEND`` prints what came of it as JSON, and ``make soak
-PART=kills-BACKEND`` does a thousand kills.
+``python -m tests.processes.support.kills BACKEND`` prints the counters as JSON. ``make soak
+PART=kills-BACKEND`` performs a thousand kills.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find
 from tests.testing.linearizability.kinds import is_exchange, is_read
 from tests.testing.linearizability.stale import assert_linearizable_and_stale_read_caught
 
-__all__ = ["Kills", "run"]
+__all__ = ["KillRun", "run"]
 
-#: The machine that the nodes run: the one of ``mosaik node``, whose values are text.
+#: The default state machine of ``mosaik node``.
 MACHINE: Final = Map(str, str)
 FAST: Final[Mapping[str, Any]] = {
     "bootstrap_delay": 0.3,
@@ -42,29 +42,29 @@ FAST: Final[Mapping[str, Any]] = {
     "query_timeout": 1.0,
 }
 CLIENTS: Final = 6
-#: Keys that are in use at a time. Half of them are new after each kill, so that each lives across one. Not
-#: longer: what nobody knows the end of stays open under its key for ever, and the checker has to try it at
-#: every later moment.
+#: Keys in use at a time. Half of them are replaced after each kill, so that each key spans one
+#: kill. Longer use would slow the checker: an operation with an unknown outcome stays open on its
+#: key forever, and must be tried at every later point.
 KEYS: Final = 4
-#: So often a node is killed again while it starts.
-AGAIN: Final = 0.25
-#: A kill comes at a random moment within so many seconds after the group serves again.
-SPREAD: Final = 0.3
-#: A client that was refused asks again after so many seconds.
-PAUSE: Final = 0.02
+#: Probability that a node is killed again while it starts.
+REKILL_PROBABILITY: Final = 0.25
+#: Maximum random delay before a kill, in seconds, once the group is serving again.
+MAX_KILL_DELAY: Final = 0.3
+#: Seconds before a client retries after an error.
+RETRY_DELAY: Final = 0.02
 
 
-class Kills:
-    """A cluster, its clients, and whoever kills.
+class KillRun:
+    """A cluster with clients and a task that kills nodes.
 
     Args:
-        cluster: of which every node is online.
-        seed: decides what clients ask, and who is killed when.
+        cluster: A cluster whose nodes are all online.
+        seed: Determines the clients' operations, and the victims and timing of the kills.
 
     Attributes:
-        recorder: what clients asked and were told.
-        changes: on the history's clock, from a leader's death to its successor.
-        kills: so far.
+        recorder: The clients' operations and their results.
+        changes: The interval from each leader's death to its successor, on the history's clock.
+        kills: The number of kills so far.
     """
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
@@ -72,128 +72,133 @@ class Kills:
         self.recorder: Final = Recorder()
         self.changes: Final[list[tuple[float, float]]] = []
         self.kills = 0
-        self._chance: Final = random.Random(seed)
-        # How many questions clients ask meanwhile is up to the machine; who is killed is up to the seed.
-        self._moments: Final = random.Random(seed)
+        self._client_rng: Final = random.Random(seed)
+        # Use a separate generator, so that the kills do not depend on how many operations the
+        # clients complete.
+        self._kill_rng: Final = random.Random(seed)
         self._known: dict[str, str | None] = {}
         self._number = 0
-        self._enough = asyncio.Event()
+        self._finished = asyncio.Event()
         self._victim = cluster.nodes[0]
 
     async def run(self, kills: int) -> None:
-        """Kills so often, under load."""
+        """Perform this many kills under load."""
         async with asyncio.TaskGroup() as clients:
             for client in range(CLIENTS):
                 clients.create_task(self._client(client))
             while self.kills < kills:
                 await self._kill_one()
-                if self.kills < kills and self._moments.random() < AGAIN:
-                    await self._kill_at_its_start()
+                if self.kills < kills and self._kill_rng.random() < REKILL_PROBABILITY:
+                    await self._kill_during_startup()
                 await self._victim.wait_for_event("online")
-            self._enough.set()
+            self._finished.set()
 
-    async def _kill_at_its_start(self) -> None:
-        """While it opens its store, replays its log, or catches up."""
-        await asyncio.sleep(self._moments.uniform(0, SPREAD))  # as below
+    async def _kill_during_startup(self) -> None:
+        """Kill the last victim again while it opens its store, replays its log or catches up."""
+        await asyncio.sleep(
+            self._kill_rng.uniform(0, MAX_KILL_DELAY)
+        )  # vary the moment of the kill
         await _kill(self._victim)
         await self._victim.start()
         self.kills += 1
 
     async def _kill_one(self) -> None:
-        await self._answers(20)
-        await asyncio.sleep(self._moments.uniform(0, SPREAD))  # the moment is what is tried here
-        leader = await self.cluster.leader()  # now: another one may have led before
-        # Every other time the leader: the others' deaths interrupt less.
-        victim = self._moments.choice(self.cluster.nodes) if self.kills % 2 else leader
-        began = self.recorder.history.mark()
+        await self._wait_for_acks(20)
+        await asyncio.sleep(
+            self._kill_rng.uniform(0, MAX_KILL_DELAY)
+        )  # vary the moment of the kill
+        leader = await self.cluster.leader()  # after the delay, since the leader may have changed
+        # Kill the leader at least every other time, since that disrupts the most.
+        victim = self._kill_rng.choice(self.cluster.nodes) if self.kills % 2 else leader
+        started = self.recorder.history.mark()
         await _kill(victim)
         self.kills += 1
         others = [node for node in self.cluster.nodes if node is not victim]
         await self.cluster.leader(among=others)
         if victim is leader:
-            self.changes.append((began, self.recorder.history.mark()))
+            self.changes.append((started, self.recorder.history.mark()))
         await victim.start()
         self._victim = victim
 
-    async def _answers(self, count: int) -> None:
-        """Waits until so many more commands were acknowledged: a kill that meets no load shows nothing."""
+    async def _wait_for_acks(self, count: int) -> None:
+        """Wait for this many more acknowledgements, so that the next kill happens under load."""
         target = len(self.recorder.acknowledged) + count
         async with asyncio.timeout(30):
             while len(self.recorder.acknowledged) < target:
-                await asyncio.sleep(PAUSE)  # the recorder tells nobody
+                await asyncio.sleep(RETRY_DELAY)  # poll, since the recorder has no event
 
     async def _client(self, client: int) -> None:
-        while not self._enough.is_set():
-            node = self._chance.choice(self.cluster.nodes)
-            slot = self._chance.randrange(KEYS)
+        while not self._finished.is_set():
+            node = self._client_rng.choice(self.cluster.nodes)
+            slot = self._client_rng.randrange(KEYS)
             key = f"{(self.kills + slot % 2) // 2}-{slot}"
-            asked = self._about(key)
+            operation = self._next_operation(key)
             try:
-                if isinstance(asked, Map.Get):
-                    self._known[key] = await self.recorder.query(node, asked, client=client)
+                if isinstance(operation, Map.Get):
+                    self._known[key] = await self.recorder.query(node, operation, client=client)
                 else:
-                    await self.recorder.execute(node, asked, client=client)
+                    await self.recorder.execute(node, operation, client=client)
             except MosaikError:
-                await asyncio.sleep(PAUSE)  # nobody to ask; not to spin while there is none
+                await asyncio.sleep(RETRY_DELAY)  # do not spin while there is no leader
 
-    def _about(self, key: str) -> Any:
+    def _next_operation(self, key: str) -> Any:
         self._number += 1
-        chance = self._chance.random()
-        if chance < 0.4:
+        draw = self._client_rng.random()
+        if draw < 0.4:
             return Map.Get(key)
-        if chance < 0.7:
+        if draw < 0.7:
             return Map.Exchange(key, self._known.get(key), str(self._number))
         return Map.Insert(key, str(self._number))
 
 
 async def _kill(node: ClusterNode) -> None:
-    """A node that had ended by itself would be started again like a killed one, and nobody would know."""
+    """Kill a node, and assert that it had not crashed before. A restart would hide such a crash."""
     await node.kill()
     status = node.process.exit_status
-    assert status == -signal.SIGKILL, f"{node.name} had ended by itself, with status {status}"
+    assert status == -signal.SIGKILL, f"{node.name} exited on its own, with status {status}"
 
 
 async def run(storage: str, kills: int, seed: int, directory: Path) -> dict[str, int]:
-    """One round: load and kills, then everything is read again.
+    """Run one round of kills under load, then restart all nodes and check the results.
 
     Args:
-        storage: of the nodes, as `Cluster` takes it.
+        storage: The nodes' storage URL, as for `Cluster`.
 
     Returns:
-        What was counted.
+        The counters of the round.
 
     Raises:
-        AcknowledgedLost: an acknowledged command is not there. NotLinearizable: clients were told what cannot
-            be. Vacuous: too little happened to show anything.
+        AssertionError: An acknowledged command was lost, or the history is not linearizable or is
+            vacuous.
     """
     async with Cluster(directory, storage=storage, consensus=FAST) as cluster:
         await cluster.wait_online()
-        killing = Kills(cluster, seed)
-        await killing.run(kills)
-        recorder = killing.recorder
-        # Without the reads at the end, which ask the last leader for everything.
+        kill_run = KillRun(cluster, seed)
+        await kill_run.run(kills)
+        recorder = kill_run.recorder
+        # Check coverage without the final reads, which would satisfy it trivially.
         under_load = recorder.history.operations()
-        assert_not_vacuous(under_load, killing.changes, is_read=is_read, is_exchange=is_exchange)
+        assert_not_vacuous(under_load, kill_run.changes, is_read=is_read, is_exchange=is_exchange)
         last = max(each.index for each in recorder.acknowledged)
         await asyncio.gather(*map(_kill, cluster.nodes))
-        await cluster.start()  # cold: what they hold is what their disks hold
+        await cluster.start()  # the nodes now have only what is on their disks
         for node in cluster.nodes:
             await node.wait_applied(last)
-        await _reads_all(recorder, cluster.nodes)
+        await _read_all_keys(recorder, cluster.nodes)
     assert_nothing_lost(recorder.acknowledged, await cluster.read_logs(MACHINE.command_type))
     operations = recorder.history.operations()
     assert_linearizable_and_stale_read_caught(operations)
     return {
-        "kills": killing.kills,
-        "leaders killed": len(killing.changes),
+        "kills": kill_run.kills,
+        "leaders killed": len(kill_run.changes),
         "acknowledged": len(recorder.acknowledged),
         "operations": len(operations),
         "unknown": sum(each.ended is None for each in operations),
     }
 
 
-async def _reads_all(recorder: Recorder, nodes: tuple[ClusterNode, ...]) -> None:
-    """Reads every key once more through each node: the history ends with what is there now."""
+async def _read_all_keys(recorder: Recorder, nodes: tuple[ClusterNode, ...]) -> None:
+    """Read every key through each node, so that the history ends with the final state."""
     keys = sorted({str(each.key) for each in recorder.history.operations()})
     for node in nodes:
         for key in keys:
@@ -202,7 +207,7 @@ async def _reads_all(recorder: Recorder, nodes: tuple[ClusterNode, ...]) -> None
 
 @contextmanager
 def storage_of(backend: str) -> Generator[str]:
-    """Where nodes keep their logs on a backend; one that needs a server gets one of our own."""
+    """Yield the nodes' storage URL for a backend, starting a database server if it needs one."""
     kind = KINDS.get(backend)
     if kind is None:
         yield backend
@@ -212,7 +217,7 @@ def storage_of(backend: str) -> Generator[str]:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Runs one round and prints what was counted."""
+    """Run one round and print its counters."""
     parser = argparse.ArgumentParser(prog="python -m tests.processes.support.kills")
     parser.add_argument("backend")
     parser.add_argument("--kills", type=int, default=25)
@@ -221,12 +226,12 @@ def main(arguments: list[str] | None = None) -> int:
     directory = Path(tempfile.mkdtemp(prefix="mosaik-kills-"))
     try:
         with storage_of(options.backend) as storage:
-            found = asyncio.run(run(storage, options.kills, options.seed, directory))
-    except BaseException:  # an interrupted round leaves something to look at, too
+            result = asyncio.run(run(storage, options.kills, options.seed, directory))
+    except BaseException:  # including Ctrl-C: keep the files for inspection
         print(f"the nodes' stores and logs are in {directory}", file=sys.stderr)
         raise
     shutil.rmtree(directory)
-    print(json.dumps(found))
+    print(json.dumps(result))
     return 0
 
 

@@ -1,4 +1,4 @@
-"""A stopped node's log made long in a second, through the storage contract, as its leader would have."""
+"""Quickly extends a stopped node's log through the storage contract, as its leader would have."""
 
 from __future__ import annotations
 
@@ -11,21 +11,20 @@ from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, open_storage
 from mosaik.transport.identity import Identity
 
-__all__ = ["lengthen"]
+__all__ = ["extend_log"]
 
-#: Entries in one batch: about a megabyte, which one transaction takes.
+#: Entries per transaction, about one megabyte.
 _BATCH: Final = 16 * 1024
 
 
-def lengthen(storage: str, data_dir: Path, length: int, payloads: Sequence[bytes]) -> None:
-    """Appends commands, the payloads over and over, until the log is so long. Blocks.
+def extend_log(storage: str, data_dir: Path, length: int, payloads: Sequence[bytes]) -> None:
+    """Append commands until the log reaches a length. Blocks.
 
     Args:
-        storage: the backend's name or URL, as the node was given it.
-        data_dir: the node's data directory.
-        length: the log's last index in the end.
-        payloads: commands as their node would have encoded them. The entry of an index carries the
-            payload at the index, modulo their number.
+        storage: The node's backend name or storage URL.
+        data_dir: The node's data directory.
+        length: The final last index.
+        payloads: Encoded commands. Entry ``i`` gets ``payloads[i % len(payloads)]``.
     """
     identity = Identity.in_directory(data_dir)
     try:
@@ -35,17 +34,19 @@ def lengthen(storage: str, data_dir: Path, length: int, payloads: Sequence[bytes
             log = store.log(owner)
             while log.last_id.index < length:
                 until = min(length, log.last_id.index + _BATCH)
-                log.write(WriteBatch(entries=_continue(log, until, payloads)))
+                log.write(WriteBatch(entries=_next_entries(log, until, payloads)))
         finally:
             store.close()
     finally:
         identity.close()
 
 
-def _continue(log: GroupLog[bytes], until: int, payloads: Sequence[bytes]) -> list[Entry[bytes]]:
+def _next_entries(
+    log: GroupLog[bytes], until: int, payloads: Sequence[bytes]
+) -> list[Entry[bytes]]:
     tail = log.last_id
     last = log.get(tail.index)
-    assert last is not None, "a log that has a history has an entry"
+    assert last is not None, "a bootstrapped log is not empty"
     entries: list[Entry[bytes]] = []
     previous = tail.checksum
     for index in range(tail.index + 1, until + 1):

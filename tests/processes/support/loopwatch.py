@@ -1,13 +1,12 @@
-"""How long an event loop stands still, measured by a timer of that very loop.
+"""Measures how long an event loop stalls, using a timer on that loop.
 
-The timer asks to be called every millisecond. What passes beyond that is time in which the loop did nothing
-for anybody: somebody's long callback, a call that blocks, a garbage collection, or another thread of the
-process that kept the interpreter.
+The timer is due every millisecond. Any further delay is a stall: a long callback, a blocking call,
+a garbage collection, or another thread that holds the GIL.
 
-One thing is not the loop's doing: this machine has fewer cores than a test has processes, and the kernel
-lets a thread that is ready to run wait its turn. It keeps account of that wait, and the wait is taken off.
-Only threads of Python count, since only they can keep the loop from going on. What the loop's own thread
-spent on a core is never taken off.
+Tests run more processes than the machine has cores, so a runnable thread may also wait for a core.
+That is not the loop's fault. The kernel records this run-queue wait, and it is subtracted. Only
+Python threads are considered, since only they can block the loop. The loop thread's own CPU time is
+never subtracted.
 """
 
 from __future__ import annotations
@@ -23,21 +22,21 @@ import msgspec
 
 __all__ = ["LoopWatch", "Stall", "worst"]
 
-#: Seconds after which the timer asks to be called.
+#: The timer's interval, in seconds.
 TICK: Final = 0.001
-#: Shorter ones are not worth keeping, and of the others only so many are.
+#: The shortest stall that is recorded, in seconds, and the number of stalls that are kept.
 _SHORTEST: Final = 0.002
 _KEPT: Final = 20
 
 
 class Stall(msgspec.Struct, frozen=True, order=True):
-    """A time for which a loop did not turn; the longer one is the greater one.
+    """One stall of a loop. Stalls are ordered by length.
 
     Attributes:
-        seconds: how long, without the wait for a core.
-        elapsed: how long by the clock on the wall.
-        busy: for how much of it the loop's own thread was on a core.
-        progress: how far the work had come.
+        seconds: The length without the run-queue wait.
+        elapsed: The length in wall time.
+        busy: The loop thread's CPU time during the stall.
+        progress: The progress of the work at the time.
     """
 
     seconds: float
@@ -47,85 +46,85 @@ class Stall(msgspec.Struct, frozen=True, order=True):
 
 
 def worst(stalls: Iterable[Stall]) -> Stall:
-    """The longest of several; one of no length when there is none."""
+    """Return the longest stall, or one of zero length if there is none."""
     return max(stalls, default=Stall(0.0, 0.0, 0.0))
 
 
 class LoopWatch:
-    """Watches the running event loop until it is closed.
+    """Watches the running event loop until `close` is called.
 
     Args:
-        progress: tells how far the work has come, for the reader of a failed test.
+        progress: Returns the progress of the work, to help diagnose a failed test.
     """
 
     def __init__(self, progress: Callable[[], int] = lambda: 0) -> None:
         self._progress = progress
-        self._accounts: dict[int, int] = {}
+        self._schedstat_fds: dict[int, int] = {}
         self._stalls: list[Stall] = []
         self._loop = asyncio.get_running_loop()
-        # What is done before the loop turns next is not waited for by anybody yet.
+        # Start at the next iteration, so that the caller's current callback is not measured.
         self._timer: asyncio.Handle = self._loop.call_soon(self._begin)
 
     def stalls(self) -> list[Stall]:
-        """The longest stalls so far, longest first."""
+        """Return the longest stalls so far, longest first."""
         return sorted(self._stalls, reverse=True)
 
-    def forget(self) -> None:
-        """What was seen so far does not count."""
+    def clear(self) -> None:
+        """Discard the stalls recorded so far."""
         self._stalls.clear()
 
     def close(self) -> None:
-        """Watches no longer."""
+        """Stop watching."""
         self._timer.cancel()
-        for account in self._accounts.values():
-            os.close(account)
-        self._accounts.clear()
+        for fd in self._schedstat_fds.values():
+            os.close(fd)
+        self._schedstat_fds.clear()
 
     def _begin(self) -> None:
         self._waits, self._busy = self._read_waits(), thread_time()
         self._sleep()
 
     def _sleep(self) -> None:
-        # A timer's own callback: a task would be woken a turn of the loop later.
+        # Use a plain timer callback. A task would wake one iteration later.
         self._before = perf_counter()
-        self._timer = self._loop.call_later(TICK, self._woken)
+        self._timer = self._loop.call_later(TICK, self._on_timer)
 
-    def _woken(self) -> None:
+    def _on_timer(self) -> None:
         elapsed = perf_counter() - self._before - TICK
         waits_before, self._waits = self._waits, self._read_waits()
         busy_before, self._busy = self._busy, thread_time()
         if elapsed > _SHORTEST:
-            # A thread that was not there before has not waited before.
+            # A new thread has no earlier wait time.
             waited = sum(wait - waits_before.get(thread, 0) for thread, wait in self._waits.items())
-            self._keep(elapsed, self._busy - busy_before, waited / 1e9)
+            self._record(elapsed, self._busy - busy_before, waited / 1e9)
         self._sleep()
 
-    def _keep(self, elapsed: float, busy: float, waited: float) -> None:
-        # Two threads may have waited at the same time, so that both waits together are too much.
+    def _record(self, elapsed: float, busy: float, waited: float) -> None:
+        # The waits of two threads can overlap, so their sum may be too large.
         seconds = max(elapsed - waited, busy - TICK)
         self._stalls.append(Stall(seconds, elapsed, busy, self._progress()))
         if len(self._stalls) > 2 * _KEPT:
             self._stalls = self.stalls()[:_KEPT]
 
     def _read_waits(self) -> dict[int, int]:
-        """By thread, the nanoseconds for which it was ready to run and had no core."""
+        """Return each thread's total run-queue wait, in nanoseconds."""
         waits: dict[int, int] = {}
         for thread in threading.enumerate():
             number = thread.native_id
             if number is None:
                 continue
             try:
-                waits[number] = int(self._account(number).split()[1])
+                waits[number] = int(self._read_schedstat(number).split()[1])
             except OSError:
-                # The thread has ended, or this kernel keeps no accounts.
-                if (closed := self._accounts.pop(number, None)) is not None:
+                # The thread has exited, or the kernel has no scheduler statistics.
+                if (closed := self._schedstat_fds.pop(number, None)) is not None:
                     os.close(closed)
         return waits
 
-    def _account(self, thread: int) -> bytes:
-        """What the kernel wrote down about a thread: time on a core, and time of waiting for one."""
-        account = self._accounts.get(thread)
-        if account is None:
+    def _read_schedstat(self, thread: int) -> bytes:
+        """Read a thread's scheduler statistics: its CPU time and its run-queue wait."""
+        fd = self._schedstat_fds.get(thread)
+        if fd is None:
             path = f"/proc/self/task/{thread}/schedstat"
-            account = self._accounts[thread] = os.open(path, os.O_RDONLY)
-        return os.pread(account, 128, 0)
+            fd = self._schedstat_fds[thread] = os.open(path, os.O_RDONLY)
+        return os.pread(fd, 128, 0)

@@ -1,6 +1,6 @@
-"""A node that finds a million committed commands in its log, and how long its event loop stands still.
+"""Measures event loop stalls while a node replays a million committed commands.
 
-``python -m tests.processes.support.replay BACKEND`` says what it saw; ``make soak PART=stalls`` does so with more.
+Run it as a module with a backend name, or with longer logs as ``make soak PART=stalls``.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 
 from mosaik.machines import Map
 from mosaik.testing import Cluster, ClusterNode
-from tests.processes.support.long_log import lengthen
+from tests.processes.support.long_log import extend_log
 from tests.processes.support.loopwatch import Stall, worst
 from tests.processes.support.watched import Stalls
 
@@ -33,27 +33,26 @@ __all__ = [
     "stalls_of",
 ]
 
-#: Seconds for which an event loop may stand still.
+#: The longest acceptable stall, in seconds.
 STALL: Final = 0.010
-#: The host of a virtual machine may stop all of it for a while, now and then. What the code does to its
-#: loop it does every time, so that the best of several rounds tells; there is a second if the first was bad.
+#: A hypervisor can pause the whole machine occasionally. A stall caused by the code occurs every
+#: time, so the best of several rounds counts. Rounds stop at the first good one.
 ROUNDS: Final = 8
-#: Commands put a value under so many keys, over and over. (A dictionary of some hundred thousand keys
-#: takes longer than `STALL` each time that it grows, which is Python's affair and the machine's.)
+#: The commands cycle through this many keys. Resizing a dictionary of several hundred thousand keys
+#: would itself take longer than `STALL`.
 KEYS: Final = 10_000
-#: The driver of RocksDB keeps the interpreter to itself while it opens a database, and with it waits the
-#: loop. What comes after the opening counts there as everywhere.
-_HELD_WHILE_OPENING: Final = "rocksdb"
+#: The RocksDB driver holds the GIL while it opens a database, so only stalls after opening count.
+_HOLDS_GIL_WHILE_OPENING: Final = "rocksdb"
 
 
 class Replay(NamedTuple):
-    """What one start of a node came to.
+    """The result of one node start.
 
     Attributes:
-        backend: what kept its log.
-        seconds: how long it took until everything was applied.
-        opening: the worst stall before the first command was applied.
-        applying: the worst stall from then on.
+        backend: The storage backend.
+        seconds: The time until every entry was applied.
+        opening: The longest stall before the first command was applied.
+        applying: The longest stall from then on.
     """
 
     backend: str
@@ -63,14 +62,14 @@ class Replay(NamedTuple):
 
     @property
     def stall(self) -> float:
-        """The longest stall that is not the driver's, in seconds."""
-        if self.backend == _HELD_WHILE_OPENING:
+        """The longest stall that the storage driver did not cause, in seconds."""
+        if self.backend == _HOLDS_GIL_WHILE_OPENING:
             return self.applying.seconds
         return max(self.opening, self.applying).seconds
 
 
 def cluster_of_one(directory: Path, backend: str, machine: str = "watched_map") -> Cluster:
-    """A node whose state machine is one of ``tests.processes.support.watched``."""
+    """Return a one-node cluster with a state machine from `tests.processes.support.watched`."""
     return Cluster(
         directory,
         nodes=1,
@@ -81,10 +80,10 @@ def cluster_of_one(directory: Path, backend: str, machine: str = "watched_map") 
 
 
 async def prepare(node: ClusterNode, length: int, *, blocking: str = "") -> None:
-    """Founds the group of a node that runs alone, stops it, and makes its log so long.
+    """Let a single node bootstrap its group, stop it, and extend its log to this length.
 
     Args:
-        blocking: a key that the command in the middle puts a value under.
+        blocking: A key for the command in the middle of the log.
     """
     await node.wait_for_event("online")
     await node.execute(Map.Insert("key-0", "value"))
@@ -95,7 +94,7 @@ async def prepare(node: ClusterNode, length: int, *, blocking: str = "") -> None
         middle = length // 2
         parts = [(middle, insertions), (middle + 1, [_encoded(blocking)]), *parts]
     for until, payloads in parts:
-        await asyncio.to_thread(lengthen, node.storage, node.data_dir, until, payloads)
+        await asyncio.to_thread(extend_log, node.storage, node.data_dir, until, payloads)
 
 
 def _encoded(key: str) -> bytes:
@@ -103,11 +102,11 @@ def _encoded(key: str) -> bytes:
 
 
 async def replay(node: ClusterNode, length: int) -> Replay:
-    """Starts a prepared node and waits until it has applied its log."""
-    began = time.monotonic()
+    """Start a prepared node, and wait until it has applied its log."""
+    started = time.monotonic()
     await node.start()
     await node.wait_applied(length, timeout=30 + length / 50_000)
-    seconds = time.monotonic() - began
+    seconds = time.monotonic() - started
     stalls = await stalls_of(node)
     assert await node.query(Map.Size()) >= KEYS, "everything was applied"
     opening = worst(stall for stall in stalls if not stall.progress)
@@ -116,17 +115,17 @@ async def replay(node: ClusterNode, length: int) -> Replay:
 
 
 async def best_replay(node: ClusterNode, length: int) -> Replay:
-    """Starts a prepared node until a replay goes well; the best of at most `ROUNDS`."""
-    found = [await replay(node, length)]
-    while found[-1].stall > STALL and len(found) < ROUNDS:
+    """Restart a prepared node until a replay has no long stall, at most `ROUNDS` times. Return the best."""
+    result = [await replay(node, length)]
+    while result[-1].stall > STALL and len(result) < ROUNDS:
         await node.stop()
-        found.append(await replay(node, length))
-    return min(found, key=lambda each: each.stall)
+        result.append(await replay(node, length))
+    return min(result, key=lambda each: each.stall)
 
 
-async def stalls_of(node: ClusterNode, *, forget: bool = False) -> list[Stall]:
-    """The longest stalls of a node's event loop so far."""
-    answer: Any = await node.query(Stalls(forget), strong=False)
+async def stalls_of(node: ClusterNode, *, clear: bool = False) -> list[Stall]:
+    """Return the longest stalls of a node's event loop so far."""
+    answer: Any = await node.query(Stalls(clear), strong=False)
     return msgspec.convert(answer, list[Stall])
 
 
@@ -139,16 +138,18 @@ async def _once(backend: str, length: int) -> Replay:
 
 
 def main(arguments: list[str]) -> int:
-    """Replays; the exit status tells whether the loop turned in time."""
+    """Run a replay. Return 1 if the loop stalled for too long."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("backend")
     parser.add_argument("--length", type=int, default=1_000_000)
-    given = parser.parse_args(arguments)
-    found = asyncio.run(_once(given.backend, given.length))
-    print(f"{found.backend}: {given.length} entries applied {found.seconds:.1f} s after the start")
-    print(f"  worst while opening:  {found.opening}")
-    print(f"  worst while applying: {found.applying}")
-    return int(found.stall > STALL)
+    options = parser.parse_args(arguments)
+    result = asyncio.run(_once(options.backend, options.length))
+    print(
+        f"{result.backend}: {options.length} entries applied {result.seconds:.1f} s after the start"
+    )
+    print(f"  worst while opening:  {result.opening}")
+    print(f"  worst while applying: {result.applying}")
+    return int(result.stall > STALL)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""State machines of nodes that tell how long their event loop stood still; some with a planted bug.
+"""State machines that report the stalls of their node's event loop, some with a planted bug.
 
-A group asks its machine for the type of its commands when it is joined. There the watch begins, so that
-it sees the opening of the store too.
+A group reads its machine's command type when it is joined. The watch starts at that moment, so it
+also covers opening the store.
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ __all__ = [
     "watched_map",
 ]
 
-#: What the planted bug blocks the loop for, in seconds, when it applies this key.
+#: Seconds for which the planted bug blocks the loop, and the key that triggers it.
 BLOCKED: Final = 0.03
 BLOCKING_KEY: Final = "block"
 
 
 class Stalls(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """Asks for the longest stalls; those seen before are forgotten if so asked."""
+    """A query for the longest stalls, which optionally clears them."""
 
-    forget: bool = False
+    clear: bool = False
 
 
 class WatchedMap(Map[str, str]):
-    """A dictionary of text that counts its commands and has its event loop watched."""
+    """A map of strings that counts its commands and watches its event loop."""
 
     def __init__(self) -> None:
         super().__init__(str, str)
@@ -62,11 +62,11 @@ class WatchedMap(Map[str, str]):
         return self.stalls(query) if isinstance(query, Stalls) else super().query(query)
 
     def stalls(self, query: Stalls) -> list[Stall]:
-        """The longest stalls of this node's loop, longest first."""
+        """Return the longest stalls of this node's loop, longest first."""
         assert self._watch is not None
         stalls = self._watch.stalls()
-        if query.forget:
-            self._watch.forget()
+        if query.clear:
+            self._watch.clear()
         return stalls
 
 
@@ -88,6 +88,6 @@ def blocking_map() -> BlockingMap:
 
 
 def unsliced_map() -> WatchedMap:
-    """A planted bug: whatever is committed is read and applied in one go."""
+    """Plant a bug: read and apply all committed entries without yielding to the loop."""
     applier.__dict__.update(SLICE=float("inf"), READ_BYTES=1 << 40)
     return WatchedMap()
