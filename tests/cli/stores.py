@@ -18,10 +18,10 @@ from tests.admin.test_copy_and_backup import bootstrapped
 from tests.storage.stores import place_of, require, url_of
 from tests.storage.support import PEER
 
-__all__ = ["damage", "lose_last_row", "lose_log", "made", "said"]
+__all__ = ["corrupt_entries", "lose_last_segment", "lose_log", "make_store", "run_json"]
 
 
-def made(backend: str, directory: Path, count: int = 1000) -> str:
+def make_store(backend: str, directory: Path, count: int = 1000) -> str:
     """Create a store with one bootstrapped log, close it, and return its URL."""
     if backend != "file":  # a fixture installs that plugin
         require(backend)
@@ -31,7 +31,7 @@ def made(backend: str, directory: Path, count: int = 1000) -> str:
     return url
 
 
-def damage(where: Path, *indices: int) -> None:
+def corrupt_entries(where: Path, *indices: int) -> None:
     """Flip a bit in the payloads of these entries, directly in the SQLite file."""
     file = place_of("sqlite", where) if where.is_dir() else where
     with closing(sqlite3.connect(file)) as connection, connection:
@@ -46,7 +46,7 @@ def damage(where: Path, *indices: int) -> None:
             )
 
 
-def lose_last_row(directory: Path) -> int:
+def lose_last_segment(directory: Path) -> int:
     """Delete the last segment of an SQLite store's log, and return its first index."""
     with closing(sqlite3.connect(place_of("sqlite", directory))) as connection, connection:
         first: int
@@ -62,7 +62,7 @@ def lose_log(directory: Path, group: bytes) -> None:
             connection.execute(f"DELETE FROM {table} WHERE log = ?", [group])
 
 
-def said(capsys: pytest.CaptureFixture[str], *arguments: str, status: int = 0) -> Any:
+def run_json(capsys: pytest.CaptureFixture[str], *arguments: str, status: int = 0) -> Any:
     """Run a command with ``--json``, check its exit status, and return its parsed output."""
     capsys.readouterr()
     assert main([*arguments, "--json"]) == status

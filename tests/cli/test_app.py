@@ -15,7 +15,7 @@ import pytest
 import mosaik
 from examples import journal
 from mosaik.cli import main
-from tests.cli.stores import made
+from tests.cli.stores import make_store
 
 
 def run(
@@ -206,7 +206,7 @@ def test_root_is_refused_on_another_users_store(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "ours").mkdir()
-    url, source = made("sqlite", tmp_path), made("sqlite", tmp_path / "ours")
+    url, source = make_store("sqlite", tmp_path), make_store("sqlite", tmp_path / "ours")
     if os.geteuid() == 0:
         os.chown(tmp_path / "sqlite.db", 54321, -1)
     monkeypatch.setattr("os.geteuid", lambda: 0)

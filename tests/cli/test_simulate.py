@@ -49,12 +49,12 @@ def test_single_seed_prints_hash_and_counters(run: Run) -> None:
 @pytest.mark.slow
 def test_single_seed_has_same_hash_with_json_and_trace(run: Run) -> None:
     status, out, _ = run("--seed", "3", "--json")
-    found = json.loads(out)
+    result = json.loads(out)
     assert status == 0
-    assert found["seed"] == 3
-    assert found["violation"] == ""
+    assert result["seed"] == 3
+    assert result["violation"] == ""
     status, out, _ = run("--seed", "3", "--trace")
-    assert f"hash {found['hash']}" in out.splitlines()[-1 - len(found["counts"]) - 1]
+    assert f"hash {result['hash']}" in out.splitlines()[-1 - len(result["counts"]) - 1]
 
 
 @pytest.mark.slow
@@ -123,17 +123,17 @@ def test_seeds_option_of_one_prints_multi_seed_report(run: Run) -> None:
     assert (report["seeds"], report["passed"], report["failures"]) == (1, True, [])
 
 
-def left_behind() -> set[Path]:
+def orphaned_scratch() -> set[Path]:
     """Return the scratch directories of exited processes. Other simulations may be running."""
-    found = SCRATCH.glob("mosaik-simulation-*")
-    return {path for path in found if not Path("/proc", path.name.split("-")[2]).exists()}
+    result = SCRATCH.glob("mosaik-simulation-*")
+    return {path for path in result if not Path("/proc", path.name.split("-")[2]).exists()}
 
 
 @pytest.mark.slow
 def test_repeated_interrupt_exits_cleanly_and_removes_scratch() -> None:
     """A terminal sends Ctrl-C to the workers too."""
     command = [sys.executable, "-m", "mosaik", "simulate", "--seeds", "500", "--workers", "2"]
-    before = left_behind()
+    before = orphaned_scratch()
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, process_group=0) as process:
         assert process.stderr is not None
         assert "simulating" in process.stderr.readline()
@@ -143,7 +143,7 @@ def test_repeated_interrupt_exits_cleanly_and_removes_scratch() -> None:
     # The second signal may arrive during interpreter shutdown, after the default handler is
     # restored.
     assert process.returncode in (130, -signal.SIGINT)
-    assert left_behind() <= before
+    assert orphaned_scratch() <= before
 
 
 #: Runs seeds that never end. SIGINT arrives while two are running, and again while they are joined.
@@ -178,7 +178,7 @@ except KeyboardInterrupt:
 
 
 def test_interrupt_starts_no_further_seed() -> None:
-    command, before = [sys.executable, "-c", ENDLESS], left_behind()
+    command, before = [sys.executable, "-c", ENDLESS], orphaned_scratch()
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, process_group=0) as process:
         try:
             _, err = process.communicate(timeout=30)
@@ -186,7 +186,7 @@ def test_interrupt_starts_no_further_seed() -> None:
             os.killpg(process.pid, signal.SIGKILL)
             raise
     assert (process.returncode, err) == (130, "")
-    assert left_behind() <= before
+    assert orphaned_scratch() <= before
 
 
 @pytest.mark.slow
@@ -197,7 +197,7 @@ def test_quorum_loss_scenario_passes(run: Run) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "cure"),
+    ("arguments", "remedy"),
     [
         (("--trace",), "pass --seed"),
         (("--nodes", "3"), "pass --seed"),
@@ -205,11 +205,11 @@ def test_quorum_loss_scenario_passes(run: Run) -> None:
     ],
 )
 def test_single_seed_options_require_single_seed(
-    run: Run, arguments: tuple[str, ...], cure: str
+    run: Run, arguments: tuple[str, ...], remedy: str
 ) -> None:
     status, _, err = run(*arguments)
     assert status == 2
-    assert cure in err
+    assert remedy in err
 
 
 @pytest.mark.slow

@@ -17,7 +17,7 @@ PEER = SecretKey.from_bytes(bytes(range(32))).peer.hex()
 OTHER = SecretKey.from_bytes(bytes(range(1, 33))).peer.hex()
 
 
-def said(capsys: Capsys, *arguments: str, status: int = 0) -> str:
+def run_cli(capsys: Capsys, *arguments: str, status: int = 0) -> str:
     assert main(list(arguments)) == status
     out, err = capsys.readouterr()
     return out if status == 0 else out + err
@@ -30,38 +30,38 @@ def test_issued_ticket_can_be_inspected_and_verified(
     signing, public = str(tmp_path / "signing"), str(tmp_path / "public")
     symmetric = kind.startswith("hs")
     more = [] if symmetric else ["--public", public]
-    said(capsys, "key", "generate", signing, "--kind", kind, *more)
+    run_cli(capsys, "key", "generate", signing, "--kind", kind, *more)
     assert (tmp_path / "signing").stat().st_mode & 0o777 == 0o600
     verifying = signing if symmetric else public
-    token = said(
+    token = run_cli(
         capsys, "ticket", "issue", "--key", signing, "--peer", PEER, "--issuer", "me",
         "--expires-in", "6h", "--claim", "role=reader", "--claim", "level=3",
     ).strip()  # fmt: skip
-    shown = json.loads(said(capsys, "ticket", "inspect", token, "--json"))
+    shown = json.loads(run_cli(capsys, "ticket", "inspect", token, "--json"))
     assert (shown["iss"], shown["sub"], shown["role"], shown["level"]) == ("me", PEER, "reader", 3)
     assert shown["exp"] - shown["iat"] == 6 * 3600
-    assert "not verified" in said(capsys, "ticket", "inspect", token)
+    assert "not verified" in run_cli(capsys, "ticket", "inspect", token)
     judge = ["ticket", "verify", token, "--key", verifying]
-    assert said(capsys, *judge, "--peer", PEER, "--issuer", "me").startswith("valid until 2")
-    assert "rejected" in said(capsys, *judge, "--peer", OTHER, status=1)
-    assert "rejected" in said(capsys, *judge, "--peer", PEER, "--issuer", "you", status=1)
-    report = json.loads(said(capsys, *judge, "--peer", OTHER, "--json", status=1))
+    assert run_cli(capsys, *judge, "--peer", PEER, "--issuer", "me").startswith("valid until 2")
+    assert "rejected" in run_cli(capsys, *judge, "--peer", OTHER, status=1)
+    assert "rejected" in run_cli(capsys, *judge, "--peer", PEER, "--issuer", "you", status=1)
+    report = json.loads(run_cli(capsys, *judge, "--peer", OTHER, "--json", status=1))
     assert report["valid"] is False
 
 
 def test_key_show_omits_secret(tmp_path: Path, capsys: Capsys) -> None:
     group, signing, public = (str(tmp_path / name) for name in ("group", "signing", "public"))
-    said(capsys, "key", "generate", group)
-    said(capsys, "key", "generate", signing, "--kind", "es256", "--public", public)
+    run_cli(capsys, "key", "generate", group)
+    run_cli(capsys, "key", "generate", signing, "--kind", "es256", "--public", public)
     secret = GroupKey.from_file(group).reveal()
-    shown = json.loads(said(capsys, "key", "show", group, "--json"))
+    shown = json.loads(run_cli(capsys, "key", "show", group, "--json"))
     assert shown == {
         "kind": "group key",
         "fingerprint": GroupKey.from_secret(secret).fingerprint.hex(),
     }
-    assert secret not in said(capsys, "key", "show", group)
+    assert secret not in run_cli(capsys, "key", "show", group)
     one, other = (
-        json.loads(said(capsys, "key", "show", each, "--json")) for each in (signing, public)
+        json.loads(run_cli(capsys, "key", "show", each, "--json")) for each in (signing, public)
     )
     assert (one["kind"], other["kind"]) == ("signs tickets", "verifies tickets")
     assert one["fingerprint"] == other["fingerprint"]
@@ -69,31 +69,33 @@ def test_key_show_omits_secret(tmp_path: Path, capsys: Capsys) -> None:
 
 def test_world_readable_secret_key_is_refused(tmp_path: Path, capsys: Capsys) -> None:
     signing = tmp_path / "signing"
-    said(capsys, "key", "generate", str(signing), "--kind", "hs256")
+    run_cli(capsys, "key", "generate", str(signing), "--kind", "hs256")
     signing.chmod(0o644)
-    out = said(capsys, "ticket", "issue", "--key", str(signing), "--peer", PEER, status=1)
+    out = run_cli(capsys, "ticket", "issue", "--key", str(signing), "--peer", PEER, status=1)
     assert "chmod 600" in out
-    assert "chmod 600" in said(capsys, "key", "show", str(signing), status=1)
+    assert "chmod 600" in run_cli(capsys, "key", "show", str(signing), status=1)
 
 
 def test_key_generate_refuses_existing_file(tmp_path: Path, capsys: Capsys) -> None:
     path = str(tmp_path / "key")
-    said(capsys, "key", "generate", path, "--kind", "eddsa")
-    assert "exists" in said(capsys, "key", "generate", path, status=1).lower()
+    run_cli(capsys, "key", "generate", path, "--kind", "eddsa")
+    assert "exists" in run_cli(capsys, "key", "generate", path, status=1).lower()
 
 
 def test_invalid_arguments_are_explained(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = str(tmp_path / "key")
-    assert "no public key" in said(
+    assert "no public key" in run_cli(
         capsys, "key", "generate", path, "--public", path + "2", status=2
     )
-    said(capsys, "key", "generate", path, "--kind", "eddsa")
+    run_cli(capsys, "key", "generate", path, "--kind", "eddsa")
     issue = ["ticket", "issue", "--key", path, "--peer"]
-    assert "64 hex digits" in said(capsys, *issue, "nobody", status=2)
-    assert "90s, 15m, 6h or 30d" in said(capsys, *issue, PEER, "--expires-in", "soon", status=2)
-    assert "NAME=VALUE" in said(capsys, *issue, PEER, "--claim", "x", status=2)
+    assert "64 hex digits" in run_cli(capsys, *issue, "invalid", status=2)
+    assert "90s, 15m, 6h or 30d" in run_cli(capsys, *issue, PEER, "--expires-in", "soon", status=2)
+    assert "NAME=VALUE" in run_cli(capsys, *issue, PEER, "--claim", "x", status=2)
     monkeypatch.setattr("sys.stdin", io.StringIO("no.token"))
-    assert "cannot parse the ticket" in said(capsys, "ticket", "inspect", "-", status=1)
-    assert "is a file; pass the token itself" in said(capsys, "ticket", "inspect", path, status=1)
+    assert "cannot parse the ticket" in run_cli(capsys, "ticket", "inspect", "-", status=1)
+    assert "is a file; pass the token itself" in run_cli(
+        capsys, "ticket", "inspect", path, status=1
+    )

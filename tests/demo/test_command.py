@@ -54,16 +54,16 @@ def test_demo_replicates_lines_from_stdin(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("arguments", "why"),
+    ("arguments", "message"),
     [
         (["--backend", "sqllite"], "no storage backend is called 'sqllite'"),
         (["--backend", "sqlite:///nowhere?snyc=os"], "no option 'snyc'; did you mean sync?"),
         (["--directory", "/proc/nowhere"], "cannot use /proc/nowhere as the demo's directory"),
     ],
 )
-def test_demo_reports_invalid_arguments(arguments: list[str], why: str) -> None:
+def test_demo_reports_invalid_arguments(arguments: list[str], message: str) -> None:
     done = demo(*arguments)
     assert done.returncode == 1
     last = done.stderr.splitlines()[-1]
     assert last.startswith("mosaik: ")
-    assert why in last
+    assert message in last

@@ -14,14 +14,14 @@ from mosaik.errors import ApplyError, MosaikError, Offline, OutcomeUnknown
 from mosaik.groups import Pending
 from mosaik.primitives.position import Applied
 
-Answer = Callable[[int, str], Applied[Any] | MosaikError]
+Script = Callable[[int, str], Applied[Any] | MosaikError]
 
 
 class ScriptedGroup:
     """A fake group with scripted results. It records the key of every command."""
 
-    def __init__(self, answer: Answer) -> None:
-        self._answer = answer
+    def __init__(self, script: Script) -> None:
+        self._script = script
         self.sent: list[str] = []
         self.most = self._open = 0
 
@@ -35,11 +35,11 @@ class ScriptedGroup:
 
     def _settle(self, pending: Pending[Applied[Any]], number: int, key: str) -> None:
         self._open -= 1
-        answer = self._answer(number, key)
-        if isinstance(answer, MosaikError):
-            pending.set_exception(answer)
+        outcome = self._script(number, key)
+        if isinstance(outcome, MosaikError):
+            pending.set_exception(outcome)
         else:
-            pending.set_result(answer)
+            pending.set_result(outcome)
 
     def when(self) -> ScriptedGroup:
         return self
@@ -57,9 +57,9 @@ class ScriptedGroup:
 
 
 async def replicate(
-    answer: Answer, *, rounds: int = 1, window: int = 4
+    script: Script, *, rounds: int = 1, window: int = 4
 ) -> tuple[LoadGenerator, ScriptedGroup]:
-    group = ScriptedGroup(answer)
+    group = ScriptedGroup(script)
     records = [DemoRecord(f"k{number}", "v") for number in range(10)]
     acknowledged = 0
 

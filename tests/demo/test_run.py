@@ -17,7 +17,7 @@ from mosaik.testing.simulation.world.scheduler import Scheduler
 COUNT = 40
 
 
-class Scene:
+class KillerHarness:
     """A killer that waits for forty commands on a virtual-time event loop."""
 
     def __init__(self) -> None:
@@ -40,20 +40,20 @@ class Scene:
 
 def test_each_acknowledgement_restarts_timeout() -> None:
     """Large commands on a slow disk are slow, but they are not a stall."""
-    scene = Scene()
+    harness = KillerHarness()
     for number in range(1, COUNT + 1):
-        scene.scheduler.at(number * 0.9 * TIMEOUT, scene.killer.on_acknowledged)
-    scene.scheduler.run_until(COUNT * TIMEOUT)
-    assert scene.waiting.result() is None
+        harness.scheduler.at(number * 0.9 * TIMEOUT, harness.killer.on_acknowledged)
+    harness.scheduler.run_until(COUNT * TIMEOUT)
+    assert harness.waiting.result() is None
 
 
 def test_wait_times_out_without_acknowledgement() -> None:
-    scene = Scene()
-    scene.scheduler.at(5.0, scene.killer.on_acknowledged)
-    scene.scheduler.run_until(5.0 + 0.99 * TIMEOUT)
-    assert not scene.waiting.done()
-    scene.scheduler.run_until(5.0 + 1.01 * TIMEOUT)
+    harness = KillerHarness()
+    harness.scheduler.at(5.0, harness.killer.on_acknowledged)
+    harness.scheduler.run_until(5.0 + 0.99 * TIMEOUT)
+    assert not harness.waiting.done()
+    harness.scheduler.run_until(5.0 + 1.01 * TIMEOUT)
     with pytest.raises(
         DemoStalled, match=r"no command was acknowledged for 10 s while waiting for forty commands"
     ):
-        scene.waiting.result()
+        harness.waiting.result()

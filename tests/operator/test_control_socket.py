@@ -83,12 +83,12 @@ def directory(tmp_path: Path) -> Path:
     return deep
 
 
-def somebody(*_: object) -> int:
+def other_uid(*_: object) -> int:
     """Return the id of another user."""
     return 12345
 
 
-def counted(_: int) -> None:
+def ignore_progress(_: int) -> None:
     """Ignore progress."""
 
 
@@ -98,9 +98,13 @@ def counted(_: int) -> None:
 
 async def test_inspect_returns_node_report(directory: Path) -> None:
     async with served(directory, Group()):
-        found = await inspect_node(directory)
-    assert found.group == REPORT
-    assert (found.peer, found.pid, found.addresses) == (PEER.hex(), os.getpid(), ("127.0.0.1:1",))
+        result = await inspect_node(directory)
+    assert result.group == REPORT
+    assert (result.peer, result.pid, result.addresses) == (
+        PEER.hex(),
+        os.getpid(),
+        ("127.0.0.1:1",),
+    )
 
 
 async def test_backup_arrives_unchanged(directory: Path, tmp_path: Path) -> None:
@@ -118,7 +122,7 @@ async def test_failed_backup_leaves_no_file(directory: Path, tmp_path: Path) -> 
     group.error = StorageUnavailable("the log was closed")
     async with served(directory, group):
         with pytest.raises(StorageUnavailable, match="the log was closed"):
-            await back_up_node(directory, tmp_path / "file", counted)
+            await back_up_node(directory, tmp_path / "file", ignore_progress)
     assert not list(tmp_path.glob("file*"))
 
 
@@ -136,7 +140,7 @@ async def test_node_stopping_during_backup_leaves_no_file(directory: Path, tmp_p
 
     group = Hanging()
     async with served(directory, group):
-        writing = asyncio.create_task(back_up_node(directory, tmp_path / "file", counted))
+        writing = asyncio.create_task(back_up_node(directory, tmp_path / "file", ignore_progress))
         await begun.wait()
     assert group.ended.is_set()
     with pytest.raises(DialError, match="incomplete response"):
@@ -195,7 +199,7 @@ async def ask(directory: Path, request: bytes) -> bytes:
 async def test_server_refuses_another_user(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node_server, "peer_uid", somebody)
+    monkeypatch.setattr(node_server, "peer_uid", other_uid)
     async with served(directory, Group()):
         assert b"user 12345 may not control" in await ask(directory, b'{"op": "inspect"}\n')
 
@@ -275,7 +279,7 @@ async def test_another_users_socket_is_neither_replaced_nor_used(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     create_listener(directory).close()
-    monkeypatch.setattr("mosaik.operator.socket._socket_owner", somebody)
+    monkeypatch.setattr("mosaik.operator.socket._socket_owner", other_uid)
     with pytest.raises(IdentityError, match="belongs to user 12345"):
         async with served(directory, Group()):
             pass
@@ -288,7 +292,7 @@ async def test_client_refuses_listener_of_another_user(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with served(directory, Group()):
-        monkeypatch.setattr("mosaik.operator.socket.peer_uid", somebody)
+        monkeypatch.setattr("mosaik.operator.socket.peer_uid", other_uid)
         with pytest.raises(DialError, match="runs as user 12345"):
             connect_socket(directory)
 

@@ -22,22 +22,22 @@ from mosaik.storage.store.maintenance import reset_log
 from mosaik.storage.store.store import EngineStore
 from mosaik.transport.identity import Identity
 from tests.admin.test_copy_and_backup import CLUSTER_ID, IDENTITY, ME
-from tests.cli.stores import damage, lose_last_row, lose_log, made, said
+from tests.cli.stores import corrupt_entries, lose_last_segment, lose_log, make_store, run_json
 from tests.storage.stores import url_of
 from tests.storage.support import PEER, entries, identity
 
 Capsys = pytest.CaptureFixture[str]
 
 
-def types(monkeypatch: pytest.MonkeyPatch, answer: str) -> None:
+def type_reply(monkeypatch: pytest.MonkeyPatch, answer: str) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO(f"{answer}\n"))
 
 
-def backed_up(directory: Path, capsys: Capsys) -> tuple[str, Path]:
+def make_backup(directory: Path, capsys: Capsys) -> tuple[str, Path]:
     directory.mkdir(exist_ok=True)
-    url, file = made("sqlite", directory), directory / "the.backup"
-    found = said(capsys, "log", "backup", url, str(file))
-    assert found == {"file": str(file), "bytes": file.stat().st_size, "entries": 1000}
+    url, file = make_store("sqlite", directory), directory / "the.backup"
+    result = run_json(capsys, "log", "backup", url, str(file))
+    assert result == {"file": str(file), "bytes": file.stat().st_size, "entries": 1000}
     return url, file
 
 
@@ -48,12 +48,12 @@ def backed_up(directory: Path, capsys: Capsys) -> tuple[str, Path]:
 def test_restored_log_has_same_entries_and_new_replica_id(
     backend: str, tmp_path: Path, capsys: Capsys
 ) -> None:
-    source, file = backed_up(tmp_path, capsys)
+    source, file = make_backup(tmp_path, capsys)
     assert file.stat().st_mode & 0o777 == 0o600
     target = url_of(backend, tmp_path / "restored")
-    found = said(capsys, "log", "restore", str(file), target)
-    (shown,) = found["logs"]
-    assert found["peer"] == PEER.hex()
+    result = run_json(capsys, "log", "restore", str(file), target)
+    (shown,) = result["logs"]
+    assert result["peer"] == PEER.hex()
     assert (shown["entries"], shown["cluster_id"]) == (1000, CLUSTER_ID.hex())
     with (
         closing(open_existing(source)) as old,
@@ -67,7 +67,7 @@ def test_restored_log_has_same_entries_and_new_replica_id(
 
 
 def test_backup_to_directory_generates_file_name(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     (tmp_path / "backups").mkdir()
     assert main(["log", "backup", url, str(tmp_path / "backups")]) == 0
     (file,) = (tmp_path / "backups").iterdir()
@@ -76,14 +76,14 @@ def test_backup_to_directory_generates_file_name(tmp_path: Path, capsys: Capsys)
 
 
 def test_restore_assigns_store_to_node_in_data_dir(tmp_path: Path, capsys: Capsys) -> None:
-    _, file = backed_up(tmp_path, capsys)
+    _, file = make_backup(tmp_path, capsys)
     node = tmp_path / "node"
-    found = said(capsys, "log", "restore", str(file), "lmdb", "--data-dir", str(node))
+    result = run_json(capsys, "log", "restore", str(file), "lmdb", "--data-dir", str(node))
     with closing(Identity.in_directory(node)) as me:
-        assert found["peer"] == me.peer.hex()
+        assert result["peer"] == me.peer.hex()
         store = open_storage("lmdb", peer=me.peer, data_dir=node)
-        (held,) = store.logs()
-        assert (held.group, held.peer) == (IDENTITY.group, me.peer)
+        (stored,) = store.logs()
+        assert (stored.group, stored.peer) == (IDENTITY.group, me.peer)
         store.close()
 
 
@@ -95,7 +95,7 @@ def test_restore_explains_empty_log_of_unbootstrapped_group(tmp_path: Path, caps
     assert main(["log", "restore", str(file), url_of("lmdb", tmp_path)]) == 0
     assert "0 entries" in (output := capsys.readouterr().out)
     assert "was never bootstrapped" in output
-    _, file = backed_up(tmp_path / "bootstrapped", capsys)
+    _, file = make_backup(tmp_path / "bootstrapped", capsys)
     assert main(["log", "restore", str(file), url_of("lmdb", tmp_path / "bootstrapped")]) == 0
     assert "was never bootstrapped" not in capsys.readouterr().out
 
@@ -103,16 +103,16 @@ def test_restore_explains_empty_log_of_unbootstrapped_group(tmp_path: Path, caps
 def test_new_cluster_requires_confirmation(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    _, file = backed_up(tmp_path, capsys)
+    _, file = make_backup(tmp_path, capsys)
     target = url_of("lmdb", tmp_path)
     arguments = ["log", "restore", str(file), target, "--new-cluster"]
-    types(monkeypatch, "yes")
+    type_reply(monkeypatch, "yes")
     assert main(arguments) == 1
     output = capsys.readouterr().err
     assert "only after permanent quorum loss" in output
     assert "nothing was changed" in output
     assert not (tmp_path / "lmdb").exists()
-    types(monkeypatch, "new")
+    type_reply(monkeypatch, "new")
     assert main(arguments) == 0
     with closing(open_existing(target)) as store:
         log = store.log(IDENTITY)
@@ -126,7 +126,11 @@ def test_new_cluster_requires_confirmation(
 def test_new_cluster_applies_only_to_selected_group(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    url, file, target = made("sqlite", tmp_path), tmp_path / "the.backup", url_of("lmdb", tmp_path)
+    url, file, target = (
+        make_store("sqlite", tmp_path),
+        tmp_path / "the.backup",
+        url_of("lmdb", tmp_path),
+    )
     other = identity("other")
     with closing(open_storage(url, peer=PEER)) as store:
         whole = read_header(IDENTITY, store.log(IDENTITY))
@@ -135,25 +139,25 @@ def test_new_cluster_applies_only_to_selected_group(
         second.write(
             WriteBatch(hard_state=whole.hard_state, reset_to=whole.last_pruned, entries=run)
         )
-    said(capsys, "log", "backup", url, str(file))
+    run_json(capsys, "log", "backup", url, str(file))
     arguments = ["log", "restore", str(file), target]
     assert main([*arguments, "--new-cluster", "--yes"]) == 1
     assert "the logs of 2 groups" in capsys.readouterr().err
     assert main([*arguments, "--group", other.group.hex()]) == 1
     assert "--group requires --new-cluster" in capsys.readouterr().err
     assert not (tmp_path / "lmdb").exists()
-    types(monkeypatch, "new")
+    type_reply(monkeypatch, "new")
     assert main([*arguments, "--new-cluster", "--group", other.group.hex()[:10]]) == 0
     asked = capsys.readouterr().err
     assert f"new cluster for group {other.group.hex()[:10]}" in asked
     assert IDENTITY.group.hex()[:10] not in asked
-    logs = {log["group"]: log for log in said(capsys, "log", "inspect", target)["logs"]}
+    logs = {log["group"]: log for log in run_json(capsys, "log", "inspect", target)["logs"]}
     assert logs[IDENTITY.group.hex()]["cluster_id"] == CLUSTER_ID.hex()
     assert logs[other.group.hex()]["cluster_id"] != CLUSTER_ID.hex()
 
 
 def test_restore_warns_when_data_dir_has_no_key(tmp_path: Path, capsys: Capsys) -> None:
-    _, file = backed_up(tmp_path, capsys)
+    _, file = make_backup(tmp_path, capsys)
     arguments = ["log", "restore", str(file), "sqlite", "--data-dir", str(tmp_path / "mistyped")]
     assert main(arguments) == 0
     out, err = capsys.readouterr()
@@ -169,7 +173,7 @@ def test_restore_warns_when_data_dir_has_no_key(tmp_path: Path, capsys: Capsys) 
 def test_interrupt_during_verification_leaves_log_quarantined(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    _, file = backed_up(tmp_path, capsys)
+    _, file = make_backup(tmp_path, capsys)
     target = url_of("lmdb", tmp_path)
 
     @contextmanager
@@ -179,7 +183,7 @@ def test_interrupt_during_verification_leaves_log_quarantined(
     monkeypatch.setattr("mosaik.cli.log.restore.progress_bar", interrupting)
     assert main(["log", "restore", str(file), target]) == 130
     assert "is incomplete" in capsys.readouterr().err
-    (log,) = said(capsys, "log", "inspect", target, status=1)["logs"]
+    (log,) = run_json(capsys, "log", "inspect", target, status=1)["logs"]
     assert log["quarantined"]
 
 
@@ -187,7 +191,7 @@ def test_interrupt_during_verification_leaves_log_quarantined(
 def test_sigterm_leaves_no_partial_backup(
     background: bool, tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    url, place = made("sqlite", tmp_path), tmp_path / "backups"
+    url, place = make_store("sqlite", tmp_path), tmp_path / "backups"
     place.mkdir()
 
     @contextmanager
@@ -207,13 +211,13 @@ def test_sigterm_leaves_no_partial_backup(
         signal.signal(signal.SIGTERM, before)
         signal.signal(signal.SIGINT, keyboard)
     assert not list(place.iterdir())
-    said(capsys, "log", "backup", url, str(place / "file"))
+    run_json(capsys, "log", "backup", url, str(place / "file"))
 
 
 def test_dash_is_refused_as_output_file(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    url, _ = backed_up(tmp_path, capsys)
+    url, _ = make_backup(tmp_path, capsys)
     monkeypatch.chdir(tmp_path)
     for command in (["log", "backup", url, "-"], ["recover", "plan", url, "-o", "-"]):
         assert main(command) == 1
@@ -222,7 +226,7 @@ def test_dash_is_refused_as_output_file(
 
 
 def test_backup_and_restore_never_overwrite(tmp_path: Path, capsys: Capsys) -> None:
-    url, file = backed_up(tmp_path, capsys)
+    url, file = make_backup(tmp_path, capsys)
     before = file.read_bytes()
     assert main(["log", "backup", url, str(file)]) == 1
     assert "exists already" in capsys.readouterr().err
@@ -234,7 +238,7 @@ def test_backup_and_restore_never_overwrite(tmp_path: Path, capsys: Capsys) -> N
 
 
 @contextmanager
-def largest_file(size: int) -> Generator[None]:
+def file_size_limit(size: int) -> Generator[None]:
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, before[1]))
     try:
@@ -244,20 +248,20 @@ def largest_file(size: int) -> Generator[None]:
 
 
 def test_full_disk_leaves_no_partial_backup(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     place = tmp_path / "backups"
     place.mkdir()
-    with largest_file(100_000):
+    with file_size_limit(100_000):
         assert main(["log", "backup", url, str(place / "file")]) == 1
     assert "there is no space for the backup" in capsys.readouterr().err
     assert not list(place.iterdir())
 
 
 def test_corrupt_log_leaves_no_partial_backup(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     place = tmp_path / "backups"
     place.mkdir()
-    damage(tmp_path, 500)
+    corrupt_entries(tmp_path, 500)
     assert main(["log", "backup", url, str(place / "file")]) == 1
     assert "entry 500 is corrupt" in capsys.readouterr().err
     assert not list(place.iterdir())
@@ -265,7 +269,7 @@ def test_corrupt_log_leaves_no_partial_backup(tmp_path: Path, capsys: Capsys) ->
 
 @pytest.mark.parametrize("kept", [0, 4, 1000, -1])
 def test_truncated_backup_creates_no_store(kept: int, tmp_path: Path, capsys: Capsys) -> None:
-    _, file = backed_up(tmp_path, capsys)
+    _, file = make_backup(tmp_path, capsys)
     file.write_bytes(file.read_bytes()[:kept])
     assert main(["log", "restore", str(file), url_of("lmdb", tmp_path)]) == 1
     message = capsys.readouterr().err
@@ -274,12 +278,12 @@ def test_truncated_backup_creates_no_store(kept: int, tmp_path: Path, capsys: Ca
 
 
 def test_restore_to_full_disk_leaves_log_quarantined(tmp_path: Path, capsys: Capsys) -> None:
-    url, file = made("sqlite", tmp_path, 6000), tmp_path / "the.backup"
-    said(capsys, "log", "backup", url, str(file))
+    url, file = make_store("sqlite", tmp_path, 6000), tmp_path / "the.backup"
+    run_json(capsys, "log", "backup", url, str(file))
     target = url_of("lmdb", tmp_path)
     assert main(["log", "restore", str(file), f"full+{target}after=1200KiB"]) == 1
     assert "is incomplete" in capsys.readouterr().err
-    (log,) = said(capsys, "log", "inspect", target, status=1)["logs"]
+    (log,) = run_json(capsys, "log", "inspect", target, status=1)["logs"]
     assert log["quarantined"]
 
 
@@ -289,29 +293,29 @@ def test_restore_to_full_disk_leaves_log_quarantined(tmp_path: Path, capsys: Cap
 def test_reset_discards_log_only_after_confirmation(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    url = made("sqlite", tmp_path)
-    types(monkeypatch, "rest")
+    url = make_store("sqlite", tmp_path)
+    type_reply(monkeypatch, "rest")
     assert main(["log", "reset", url]) == 1
     output = capsys.readouterr().err
     assert f"group {IDENTITY.group.hex()[:10]}: 1,000 entries (1 to 1000)" in output
     assert "nothing was changed" in output
-    (log,) = said(capsys, "log", "inspect", url)["logs"]
+    (log,) = run_json(capsys, "log", "inspect", url)["logs"]
     assert (log["entries"], log["store"]) == (1000, ME.store.hex())
-    types(monkeypatch, "reset")
+    type_reply(monkeypatch, "reset")
     assert main(["log", "reset", url]) == 0
-    (log,) = said(capsys, "log", "inspect", url)["logs"]
+    (log,) = run_json(capsys, "log", "inspect", url)["logs"]
     assert (log["entries"], log["voted_for"], log["watermark"]["index"]) == (0, None, 0)
     assert log["store"] not in ("", ME.store.hex())
 
 
 def test_reset_of_one_group_keeps_other_groups(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     with closing(open_storage(url, peer=PEER)) as store:
         store.log(identity("other")).append(entries(5))
     group = identity("other").group.hex()
-    found = said(capsys, "log", "reset", url, "--group", group[:6], "--yes")
-    assert list(found["stores"]) == [group]
-    logs = {each["group"]: each for each in said(capsys, "log", "inspect", url)["logs"]}
+    result = run_json(capsys, "log", "reset", url, "--group", group[:6], "--yes")
+    assert list(result["stores"]) == [group]
+    logs = {each["group"]: each for each in run_json(capsys, "log", "inspect", url)["logs"]}
     assert logs[group]["entries"] == 0
     assert logs[IDENTITY.group.hex()]["entries"] == 1000
 
@@ -320,10 +324,10 @@ def test_reset_of_one_group_keeps_other_groups(tmp_path: Path, capsys: Capsys) -
 def test_reset_reports_discarded_logs_when_later_one_fails(
     as_json: bool, tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     with closing(open_storage(url, peer=PEER)) as store:
         store.log(identity("other")).append(entries(5))
-    first, last = (each["group"] for each in said(capsys, "log", "inspect", url)["logs"])
+    first, last = (each["group"] for each in run_json(capsys, "log", "inspect", url)["logs"])
 
     def fails(store: EngineStore, group: bytes) -> HardState | None:
         if group.hex() == last:
@@ -342,38 +346,38 @@ def test_reset_reports_discarded_logs_when_later_one_fails(
 def test_reset_aborts_when_stdin_is_empty(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     monkeypatch.setattr("sys.stdin", io.StringIO())
     assert main(["log", "reset", url]) == 1
     assert "aborted: no confirmation on standard input; pass --yes" in capsys.readouterr().err
 
 
 def test_reset_accepts_log_with_missing_tail(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("sqlite", tmp_path)
-    lose_last_row(tmp_path)
-    said(capsys, "log", "inspect", url, status=1)
+    url = make_store("sqlite", tmp_path)
+    lose_last_segment(tmp_path)
+    run_json(capsys, "log", "inspect", url, status=1)
     assert main(["log", "reset", url, "--yes"]) == 0
-    (log,) = said(capsys, "log", "inspect", url)["logs"]
+    (log,) = run_json(capsys, "log", "inspect", url)["logs"]
     assert (log["entries"], log["corruption"]) == (0, "")
 
 
 def test_missing_log_blocks_backup_and_can_be_reset(tmp_path: Path, capsys: Capsys) -> None:
-    url, lost = made("sqlite", tmp_path), identity("other")
+    url, lost = make_store("sqlite", tmp_path), identity("other")
     with closing(open_storage(url, peer=PEER)) as store:
         store.log(lost).append(entries(5))
     lose_log(tmp_path, lost.group)
     assert main(["log", "backup", url, str(tmp_path / "the.backup")]) == 1
     assert f"`mosaik log reset --group {lost.group.hex()[:10]}`" in capsys.readouterr().err
     assert not (tmp_path / "the.backup").exists()
-    found = said(capsys, "log", "reset", url, "--group", lost.group.hex()[:10], "--yes")
-    assert found["stores"] == {lost.group.hex(): None}
+    result = run_json(capsys, "log", "reset", url, "--group", lost.group.hex()[:10], "--yes")
+    assert result["stores"] == {lost.group.hex(): None}
     with closing(open_storage(url, peer=PEER)) as store:
         assert store.log(lost).last().index == 0
         assert store.log(IDENTITY).last().index == 1000
 
 
 def test_reset_of_unopenable_store_advises_removal(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("lmdb", tmp_path)
-    (tmp_path / "lmdb" / "data.mdb").write_bytes(b"rot" * 5000)
+    url = make_store("lmdb", tmp_path)
+    (tmp_path / "lmdb" / "data.mdb").write_bytes(b"bad" * 5000)
     assert main(["log", "reset", url, "--yes"]) == 1
     assert "remove the whole store" in capsys.readouterr().err

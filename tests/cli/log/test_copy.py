@@ -18,7 +18,7 @@ from mosaik.admin.copy import LogHeader, copy_log, read_header
 from mosaik.cli import main
 from mosaik.storage import GroupLog, Store, open_existing, open_storage
 from tests.admin.test_copy_and_backup import IDENTITY, bootstrapped
-from tests.cli.stores import damage, lose_last_row, lose_log, made, said
+from tests.cli.stores import corrupt_entries, lose_last_segment, lose_log, make_store, run_json
 from tests.storage.backends import example_plugin
 from tests.storage.stores import url_of
 from tests.storage.support import OTHER, PEER, entries, identity
@@ -87,15 +87,15 @@ def test_round_trip_between_backends_preserves_log(
     before = content(first)
     # The data directory holds the watermark of a store on a server.
     copy = ("log", "copy", "--data-dir", str(tmp_path / "node"))
-    found = said(capsys, *copy, first, second)
-    assert found["entries"] == {IDENTITY.group.hex(): 998}
+    result = run_json(capsys, *copy, first, second)
+    assert result["entries"] == {IDENTITY.group.hex(): 998}
     assert content(second) == before
-    said(capsys, *copy, second, third)
+    run_json(capsys, *copy, second, third)
     assert content(third) == before
 
 
 def test_copy_includes_every_log(tmp_path: Path, capsys: Capsys) -> None:
-    made("sqlite", tmp_path)
+    make_store("sqlite", tmp_path)
     with closing(open_storage("sqlite", peer=PEER, data_dir=tmp_path)) as store:
         store.log(identity("other")).append(entries(5))
     assert main(["log", "copy", "sqlite", "lmdb", "--data-dir", str(tmp_path)]) == 0
@@ -113,7 +113,7 @@ def refused(capsys: Capsys, source: str, target: str) -> str:
 
 
 def test_copy_refuses_nonempty_target_and_source_itself(tmp_path: Path, capsys: Capsys) -> None:
-    source, target = made("sqlite", tmp_path / "a"), made("lmdb", tmp_path / "b")
+    source, target = make_store("sqlite", tmp_path / "a"), make_store("lmdb", tmp_path / "b")
     before = content(target)
     assert "already has logs" in refused(capsys, source, target)
     assert content(target) == before
@@ -121,32 +121,32 @@ def test_copy_refuses_nonempty_target_and_source_itself(tmp_path: Path, capsys: 
 
 
 def test_copy_refuses_target_of_another_node(tmp_path: Path, capsys: Capsys) -> None:
-    source, target = made("sqlite", tmp_path / "a"), url_of("sqlite", tmp_path / "b")
+    source, target = make_store("sqlite", tmp_path / "a"), url_of("sqlite", tmp_path / "b")
     open_storage(target, peer=OTHER).close()
     assert "belongs to node" in refused(capsys, source, target)
 
 
 def test_copy_refuses_volatile_target(tmp_path: Path, capsys: Capsys) -> None:
-    assert "choose a durable store" in refused(capsys, made("sqlite", tmp_path), "memory")
+    assert "choose a durable store" in refused(capsys, make_store("sqlite", tmp_path), "memory")
 
 
 def test_copy_reports_target_that_cannot_be_created(tmp_path: Path, capsys: Capsys) -> None:
     (tmp_path / "file").touch()
-    message = refused(capsys, made("sqlite", tmp_path), f"lmdb://{tmp_path}/file/store")
+    message = refused(capsys, make_store("sqlite", tmp_path), f"lmdb://{tmp_path}/file/store")
     assert "cannot be created" in message
     assert "is incomplete" not in message
 
 
 def test_copy_refuses_source_with_missing_tail(tmp_path: Path, capsys: Capsys) -> None:
-    source = made("sqlite", tmp_path)
-    lose_last_row(tmp_path)
+    source = make_store("sqlite", tmp_path)
+    lose_last_segment(tmp_path)
     message = refused(capsys, source, url_of("lmdb", tmp_path))
     assert "1000 entries were acknowledged" in message
     assert not (tmp_path / "lmdb").exists()
 
 
 def test_copy_refuses_source_with_missing_log(tmp_path: Path, capsys: Capsys) -> None:
-    source = made("sqlite", tmp_path)
+    source = make_store("sqlite", tmp_path)
     with closing(open_storage(source, peer=PEER)) as store:
         store.log(identity("other")).append(entries(5))
     lose_log(tmp_path, identity("other").group)
@@ -165,14 +165,14 @@ def test_copy_refuses_empty_source(tmp_path: Path, capsys: Capsys) -> None:
 
 
 def is_quarantined(url: str, capsys: Capsys) -> bool:
-    (log,) = said(capsys, "log", "inspect", url, status=1)["logs"]
+    (log,) = run_json(capsys, "log", "inspect", url, status=1)["logs"]
     quarantined: bool = log["quarantined"]
     return quarantined
 
 
 def test_corrupt_source_entry_leaves_copy_quarantined(tmp_path: Path, capsys: Capsys) -> None:
-    source, target = made("sqlite", tmp_path), url_of("lmdb", tmp_path)
-    damage(tmp_path, 500)
+    source, target = make_store("sqlite", tmp_path), url_of("lmdb", tmp_path)
+    corrupt_entries(tmp_path, 500)
     message = refused(capsys, source, target)
     assert "entry 500 is corrupt" in message
     assert "is incomplete" in message
@@ -180,7 +180,7 @@ def test_corrupt_source_entry_leaves_copy_quarantined(tmp_path: Path, capsys: Ca
 
 
 def test_full_disk_leaves_copy_quarantined(tmp_path: Path, capsys: Capsys) -> None:
-    source, target = made("sqlite", tmp_path, 6000), url_of("lmdb", tmp_path)
+    source, target = make_store("sqlite", tmp_path, 6000), url_of("lmdb", tmp_path)
     assert "is incomplete" in refused(capsys, source, f"full+{target}after=1200KiB")
     assert is_quarantined(target, capsys)
 
@@ -188,7 +188,7 @@ def test_full_disk_leaves_copy_quarantined(tmp_path: Path, capsys: Capsys) -> No
 def test_interrupted_copy_can_be_removed_and_retried(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    source, target = made("sqlite", tmp_path, 6000), url_of("lmdb", tmp_path)
+    source, target = make_store("sqlite", tmp_path, 6000), url_of("lmdb", tmp_path)
 
     @contextmanager
     def interrupting(*_: object) -> Generator[Callable[[int], None]]:
@@ -198,7 +198,7 @@ def test_interrupted_copy_can_be_removed_and_retried(
         patch.setattr("mosaik.cli.log.copy.progress_bar", interrupting)
         assert main(["log", "copy", source, target]) == 130
     assert "Remove it before you retry" in capsys.readouterr().err
-    (log,) = said(capsys, "log", "inspect", target, status=1)["logs"]
+    (log,) = run_json(capsys, "log", "inspect", target, status=1)["logs"]
     assert log["quarantined"]
     assert 0 < log["entries"] < 6000
     assert "remove that store first" in refused(capsys, source, target)
@@ -211,7 +211,7 @@ def test_interrupted_copy_can_be_removed_and_retried(
 def test_interrupt_in_any_phase_leaves_every_log_quarantined(
     phase: str, tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    source, target = made("sqlite", tmp_path), url_of("lmdb", tmp_path)
+    source, target = make_store("sqlite", tmp_path), url_of("lmdb", tmp_path)
     with closing(open_storage(source, peer=PEER)) as store:
         store.log(identity("other")).append(entries(5))
 
@@ -223,14 +223,14 @@ def test_interrupt_in_any_phase_leaves_every_log_quarantined(
     monkeypatch.setattr("mosaik.cli.log.copy.progress_bar", interrupting)
     assert main(["log", "copy", source, target]) == 130
     assert "is incomplete: do not start a node on it" in capsys.readouterr().err
-    logs = said(capsys, "log", "inspect", target, status=1)["logs"]
+    logs = run_json(capsys, "log", "inspect", target, status=1)["logs"]
     assert [log["quarantined"] for log in logs] == [True, True]
 
 
 def test_comparison_detects_differing_copy(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    source, target = made("sqlite", tmp_path), url_of("lmdb", tmp_path)
+    source, target = make_store("sqlite", tmp_path), url_of("lmdb", tmp_path)
 
     def shortened(old: Store, new: Store, *rest: Any) -> LogHeader:
         head = copy_log(old, new, *rest)

@@ -13,7 +13,7 @@ from mosaik.storage import open_storage
 from mosaik.storage.registry import storage_size
 from mosaik.storage.store.open import StoreLock
 from tests.admin.test_copy_and_backup import CLUSTER_ID, IDENTITY, ME
-from tests.cli.stores import lose_last_row, made, said
+from tests.cli.stores import lose_last_segment, make_store, run_json
 from tests.storage.stores import place_of
 from tests.storage.support import PEER, identity
 
@@ -22,19 +22,19 @@ Capsys = pytest.CaptureFixture[str]
 
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
 def test_inspect_reports_store_and_log_fields(backend: str, tmp_path: Path, capsys: Capsys) -> None:
-    url = made(backend, tmp_path)
+    url = make_store(backend, tmp_path)
     with closing(open_storage(url, peer=PEER)) as store:
         log = store.log(IDENTITY)
         log.prune_prefix(3)
         tail = log.last_id
-    found = said(capsys, "log", "inspect", url)
-    assert found["url"] == f"{backend}://{place_of(backend, tmp_path)}"
-    assert found["peer"] == PEER.hex()
-    assert found["bytes"] > 1000 * 200
-    assert (found["sync"], found["corruption"], found["boot"]) == ("full", "", "")
-    assert "power-safe" in found["capabilities"]
+    result = run_json(capsys, "log", "inspect", url)
+    assert result["url"] == f"{backend}://{place_of(backend, tmp_path)}"
+    assert result["peer"] == PEER.hex()
+    assert result["bytes"] > 1000 * 200
+    assert (result["sync"], result["corruption"], result["boot"]) == ("full", "", "")
+    assert "power-safe" in result["capabilities"]
     last = {"term": tail.term, "index": 1000, "checksum": f"{tail.checksum:08x}"}
-    (shown,) = found["logs"]
+    (shown,) = result["logs"]
     assert shown["last_pruned"]["index"] == 3
     assert shown.pop("last_pruned")
     assert shown == {
@@ -57,7 +57,7 @@ def test_inspect_reports_store_and_log_fields(backend: str, tmp_path: Path, caps
 
 
 def test_inspect_output_fits_80_columns(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     assert main(["log", "inspect", url]) == 0
     output = capsys.readouterr().out
     for line in (f"group {IDENTITY.group.hex()[:10]}", "1,000 (1 to 1000)", str(ME)):
@@ -66,13 +66,13 @@ def test_inspect_output_fits_80_columns(tmp_path: Path, capsys: Capsys) -> None:
 
 
 def test_inspect_accepts_backend_name_with_data_dir(tmp_path: Path, capsys: Capsys) -> None:
-    made("sqlite", tmp_path)
-    found = said(capsys, "log", "inspect", "sqlite", "--data-dir", str(tmp_path))
-    assert found["logs"][0]["entries"] == 1000
+    make_store("sqlite", tmp_path)
+    result = run_json(capsys, "log", "inspect", "sqlite", "--data-dir", str(tmp_path))
+    assert result["logs"][0]["entries"] == 1000
 
 
 def test_storage_size_includes_sidecar_files(tmp_path: Path) -> None:
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     before = storage_size(url)
     (tmp_path / "sqlite.db-wal").write_bytes(bytes(1 << 20))
     (tmp_path / "sqlite.dbx").write_bytes(bytes(1 << 20))
@@ -81,17 +81,17 @@ def test_storage_size_includes_sidecar_files(tmp_path: Path) -> None:
 
 
 def test_inspect_shows_boot_id_of_unsynced_store(tmp_path: Path, capsys: Capsys) -> None:
-    url = f"{made('sqlite', tmp_path)}sync=os"
+    url = f"{make_store('sqlite', tmp_path)}sync=os"
     open_storage(url, peer=PEER).close()
-    found = said(capsys, "log", "inspect", url)
-    assert found["sync"] == "os"
-    assert len(found["boot"]) == 32
+    result = run_json(capsys, "log", "inspect", url)
+    assert result["sync"] == "os"
+    assert len(result["boot"]) == 32
 
 
 def test_inspect_reports_missing_tail_as_corruption(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("sqlite", tmp_path)
-    last = lose_last_row(tmp_path) - 1
-    (log,) = said(capsys, "log", "inspect", url, status=1)["logs"]
+    url = make_store("sqlite", tmp_path)
+    last = lose_last_segment(tmp_path) - 1
+    (log,) = run_json(capsys, "log", "inspect", url, status=1)["logs"]
     assert log["last"]["index"] == last
     assert log["corruption"] == f"the log ends at {last}, but 1000 entries were acknowledged"
     assert main(["log", "inspect", url]) == 1
@@ -99,21 +99,21 @@ def test_inspect_reports_missing_tail_as_corruption(tmp_path: Path, capsys: Caps
 
 
 def test_inspect_reports_why_store_cannot_be_opened(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("lmdb", tmp_path)
-    (tmp_path / "lmdb" / "data.mdb").write_bytes(b"rot" * 5000)
-    found = said(capsys, "log", "inspect", url, status=1)
-    assert "not an LMDB data file" in found["corruption"]
-    assert found["bytes"]
+    url = make_store("lmdb", tmp_path)
+    (tmp_path / "lmdb" / "data.mdb").write_bytes(b"bad" * 5000)
+    result = run_json(capsys, "log", "inspect", url, status=1)
+    assert "not an LMDB data file" in result["corruption"]
+    assert result["bytes"]
     assert main(["log", "inspect", url]) == 1
     assert "not an LMDB data file" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("command", ["inspect", "verify"])
 def test_output_never_contains_password(command: str, tmp_path: Path, capsys: Capsys) -> None:
-    made("lmdb", tmp_path)
-    (tmp_path / "lmdb" / "data.mdb").write_bytes(b"rot" * 5000)
+    make_store("lmdb", tmp_path)
+    (tmp_path / "lmdb" / "data.mdb").write_bytes(b"bad" * 5000)
     url = f"lmdb://me:secret@{tmp_path}/lmdb"
-    assert "***" in said(capsys, "log", command, url, status=1)["url"]
+    assert "***" in run_json(capsys, "log", command, url, status=1)["url"]
     assert main(["log", command, url]) == 1
     assert "secret" not in "".join(capsys.readouterr())
 
@@ -121,14 +121,14 @@ def test_output_never_contains_password(command: str, tmp_path: Path, capsys: Ca
 def test_corrupt_metadata_does_not_hide_other_logs(tmp_path: Path, capsys: Capsys) -> None:
     import sqlite3
 
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     with closing(open_storage(url, peer=PEER)) as store:
         store.log(identity("other"))
     with closing(sqlite3.connect(place_of("sqlite", tmp_path))) as connection, connection:
         connection.execute(
             "UPDATE mosaik_meta SET record = x'00' WHERE log = ?", [identity("other").group]
         )
-    logs = {log["group"]: log for log in said(capsys, "log", "inspect", url, status=1)["logs"]}
+    logs = {log["group"]: log for log in run_json(capsys, "log", "inspect", url, status=1)["logs"]}
     assert "cut short" in logs[identity("other").group.hex()]["corruption"]
     assert logs[IDENTITY.group.hex()]["entries"] == 1000
 
@@ -156,7 +156,7 @@ def test_invalid_store_url_is_reported_in_one_line(
 def test_locked_store_reports_holding_process(command: str, tmp_path: Path, capsys: Capsys) -> None:
     import os
 
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     lock = StoreLock(tmp_path / "sqlite.db.lock")
     assert main(["log", command, url]) == 1
     assert f"process {os.getpid()} has this store open" in capsys.readouterr().err

@@ -155,7 +155,7 @@ def test_rebind_refuses_machine_that_cannot_decode_log(
     assert "already" in capsys.readouterr().out
 
 
-class Node:
+class StoppedNode:
     """A stopped node whose configuration changed after it wrote its log, to a store given by URL."""
 
     def __init__(self, directory: Path, storage: str, *, at: str | None = None) -> None:
@@ -177,7 +177,7 @@ class Node:
         text = SETTINGS.format(storage=storage, key=key_file, heartbeat=0.25)
         self.settings.write_text(text)
 
-    def rebinds(self, *arguments: str) -> int:
+    def rebind(self, *arguments: str) -> int:
         return main(["log", "rebind", *arguments, "--config", str(self.settings)])
 
 
@@ -186,16 +186,16 @@ def test_rebind_does_not_create_missing_store(
 ) -> None:
     require("sqlite")
     url = f"sqlite://{tmp_path}/raft.db"
-    node = Node(tmp_path, f"sqlite://{tmp_path}/rafd.db", at=url)
-    assert node.rebinds() == 1
+    node = StoppedNode(tmp_path, f"sqlite://{tmp_path}/rafd.db", at=url)
+    assert node.rebind() == 1
     assert "there is no store" in capsys.readouterr().err
     assert not list(tmp_path.glob("rafd*"))
-    assert node.rebinds(url, "--json") == 0
-    told = json.loads(capsys.readouterr().out)
-    assert told["url"] == url
-    assert told["old_group"] == node.log.group.hex() != told["group"]
-    assert told["changed"]["heartbeat_interval"] == {"old": "0.5 s", "new": "0.25 s"}
-    assert node.rebinds(url, "--json") == 0
+    assert node.rebind(url, "--json") == 0
+    result = json.loads(capsys.readouterr().out)
+    assert result["url"] == url
+    assert result["old_group"] == node.log.group.hex() != result["group"]
+    assert result["changed"]["heartbeat_interval"] == {"old": "0.5 s", "new": "0.25 s"}
+    assert node.rebind(url, "--json") == 0
     assert json.loads(capsys.readouterr().out)["changed"] == {}
 
 
@@ -203,9 +203,9 @@ def test_rebind_does_not_create_missing_data_dir(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     require("sqlite")
-    node = Node(tmp_path, f"sqlite://{tmp_path}/raft.db")
+    node = StoppedNode(tmp_path, f"sqlite://{tmp_path}/raft.db")
     node.settings.write_text(node.settings.read_text().replace('"node"', '"nod"'))
-    assert node.rebinds() == 1
+    assert node.rebind() == 1
     assert "there is no data directory" in capsys.readouterr().err
     assert not (tmp_path / "nod").exists()
 
@@ -214,9 +214,9 @@ def test_rebind_does_not_create_missing_node_key(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     require("sqlite")
-    node = Node(tmp_path, f"sqlite://{tmp_path}/raft.db")
+    node = StoppedNode(tmp_path, f"sqlite://{tmp_path}/raft.db")
     (tmp_path / "other").mkdir()
     node.settings.write_text(node.settings.read_text().replace('"node"', '"other"'))
-    assert node.rebinds() == 1
+    assert node.rebind() == 1
     assert "there is no node key in" in capsys.readouterr().err
     assert not list((tmp_path / "other").iterdir())

@@ -20,7 +20,7 @@ from mosaik.cli.log.payload import decode_payload, format_payload
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.storage import open_storage
 from tests.admin.test_copy_and_backup import IDENTITY
-from tests.cli.stores import damage, lose_log, made, said
+from tests.cli.stores import corrupt_entries, lose_log, make_store, run_json
 from tests.storage.support import PEER, entries, identity
 
 Capsys = pytest.CaptureFixture[str]
@@ -31,20 +31,20 @@ Capsys = pytest.CaptureFixture[str]
 
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
 def test_verify_accepts_intact_store(backend: str, tmp_path: Path, capsys: Capsys) -> None:
-    url = made(backend, tmp_path)
-    found = said(capsys, "log", "verify", url)
-    assert found["ok"] is True
-    assert found["logs"] == [{"group": IDENTITY.group.hex(), "entries": 1000, "findings": []}]
+    url = make_store(backend, tmp_path)
+    result = run_json(capsys, "log", "verify", url)
+    assert result["ok"] is True
+    assert result["logs"] == [{"group": IDENTITY.group.hex(), "entries": 1000, "findings": []}]
     assert main(["log", "verify", url]) == 0
     assert "1,000 entries, all intact" in capsys.readouterr().out
 
 
 def test_verify_lists_every_corrupt_entry(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("sqlite", tmp_path)
-    damage(tmp_path, 3, 500, 501, 1000)
-    found = said(capsys, "log", "verify", url, status=1)
-    assert found["ok"] is False
-    (log,) = found["logs"]
+    url = make_store("sqlite", tmp_path)
+    corrupt_entries(tmp_path, 3, 500, 501, 1000)
+    result = run_json(capsys, "log", "verify", url, status=1)
+    assert result["ok"] is False
+    (log,) = result["logs"]
     assert [(each["first"], each["last"]) for each in log["findings"]] == [
         (3, 3),
         (500, 501),
@@ -57,19 +57,19 @@ def test_verify_lists_every_corrupt_entry(tmp_path: Path, capsys: Capsys) -> Non
 
 
 def test_verify_reports_corrupt_store_file(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("lmdb", tmp_path)
-    (tmp_path / "lmdb" / "data.mdb").write_bytes(b"rot" * 5000)
-    assert "LMDB" in said(capsys, "log", "verify", url, status=1)["corruption"]
+    url = make_store("lmdb", tmp_path)
+    (tmp_path / "lmdb" / "data.mdb").write_bytes(b"bad" * 5000)
+    assert "LMDB" in run_json(capsys, "log", "verify", url, status=1)["corruption"]
 
 
 def test_verify_reports_missing_log_beside_intact_one(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     other = identity("other").group
     with closing(open_storage(url, peer=PEER)) as store:
         store.log(identity("other")).append(entries(5))
     lose_log(tmp_path, other)
-    found = said(capsys, "log", "verify", url, status=1)
-    logs = {log["group"]: log["findings"] for log in found["logs"]}
+    result = run_json(capsys, "log", "verify", url, status=1)
+    logs = {log["group"]: log["findings"] for log in result["logs"]}
     assert logs[IDENTITY.group.hex()] == []
     (finding,) = logs[other.hex()]
     assert "the log is gone, including its acknowledged data" in finding["reason"]
@@ -83,7 +83,7 @@ def test_verify_accepts_store_without_logs(tmp_path: Path, capsys: Capsys) -> No
 
 def test_progress_bar_appears_only_on_terminal(tmp_path: Path) -> None:
     pytest.importorskip("rich")
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     command = [sys.executable, "-m", "mosaik", "log", "verify", url]
     ours, theirs = pty.openpty()
     try:
@@ -107,16 +107,16 @@ def test_progress_bar_appears_only_on_terminal(tmp_path: Path) -> None:
 
 
 def commands(*payloads: bytes) -> list[Entry[Any]]:
-    made: list[Entry[Any]] = []
+    sealed: list[Entry[Any]] = []
     for index, payload in enumerate(payloads, 1):
-        previous = made[-1].checksum if made else 0
-        made.append(seal(EntryKind.COMMAND, index, 1, 1_790_000_000_000, payload, previous))
-    return made
+        previous = sealed[-1].checksum if sealed else 0
+        sealed.append(seal(EntryKind.COMMAND, index, 1, 1_790_000_000_000, payload, previous))
+    return sealed
 
 
 def test_dump_prints_one_entry_per_line(tmp_path: Path, capsys: Capsys) -> None:
     raw = b"\xc1 not MessagePack"
-    value = {"colour": "rot\x1b[31m\x9b", "n": [1, 2.5, None, True], "raw": b"\0\1"}
+    value = {"colour": "red\x1b[31m\x9b", "n": [1, 2.5, None, True], "raw": b"\0\1"}
     with closing(open_storage("sqlite", peer=PEER, data_dir=tmp_path)) as store:
         store.log(identity()).append(commands(msgspec.msgpack.encode(value), raw, b""))
     arguments = ["log", "dump", "sqlite", "--data-dir", str(tmp_path)]
@@ -124,7 +124,7 @@ def test_dump_prints_one_entry_per_line(tmp_path: Path, capsys: Capsys) -> None:
     first, second, third = capsys.readouterr().out.splitlines()
     assert first == (
         "       1  term 1    2026-09-21T14:13:20.000Z  command  "
-        '{"colour":"rot\\u001b[31m\\x9b","n":[1,2.5,null,true],"raw":"0x0001"}'
+        '{"colour":"red\\u001b[31m\\x9b","n":[1,2.5,null,true],"raw":"0x0001"}'
     )
     assert second.endswith(f"command  {raw.hex()}")
     assert third.endswith("command")
@@ -138,7 +138,7 @@ def test_dump_prints_one_entry_per_line(tmp_path: Path, capsys: Capsys) -> None:
 
 
 def test_dump_filters_by_group_and_index_range(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     with closing(open_storage(url, peer=PEER)) as store:
         store.log(identity("other")).append(entries(5))
     group = IDENTITY.group.hex()
@@ -146,9 +146,9 @@ def test_dump_filters_by_group_and_index_range(tmp_path: Path, capsys: Capsys) -
     lines = capsys.readouterr().out.splitlines()
     assert [line.split()[:2] for line in lines] == [[group[:10], str(n)] for n in (998, 999, 1000)]
     assert main(["log", "dump", url, "--from", "4", "--to", "6"]) == 0
-    found = [line.split()[:2] for line in capsys.readouterr().out.splitlines()]
+    result = [line.split()[:2] for line in capsys.readouterr().out.splitlines()]
     other = identity("other").group.hex()[:10]
-    assert sorted(found) == sorted(
+    assert sorted(result) == sorted(
         [[group[:10], "4"], [group[:10], "5"], [group[:10], "6"], [other, "4"], [other, "5"]]
     )
     assert main(["log", "dump", url, "--group", "ffff"]) == 1
@@ -156,24 +156,24 @@ def test_dump_filters_by_group_and_index_range(tmp_path: Path, capsys: Capsys) -
 
 
 def test_dump_lists_members_of_configuration_entry(tmp_path: Path, capsys: Capsys) -> None:
-    assert main(["log", "dump", made("sqlite", tmp_path), "--to", "2"]) == 0
-    config, founding = capsys.readouterr().out.splitlines()
+    assert main(["log", "dump", make_store("sqlite", tmp_path), "--to", "2"]) == 0
+    config, bootstrap = capsys.readouterr().out.splitlines()
     assert "config   voter 6f6f6f6f6f/6f7468.0, voter 7070707070/666972.3" in config
-    assert founding.endswith("bootstrapped")
+    assert bootstrap.endswith("bootstrapped")
 
 
 def test_dump_reports_corrupt_entries_in_place(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("sqlite", tmp_path)
-    damage(tmp_path, 500, 1000)
+    url = make_store("sqlite", tmp_path)
+    corrupt_entries(tmp_path, 500, 1000)
     assert main(["log", "dump", url, "--from", "499"]) == 1
     lines = capsys.readouterr().out.splitlines()
     assert lines[1] == "entry 500: its checksum does not match its content"
     assert lines[-1] == "entry 1000: acknowledged, but missing or corrupt"
     assert len(lines) == 1000 - 498
     assert main(["log", "dump", url, "--from", "499", "--to", "501", "--json"]) == 1
-    found = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
-    assert [each["index"] for each in found] == [499, 500, 501]
-    assert "checksum" in found[1]["corruption"]
+    result = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    assert [each["index"] for each in result] == [499, 500, 501]
+    assert "checksum" in result[1]["corruption"]
 
 
 @pytest.mark.parametrize(
@@ -205,7 +205,7 @@ def test_long_payload_is_shortened() -> None:
 
 def test_incomplete_copy_is_rejected_by_every_command(tmp_path: Path, capsys: Capsys) -> None:
     """The copying process was killed, so it printed no warning."""
-    source = made("sqlite", tmp_path)
+    source = make_store("sqlite", tmp_path)
     target = f"sqlite://{tmp_path / 'copy.db'}"
     with (
         closing(open_storage(source, peer=PEER)) as old,

@@ -29,16 +29,16 @@ class Settings:
         self.old.verifying_key().write_file(directory / "old.pub")
         self.new.verifying_key().write_file(directory / "new.pub")
         self.ticket = directory / "ticket"
-        self.names("old.pub")
-        self.give(self.old)
+        self.trust("old.pub")
+        self.issue(self.old)
         self.tickets = NodeTickets(self.group)
         self.tickets.publish(node.discovery)
 
-    def names(self, *keys: str) -> None:
+    def trust(self, *keys: str) -> None:
         paths = tuple(str(self.directory / key) for key in keys)
         self.group = GroupSection(issuer_keys=paths, ticket_file=str(self.ticket))
 
-    def give(self, key: Es256SigningKey, seconds: float = 60) -> None:
+    def issue(self, key: Es256SigningKey, seconds: float = 60) -> None:
         builder = JwtTicketBuilder(key).expires_in(timedelta(seconds=seconds))
         self.ticket.write_bytes(builder.build(self.node.peer).data)
 
@@ -46,13 +46,13 @@ class Settings:
         self.tickets.reload(self.node.discovery, lambda: self.group)
 
     @property
-    def shown(self) -> bytes:
+    def current_ticket(self) -> bytes:
         (ticket,) = self.node.discovery.me().tickets
         return ticket.data
 
-    def counts(self) -> bool:
+    def is_valid(self) -> bool:
         """Return True if the node's ticket is valid under the node's own issuer keys."""
-        return not self.tickets._rejection_reason(self.shown, self.node.discovery.me())
+        return not self.tickets._rejection_reason(self.current_ticket, self.node.discovery.me())
 
 
 @pytest.fixture
@@ -63,31 +63,33 @@ async def settings(tmp_path: Path) -> AsyncIterator[Settings]:
 
 
 async def test_reload_rotates_issuer_keys(settings: Settings) -> None:
-    settings.names("old.pub", "new.pub")
+    settings.trust("old.pub", "new.pub")
     settings.renew()
-    settings.give(settings.new)
+    settings.issue(settings.new)
     settings.renew()
-    assert settings.shown == settings.ticket.read_bytes()
-    assert settings.counts()
-    settings.names("new.pub")
+    assert settings.current_ticket == settings.ticket.read_bytes()
+    assert settings.is_valid()
+    settings.trust("new.pub")
     settings.renew()
-    assert settings.counts()
-    settings.give(settings.old)
+    assert settings.is_valid()
+    settings.issue(settings.old)
     settings.renew()
-    assert settings.shown != settings.ticket.read_bytes(), "the old key is no longer accepted"
+    assert settings.current_ticket != settings.ticket.read_bytes(), (
+        "the old key is no longer accepted"
+    )
 
 
 @pytest.mark.parametrize("keys", [(), ("old.pub", "missing.pub")])
 async def test_reload_keeps_keys_when_new_ones_are_unreadable(
     settings: Settings, keys: tuple[str, ...], caplog: pytest.LogCaptureFixture
 ) -> None:
-    settings.names(*keys)
+    settings.trust(*keys)
     settings.renew()
-    assert settings.counts()
+    assert settings.is_valid()
     assert "the issuer's keys stay what they were" in caplog.text
 
 
-@pytest.mark.parametrize("what", ["nothing", "nonsense", "expired", "a stranger's"])
+@pytest.mark.parametrize("what", ["nothing", "nonsense", "expired", "wrong issuer"])
 async def test_reload_keeps_valid_ticket_when_new_one_is_invalid(
     settings: Settings,
     what: str,
@@ -95,17 +97,17 @@ async def test_reload_keeps_valid_ticket_when_new_one_is_invalid(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """For example, a shell truncated the file and the command that should fill it failed."""
-    before = settings.shown
+    before = settings.current_ticket
     if what == "expired":
-        settings.give(settings.old, 1)
+        settings.issue(settings.old, 1)
         later = time.time() + 30
         monkeypatch.setattr(time, "time", lambda: later)
-    elif what == "a stranger's":
-        settings.give(Es256SigningKey.random())
+    elif what == "wrong issuer":
+        settings.issue(Es256SigningKey.random())
     else:
         settings.ticket.write_bytes(b"" if what == "nothing" else b"a.b.c")
     settings.renew()
-    assert settings.shown == before
+    assert settings.current_ticket == before
     assert "goes on with its old ticket" in caplog.text
 
 

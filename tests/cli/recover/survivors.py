@@ -19,11 +19,11 @@ from mosaik.primitives.membership import (
     configuration_codec,
 )
 from mosaik.storage import open_storage
-from tests.cli.stores import damage
+from tests.cli.stores import corrupt_entries
 from tests.storage.stores import require
 from tests.storage.support import entries, identity
 
-HISTORY = b"h" * 32
+CLUSTER_ID = b"h" * 32
 
 
 def replica(number: int) -> Replica:
@@ -58,7 +58,7 @@ def survivor(
     hard = HardState(
         term=term,
         store=me.store,
-        cluster_id=HISTORY,
+        cluster_id=CLUSTER_ID,
         configs=(1,),
         bootstrapped=2,
         first_command=3,
@@ -78,7 +78,7 @@ def contents(url: str, number: int) -> tuple[HardState, list[Entry[Any]]]:
         return log.hard_state, log.get_range(1, log.last_id.index)
 
 
-def damaged_since(
+def append_corrupt_tail(
     directory: Path, number: int, *later: Configuration, acknowledged: bool = False
 ) -> str:
     """Append these configurations and some commands, corrupt them all, and return the store's URL."""
@@ -99,5 +99,5 @@ def damaged_since(
         log.write(WriteBatch(hard_state=hard, entries=run))
     if not acknowledged:
         watermark.write_bytes(early)  # the watermark may lag behind acknowledgements
-    damage(directory / f"{number}.db", *range(first, run[-1].index + 1))
+    corrupt_entries(directory / f"{number}.db", *range(first, run[-1].index + 1))
     return url

@@ -22,8 +22,8 @@ from mosaik.primitives.membership import (
     configuration_codec,
 )
 from mosaik.storage import Repairable, open_storage
-from tests.cli.recover.survivors import contents, damaged_since, replica, survivor
-from tests.cli.stores import damage
+from tests.cli.recover.survivors import append_corrupt_tail, contents, replica, survivor
+from tests.cli.stores import corrupt_entries
 from tests.storage.support import end_of, entries, identity
 
 
@@ -45,7 +45,7 @@ def test_recovery_truncates_corrupt_tail_that_no_peer_can_supply(
         hard = msgspec.structs.replace(hard, term=3, configs=(1, admission.index))
         log.write(WriteBatch(hard_state=hard, entries=[admission]))
     watermark.write_bytes(early)  # the watermark may lag behind acknowledgements
-    damage(tmp_path / "1.db", 103, 111)
+    corrupt_entries(tmp_path / "1.db", 103, 111)
     file = str(tmp_path / "plan.json")
     assert main(["recover", "plan", url, "-o", file]) == 0
     out = capsys.readouterr().out
@@ -53,16 +53,16 @@ def test_recovery_truncates_corrupt_tail_that_no_peer_can_supply(
     assert "COMMANDS MAY BE LOST" in out
     assert "lost voters" not in out
     assert main(["recover", "apply", file, url, "--yes"]) == 0
-    found, after = contents(url, 1)
+    result, after = contents(url, 1)
     assert after[:100] == before
     assert [entry.index for entry in after[100:]] == [101, 102, 103]
     assert after[-1].kind is EntryKind.CONFIG
-    assert found.configs == (1, 103)
+    assert result.configs == (1, 103)
 
 
 def test_recovery_clears_first_command_in_truncated_tail(tmp_path: Path) -> None:
     url = survivor(tmp_path, 1, voters=(1,), count=2)
-    _ = damaged_since(tmp_path, 1)
+    _ = append_corrupt_tail(tmp_path, 1)
     assert apply_plan(make_plan([url]), url)
     hard, run = contents(url, 1)
     assert (len(run), hard.first_command) == (3, 0)
@@ -74,7 +74,11 @@ def test_plan_is_incomplete_when_corrupt_tail_hides_configurations(tmp_path: Pat
     members = Configuration(tuple(Member(replica(each), Role.VOTER) for each in (1, 2, 3)))
     admitted = members.with_member(Member(replica(4), Role.LEARNER))
     plan = make_plan(
-        [damaged_since(tmp_path, 1, admitted, admitted.with_member(Member(replica(4), Role.VOTER)))]
+        [
+            append_corrupt_tail(
+                tmp_path, 1, admitted, admitted.with_member(Member(replica(4), Role.VOTER))
+            )
+        ]
     )
     assert not plan.complete
 
@@ -87,7 +91,7 @@ def test_plan_is_incomplete_when_corrupt_learner_may_be_promoted(
     learner = Member(replica(4), Role.LEARNER)
     urls = [survivor(tmp_path, each, voters=(1, 2), learner=learner) for each in (2, 4)]
     voters = Configuration(tuple(Member(replica(each), Role.VOTER) for each in (1, 2, 4)))
-    _ = damaged_since(tmp_path, 4, *[voters] * promoted)
+    _ = append_corrupt_tail(tmp_path, 4, *[voters] * promoted)
     plan = make_plan(urls)
     assert plan.chosen == urls[0]
     assert not plan.complete
@@ -101,16 +105,16 @@ def test_plan_refuses_to_discard_longer_repairable_log(tmp_path: Path) -> None:
         survivor(tmp_path, 1, voters=voters),
         survivor(tmp_path, 2, voters=voters, count=500),
     )
-    damage(tmp_path / "2.db", 8)
+    corrupt_entries(tmp_path / "2.db", 8)
     with pytest.raises(ConfigError, match="`mosaik recover repair` on these stores"):
         make_plan([short, long])
     assert make_plan([short]).chosen == short, "the corrupt store can be left out"
 
 
 @pytest.mark.parametrize("voters", [(1, 2, 3), (1, 2, 3, 4)])
-@pytest.mark.parametrize("shared_row", [False, True])
+@pytest.mark.parametrize("shared_segment", [False, True])
 def test_plan_refuses_to_discard_longer_log_awaiting_repair(
-    tmp_path: Path, voters: tuple[int, ...], shared_row: bool
+    tmp_path: Path, voters: tuple[int, ...], shared_segment: bool
 ) -> None:
     """The node marked an entry as faulty and voted afterwards. The leader that could supply it is lost."""
     short, long = (survivor(tmp_path, each, voters=voters, count=20) for each in (1, 2))
@@ -118,10 +122,10 @@ def test_plan_refuses_to_discard_longer_log_awaiting_repair(
     with closing(open_storage(long, peer=me.peer)) as store:
         log = store.log(me)
         run = entries(9, after=log.last_id, term=3, time_ms=9)
-        for at in range(0, 9, 9 if shared_row else 1):
-            log.append(run[at : at + (9 if shared_row else 1)])
+        for at in range(0, 9, 9 if shared_segment else 1):
+            log.append(run[at : at + (9 if shared_segment else 1)])
     before = contents(long, 2)[1]
-    damage(tmp_path / "2.db", 8)
+    corrupt_entries(tmp_path / "2.db", 8)
     with closing(open_storage(long, peer=me.peer)) as store:
         assert isinstance(store, Repairable)
         assert store.mark_faulty(me, 8)
@@ -144,7 +148,7 @@ def test_repair_restores_faulty_log_within_one_segment(tmp_path: Path) -> None:
     """The watermark moved back to the intact prefix, so it does not record the original end."""
     urls = [survivor(tmp_path, each, voters=(1, 2, 3, 4), count=20) for each in (1, 2)]
     before = contents(urls[1], 2)[1]
-    damage(tmp_path / "2.db", 8, 15)
+    corrupt_entries(tmp_path / "2.db", 8, 15)
     me = identity(peer=replica(2).peer)
     with closing(open_storage(urls[1], peer=me.peer)) as store:
         assert isinstance(store, Repairable)
@@ -159,7 +163,7 @@ def test_salvage_keeps_entries_before_corruption(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     only = survivor(tmp_path, 1, count=500)
-    damage(tmp_path / "1.db", 480)
+    corrupt_entries(tmp_path / "1.db", 480)
     file, target = str(tmp_path / "kept.backup"), f"sqlite://{tmp_path}/new.db"
     assert main(["log", "backup", only, file]) == 1
     assert main(["log", "backup", "--salvage", only, file]) == 0
@@ -168,18 +172,20 @@ def test_salvage_keeps_entries_before_corruption(
     assert "480 entries" in capsys.readouterr().out, "the last entry starts the new cluster"
 
 
-@pytest.mark.parametrize("anew", [["--new-cluster", "--yes"], []])
-def test_salvage_drops_reference_to_corrupt_configuration(tmp_path: Path, anew: list[str]) -> None:
+@pytest.mark.parametrize("options", [["--new-cluster", "--yes"], []])
+def test_salvage_drops_reference_to_corrupt_configuration(
+    tmp_path: Path, options: list[str]
+) -> None:
     """Otherwise a node on the restored store would fail to find that entry."""
     only, peer = survivor(tmp_path, 1), replica(1).peer
     members = Configuration(tuple(Member(replica(each), Role.VOTER) for each in (1, 2, 3, 4)))
-    _ = damaged_since(tmp_path, 1, members, acknowledged=True)
+    _ = append_corrupt_tail(tmp_path, 1, members, acknowledged=True)
     file, target = str(tmp_path / "kept.backup"), f"sqlite://{tmp_path}/new.db"
     assert main(["log", "backup", "--salvage", only, file]) == 0
-    assert main(["log", "restore", *anew, file, target]) == 0
+    assert main(["log", "restore", *options, file, target]) == 0
     with closing(open_storage(target, peer=peer)) as store:
-        found = recover(store.log(identity(peer=peer)), peer)
-    assert [index for index, _ in found.configurations] == ([1, 101] if anew else [1])
+        result = recover(store.log(identity(peer=peer)), peer)
+    assert [index for index, _ in result.configurations] == ([1, 101] if options else [1])
 
 
 def test_salvage_refuses_log_that_lost_a_truncation(
@@ -206,7 +212,7 @@ def test_salvage_refuses_log_with_corrupt_first_entry(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     url = survivor(tmp_path, 1, count=12)
-    damage(tmp_path / "1.db", 1)
+    corrupt_entries(tmp_path / "1.db", 1)
     assert main(["log", "backup", "--salvage", url, str(tmp_path / "kept.backup")]) == 1
     assert "no intact entry precedes the corruption" in capsys.readouterr().err
 
@@ -216,11 +222,11 @@ def test_salvage_stops_at_entry_awaiting_repair(
 ) -> None:
     """The node detected the corruption while running, and no peer supplied the entry."""
     url = survivor(tmp_path, 1, count=500)
-    damage(tmp_path / "1.db", 480)
+    corrupt_entries(tmp_path / "1.db", 480)
     with closing(open_storage(url, peer=replica(1).peer)) as store:
         assert isinstance(store, Repairable)
         assert store.mark_faulty(identity(peer=replica(1).peer), 480)
     assert main(["log", "backup", "--salvage", url, str(tmp_path / "kept.backup")]) == 0
-    said = capsys.readouterr().err
-    assert "waits for a leader to supply it" in said
-    assert "the backup ends at entry 479" in said
+    output = capsys.readouterr().err
+    assert "waits for a leader to supply it" in output
+    assert "the backup ends at entry 479" in output

@@ -36,8 +36,8 @@ from mosaik.storage.backends.sql.sqlite import SqliteEngine
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.store import EngineStore
-from tests.cli.recover.survivors import HISTORY, contents, replica, survivor, url_of
-from tests.cli.stores import damage, said
+from tests.cli.recover.survivors import CLUSTER_ID, contents, replica, survivor, url_of
+from tests.cli.stores import corrupt_entries, run_json
 from tests.consensus.transcript import Transcript
 from tests.storage.support import entries, identity
 
@@ -82,7 +82,7 @@ def test_plan_is_complete_with_half_of_the_voters(tmp_path: Path, voters: tuple[
 
 
 @pytest.fixture
-def unheard(tmp_path: Path) -> tuple[str, str, list[bytes]]:
+def partitioned(tmp_path: Path) -> tuple[str, str, list[bytes]]:
     """One of two voters was partitioned while the other promoted a learner and kept committing.
 
     Returns the URLs of the partitioned voter's and the learner's stores, and the commands that were
@@ -109,9 +109,9 @@ def unheard(tmp_path: Path) -> tuple[str, str, list[bytes]]:
 
 
 def test_plan_is_incomplete_when_lost_learner_may_be_promoted(
-    unheard: tuple[str, str, list[bytes]], tmp_path: Path, capsys: Capsys
+    partitioned: tuple[str, str, list[bytes]], tmp_path: Path, capsys: Capsys
 ) -> None:
-    left, learner, committed = unheard
+    left, learner, committed = partitioned
     assert committed == [b"acknowledged"]
     plan = make_plan([left])
     assert not plan.complete
@@ -134,7 +134,7 @@ def test_plan_is_refused_when_quorum_survives(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("changes", "trouble"),
+    ("changes", "problem"),
     [
         ({"quarantine": True}, "it is quarantined"),
         ({"bootstrapped": 0}, "was never bootstrapped"),
@@ -142,22 +142,22 @@ def test_plan_is_refused_when_quorum_survives(tmp_path: Path) -> None:
     ],
 )
 def test_unusable_store_is_neither_chosen_nor_counted(
-    tmp_path: Path, changes: dict[str, Any], trouble: str
+    tmp_path: Path, changes: dict[str, Any], problem: str
 ) -> None:
     urls = [survivor(tmp_path, 1, count=50), survivor(tmp_path, 2, **changes)]
     plan = make_plan(urls)
     assert plan.chosen == urls[0]
-    assert trouble in plan.surviving_stores[1].problem
-    with pytest.raises(ConfigError, match=f"none of these logs can be recovered.*{trouble}"):
+    assert problem in plan.surviving_stores[1].problem
+    with pytest.raises(ConfigError, match=f"none of these logs can be recovered.*{problem}"):
         make_plan(urls[1:])
 
 
 def test_intact_log_is_chosen_over_corrupt_one(tmp_path: Path, capsys: Capsys) -> None:
     urls = [survivor(tmp_path, number, voters=range(1, 6), count=MANY) for number in (1, 2)]
-    damage(tmp_path / "1.db", 5)
+    corrupt_entries(tmp_path / "1.db", 5)
     before = contents(urls[1], 2)[1]
     file = str(tmp_path / "plan.json")
-    planned = said(capsys, "recover", "plan", *urls, "-o", file)
+    planned = run_json(capsys, "recover", "plan", *urls, "-o", file)
     assert planned["chosen"] == urls[1]
     assert "entry 5: its checksum" in planned["surviving_stores"][0]["problem"]
     assert len(planned["lost_voters"]) == 4, "a corrupt store counts as lost"
@@ -174,13 +174,13 @@ def test_plan_is_refused_when_repairable_quorum_survives(
     """Two stores have different corrupt entries, and the intact one lacks the newest entries."""
     ends = (100, 100, 90)[:left]
     urls = [survivor(tmp_path, number, count=end) for number, end in enumerate(ends, 1)]
-    damage(tmp_path / "1.db", 5)
-    damage(tmp_path / "2.db", 9)
+    corrupt_entries(tmp_path / "1.db", 5)
+    corrupt_entries(tmp_path / "2.db", 9)
     plan = ["recover", "plan", "-o", str(tmp_path / "plan.json")]
     assert main([*plan, *urls]) == 1
-    said = capsys.readouterr().err
-    assert f"{left} of 3 voters are left, which is a majority: start their nodes" in said
-    assert "make the plan without the corrupt stores" in said
+    output = capsys.readouterr().err
+    assert f"{left} of 3 voters are left, which is a majority: start their nodes" in output
+    assert "make the plan without the corrupt stores" in output
     if left == 3:
         assert main([*plan, urls[2]]) == 0
 
@@ -193,14 +193,14 @@ def test_plan_detects_rollback_from_peer_acked_position(tmp_path: Path, capsys: 
         for number in (1, 2)
     ]
     assert main(["recover", "plan", *urls, "-o", str(tmp_path / "plan.json")]) == 0
-    said = capsys.readouterr().out
-    assert f"{urls[0]} was rolled back: {urls[1]} saw it at" in said
-    assert "COMMANDS MAY BE LOST" in said
+    output = capsys.readouterr().out
+    assert f"{urls[0]} was rolled back: {urls[1]} saw it at" in output
+    assert "COMMANDS MAY BE LOST" in output
 
 
 def test_plan_lists_unreadable_store_with_its_problem(tmp_path: Path, capsys: Capsys) -> None:
     urls = [survivor(tmp_path, number, voters=range(1, 8), count=10) for number in (1, 2, 3)]
-    (tmp_path / "1.db").write_bytes(b"rot" * 5000)
+    (tmp_path / "1.db").write_bytes(b"bad" * 5000)
     with closing(sqlite3.connect(tmp_path / "2.db")) as connection, connection:
         cut = "UPDATE mosaik_meta SET record = substr(record, 1, 20) WHERE log = ?"
         connection.execute(cut, [identity().group])
@@ -271,24 +271,24 @@ def test_apply_forces_new_cluster_on_chosen_store_and_resets_other(
     )
     _, before = contents(chosen, 1)
     file = str(tmp_path / "plan.json")
-    planned = said(capsys, "recover", "plan", chosen, other, "-o", file)
+    planned = run_json(capsys, "recover", "plan", chosen, other, "-o", file)
     assert planned["chosen"] == chosen
-    found = said(capsys, "recover", "apply", file, chosen, "--yes")
-    assert found == {"url": chosen, "chosen": True, "already_applied": False}
+    result = run_json(capsys, "recover", "apply", file, chosen, "--yes")
+    assert result == {"url": chosen, "chosen": True, "already_applied": False}
     hard, after = contents(chosen, 1)
     assert after[:-1] == before, "every entry is preserved"
     assert after[-1].kind is EntryKind.CONFIG
     (member,) = configuration_codec.decode(after[-1].payload).members
     assert member.role is Role.VOTER
     assert member.replica == Replica(replica(1).peer, bytes.fromhex(planned["new_store"]), 0)
-    assert hard.cluster_id not in {HISTORY, b""}
+    assert hard.cluster_id not in {CLUSTER_ID, b""}
     assert hard.configs[-1] == after[-1].index
     assert hard.voted_for is None
-    found = said(capsys, "recover", "apply", file, other, "--yes")
-    assert found == {"url": other, "chosen": False, "already_applied": False}
+    result = run_json(capsys, "recover", "apply", file, other, "--yes")
+    assert result == {"url": other, "chosen": False, "already_applied": False}
     assert contents(other, 2)[1] == []
     for url in (chosen, other):
-        assert said(capsys, "recover", "apply", file, url, "--yes")["already_applied"]
+        assert run_json(capsys, "recover", "apply", file, url, "--yes")["already_applied"]
     assert contents(chosen, 1) == (hard, after)
 
 
@@ -302,9 +302,9 @@ def test_apply_requires_confirmation(
 
     monkeypatch.setattr("sys.stdin", io.StringIO("yes\n"))
     assert main(["recover", "apply", str(file), url]) == 1
-    said_to_people = capsys.readouterr().err
-    assert "will be lost permanently" in said_to_people
-    assert "nothing was changed" in said_to_people
+    errors = capsys.readouterr().err
+    assert "will be lost permanently" in errors
+    assert "nothing was changed" in errors
     assert contents(url, 1) == before
 
 
@@ -330,10 +330,10 @@ def test_plan_made_from_copies_applies_to_originals(tmp_path: Path, capsys: Caps
     for each in tmp_path.glob("*.db*"):
         shutil.copy(each, together)
     file, copies = str(tmp_path / "plan.json"), [url_of(together, n) for n in (1, 2)]
-    assert said(capsys, "recover", "plan", *copies, "-o", file)["chosen"] == copies[1]
-    emptied, goes_on = (said(capsys, "recover", "apply", file, url, "--yes") for url in stores)
+    assert run_json(capsys, "recover", "plan", *copies, "-o", file)["chosen"] == copies[1]
+    emptied, chosen = (run_json(capsys, "recover", "apply", file, url, "--yes") for url in stores)
     assert emptied == {"url": stores[0], "chosen": False, "already_applied": False}
-    assert goes_on == {"url": stores[1], "chosen": True, "already_applied": False}
+    assert chosen == {"url": stores[1], "chosen": True, "already_applied": False}
     assert len(contents(stores[1], 2)[1]) == 93
     assert len(contents(copies[1], 2)[1]) == 92
 
@@ -341,7 +341,7 @@ def test_plan_made_from_copies_applies_to_originals(tmp_path: Path, capsys: Caps
 def test_apply_refuses_chosen_log_corrupted_since_plan(tmp_path: Path) -> None:
     url = survivor(tmp_path, 1, count=MANY)
     plan = make_plan([url])
-    damage(tmp_path / "1.db", 50)
+    corrupt_entries(tmp_path / "1.db", 50)
     with pytest.raises(CorruptEntry, match=r"entry 50.*make a new plan"):
         apply_plan(plan, url)
 
@@ -396,11 +396,11 @@ def test_apply_resumes_after_interruption_at_its_only_write(tmp_path: Path, land
     assert after[:-1] == before[1]
 
 
-def lie_elsewhere(monkeypatch: pytest.MonkeyPatch, held: Mapping[str, str]) -> None:
+def redirect_urls(monkeypatch: pytest.MonkeyPatch, targets: Mapping[str, str]) -> None:
     """Redirect these URLs to other stores."""
 
     def elsewhere(url: str) -> AbstractContextManager[Store]:
-        return open_offline(held[url])
+        return open_offline(targets[url])
 
     for module in (apply, survey):
         monkeypatch.setattr(module, "open_offline", elsewhere)
@@ -409,13 +409,13 @@ def lie_elsewhere(monkeypatch: pytest.MonkeyPatch, held: Mapping[str, str]) -> N
 def test_plan_file_is_private_and_holds_no_password(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    held = {
+    targets = {
         f"mariadb://me:s3cret@host/{n}": survivor(tmp_path, n, voters=range(1, 6), count=90 + n)
         for n in (2, 3)
     }
-    lie_elsewhere(monkeypatch, held)
+    redirect_urls(monkeypatch, targets)
     file = tmp_path / "plan.json"
-    urls = [*held]
+    urls = [*targets]
     planning = ["recover", "plan", *urls, "-o", str(file)]
     assert main(planning) == 0
     assert file.stat().st_mode & 0o777 == 0o600
@@ -432,27 +432,29 @@ def test_one_store_is_chosen_among_identical_redacted_urls(
 ) -> None:
     """Redaction hides anything that may contain a password, such as a name with an @."""
     both = [survivor(tmp_path, n, voters=range(1, 6), count=90 + n) for n in (2, 3)]
-    held = {f"mariadb://host/app?store=raft%40{n}": url for n, url in enumerate(both, 2)}
-    lie_elsewhere(monkeypatch, held)
+    targets = {f"mariadb://host/app?store=raft%40{n}": url for n, url in enumerate(both, 2)}
+    redirect_urls(monkeypatch, targets)
     file = tmp_path / "plan.json"
-    assert main(["recover", "plan", *held, "-o", str(file)]) == 0
-    told = capsys.readouterr().out
-    assert (told.count("chosen  "), told.count("reset  ")) == (1, 1)
-    done = [said(capsys, "recover", "apply", str(file), url, "--yes")["chosen"] for url in held]
+    assert main(["recover", "plan", *targets, "-o", str(file)]) == 0
+    output = capsys.readouterr().out
+    assert (output.count("chosen  "), output.count("reset  ")) == (1, 1)
+    done = [
+        run_json(capsys, "recover", "apply", str(file), url, "--yes")["chosen"] for url in targets
+    ]
     assert done == [False, True]
     assert [len(contents(url, n)[1]) for n, url in enumerate(both, 2)] == [0, 94]
 
 
 @pytest.mark.parametrize(
-    ("text", "why"),
+    ("text", "message"),
     [
         (b"", "not a plan"),
         (b"{}", "not a plan"),
         (b"x" * (2 << 20), "the limit is"),
     ],
 )
-def test_invalid_plan_file_is_refused(text: bytes, why: str) -> None:
-    with pytest.raises(ConfigError, match=why):
+def test_invalid_plan_file_is_refused(text: bytes, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
         plan_from_bytes(text)
 
 
@@ -494,6 +496,6 @@ def test_plan_is_incomplete_with_store_without_watermark(
     monkeypatch.setattr(EngineStore, "header", None)
     assert not make_plan([url]).complete
     assert main(["recover", "plan", url, "-o", str(tmp_path / "plan.json")]) == 0
-    told = capsys.readouterr().out
-    assert "may have been rolled back" in told
-    assert "COMMANDS MAY BE LOST" in told
+    output = capsys.readouterr().out
+    assert "may have been rolled back" in output
+    assert "COMMANDS MAY BE LOST" in output

@@ -14,7 +14,7 @@ from mosaik.cli import main
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import open_storage
 from tests.cli.recover.survivors import contents, replica, survivor
-from tests.cli.stores import damage
+from tests.cli.stores import corrupt_entries
 from tests.storage.support import end_of, entries, identity
 
 FOUR = (1, 2, 3, 4)
@@ -25,8 +25,8 @@ def test_two_stores_repair_each_other(tmp_path: Path, capsys: pytest.CaptureFixt
     short = survivor(tmp_path, 1, voters=FOUR, count=100)
     long = survivor(tmp_path, 2, voters=FOUR, count=500)
     before = [contents(url, number) for number, url in enumerate([short, long], 1)]
-    damage(tmp_path / "1.db", 50)
-    damage(tmp_path / "2.db", 8, 9, 90)
+    corrupt_entries(tmp_path / "1.db", 50)
+    corrupt_entries(tmp_path / "2.db", 8, 9, 90)
     assert main(["recover", "repair", short, long]) == 0
     assert capsys.readouterr().out.splitlines() == [
         f"{short}: group 67726f7570: entries repaired: 1",
@@ -43,11 +43,11 @@ def test_repair_reports_entries_that_no_store_has(
 ) -> None:
     short = survivor(tmp_path, 1, voters=FOUR, count=100)
     long = survivor(tmp_path, 2, voters=FOUR, count=2000)
-    damage(tmp_path / "2.db", 8, 1500)
+    corrupt_entries(tmp_path / "2.db", 8, 1500)
     assert main(["recover", "repair", short, long, "--json"]) == 1
-    made = json.loads(capsys.readouterr().out)
-    assert [each["repaired"] for each in made] == [0, 1]
-    assert [finding["first"] for finding in made[1]["remaining"]] == [1500]
+    results = json.loads(capsys.readouterr().out)
+    assert [each["repaired"] for each in results] == [0, 1]
+    assert [finding["first"] for finding in results[1]["remaining"]] == [1500]
     assert make_plan([short]).chosen == short, "as the refusal to plan advises"
 
 
@@ -56,7 +56,7 @@ def test_repair_fills_gap_of_many_segments(tmp_path: Path) -> None:
     """The amount read from the other log grows until it covers the gap."""
     one, other = (survivor(tmp_path, each, voters=FOUR, count=4000) for each in (1, 2))
     before = contents(one, 1)
-    damage(tmp_path / "1.db", *range(5, 3500))
+    corrupt_entries(tmp_path / "1.db", *range(5, 3500))
     assert main(["recover", "repair", one, other]) == 0
     assert contents(one, 1) == before
 
@@ -70,7 +70,7 @@ def test_repair_rejects_conflicting_entry_at_same_index(tmp_path: Path) -> None:
         assert before is not None
         run = entries(30, after=end_of([before]), term=2, size=7, time_ms=9)
         log.write(WriteBatch(truncate_from=80, entries=run))
-    damage(tmp_path / "1.db", 85)
+    corrupt_entries(tmp_path / "1.db", 85)
     assert main(["recover", "repair", one, other]) == 1
     assert main(["log", "verify", one]) == 1
 
@@ -88,7 +88,7 @@ def test_repair_restores_adjacent_entries_larger_than_segment(tmp_path: Path) ->
             log = store.log(identity(peer=replica(number).peer))
             log.append(entries(4, after=log.last_id, term=2, size=200_000, time_ms=9))
     before = contents(one, 1)
-    damage(tmp_path / "1.db", 12, 13)
+    corrupt_entries(tmp_path / "1.db", 12, 13)
     assert main(["recover", "repair", one, other]) == 0
     assert contents(one, 1) == before
 

@@ -14,7 +14,7 @@ import pytest
 from mosaik.cli import main
 from mosaik.storage.store import pool
 from mosaik.testing.storage.bench import AppendLatency, BareFile, _quantile, recommend
-from tests.cli.stores import made, said
+from tests.cli.stores import make_store, run_json
 from tests.storage.stores import require
 
 Capsys = pytest.CaptureFixture[str]
@@ -24,8 +24,8 @@ def test_bench_measures_every_durable_backend_and_bare_file(tmp_path: Path, caps
     require("sqlite")
     require("lmdb")
     arguments = ["storage", "bench", "--directory", str(tmp_path), "--seconds", "0.02"]
-    found = said(capsys, *arguments)
-    rows = found["measurements"]
+    result = run_json(capsys, *arguments)
+    rows = result["measurements"]
     stores = [each["store"] for each in rows if each["entries"] == 64]
     assert stores[0] == "bare file"
     assert {"sqlite", "lmdb"} <= set(stores)
@@ -37,17 +37,17 @@ def test_bench_measures_every_durable_backend_and_bare_file(tmp_path: Path, caps
         assert 0 < each["p50_ms"] <= each["p99_ms"]
         assert each["power_safe"]
         assert (each["ratio"] == 1) is (each["store"] == "bare file")
-    assert found["recommendation"].endswith(".")
+    assert result["recommendation"].endswith(".")
     assert not list(tmp_path.iterdir())
     assert not pool._table, "every store is closed"
 
 
 def test_bench_uses_url_options_and_leaves_store_untouched(tmp_path: Path, capsys: Capsys) -> None:
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     before = sorted((path, path.stat().st_mtime_ns) for path in tmp_path.iterdir())
     slow = f"slow+{url}delay=30ms&sync=os"
-    found = said(capsys, "storage", "bench", slow, "--seconds", "0.01")
-    (row,) = [r for r in found["measurements"] if r["store"] == slow and r["entries"] == 1]
+    result = run_json(capsys, "storage", "bench", slow, "--seconds", "0.01")
+    (row,) = [r for r in result["measurements"] if r["store"] == slow and r["entries"] == 1]
     assert row["p50_ms"] > 30
     assert row["directory"] == str(tmp_path)
     assert not row["power_safe"]
@@ -57,7 +57,7 @@ def test_bench_uses_url_options_and_leaves_store_untouched(tmp_path: Path, capsy
 def test_bench_respects_time_limit(tmp_path: Path, capsys: Capsys) -> None:
     require("sqlite")
     url = f"slow+sqlite://{tmp_path}/x.db?delay=10ms"
-    rows = said(capsys, "storage", "bench", url, "--seconds", "0.2")["measurements"]
+    rows = run_json(capsys, "storage", "bench", url, "--seconds", "0.2")["measurements"]
     appends = {each["entries"]: each["appends"] for each in rows if each["store"] == url}
     assert 5 <= appends[1] <= 20 + 5  # each round may overrun by one append
 
@@ -151,25 +151,25 @@ FILE = measured("bare file", (1, 1, 1))
 
 
 def test_recommendation_names_fastest_backend() -> None:
-    found = [*FILE, *measured("a", (4, 1, 2)), *measured("b", (3, 3, 3))]
-    assert recommend(found) == (
+    result = [*FILE, *measured("a", (4, 1, 2)), *measured("b", (3, 3, 3))]
+    assert recommend(result) == (
         "a is fastest on this disk: 2.0x the latency of a bare file (b 3.0x)."
     )
 
 
 def test_recommendation_names_tied_backends_together() -> None:
-    found = [*FILE, *measured("a", (2, 2, 2)), *measured("b", (2.1, 2.1, 2.1))]
-    assert recommend(found).startswith("a and b are fastest on this disk: 2.0x")
+    result = [*FILE, *measured("a", (2, 2, 2)), *measured("b", (2.1, 2.1, 2.1))]
+    assert recommend(result).startswith("a and b are fastest on this disk: 2.0x")
 
 
 def test_recommendation_excludes_stores_that_are_not_power_safe() -> None:
-    found = [*FILE, *measured("a", (1, 1, 1), safe=False), *measured("b", (3, 3, 3))]
-    assert recommend(found).startswith("b is fastest")
+    result = [*FILE, *measured("a", (1, 1, 1), safe=False), *measured("b", (3, 3, 3))]
+    assert recommend(result).startswith("b is fastest")
     assert recommend([*FILE, *measured("a", (1, 1, 1), safe=False)]).startswith("None of these")
 
 
 def test_recommendation_flags_implausibly_fast_sync() -> None:
     quick = measured("bare file", (0.01, 0.01, 0.01), at="/shm")
     assert "too fast for a disk" in recommend([*quick, *measured("a", (1, 1, 1), at="/shm")])
-    found = [*quick, *FILE, *measured("a", (1, 1, 1), at="/shm"), *measured("b", (3, 3, 3))]
-    assert recommend(found).startswith("b is fastest")
+    result = [*quick, *FILE, *measured("a", (1, 1, 1), at="/shm"), *measured("b", (3, 3, 3))]
+    assert recommend(result).startswith("b is fastest")

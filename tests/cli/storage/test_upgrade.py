@@ -9,7 +9,7 @@ import pytest
 
 from mosaik.cli import main
 from mosaik.storage.registry import storage_format
-from tests.cli.stores import made, said
+from tests.cli.stores import make_store, run_json
 from tests.storage.backends.sql.test_schema import FIRST, NEW, OLD, REVISION
 from tests.storage.golden.make import BACKENDS, place_of
 from tests.storage.stores import require
@@ -19,7 +19,7 @@ Capsys = pytest.CaptureFixture[str]
 
 
 @pytest.fixture
-def tomorrow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def future_schema(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Add a schema revision, as a future mosaik would. Return the directory of the migration scripts."""
     from mosaik.storage.backends.sql import schema
 
@@ -31,22 +31,26 @@ def tomorrow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return scripts
 
 
-def test_upgrade_migrates_older_store_once(tmp_path: Path, capsys: Capsys, tomorrow: Path) -> None:
+def test_upgrade_migrates_older_store_once(
+    tmp_path: Path, capsys: Capsys, future_schema: Path
+) -> None:
     require("sqlite")
     shutil.copytree(GOLDEN / "format-1", tmp_path, dirs_exist_ok=True)
     url = f"sqlite://{place_of('sqlite', tmp_path)}"
-    before = [log["last"] for log in said(capsys, "log", "inspect", url)["logs"]]
+    before = [log["last"] for log in run_json(capsys, "log", "inspect", url)["logs"]]
     shutil.copytree(GOLDEN / "format-1", tmp_path, dirs_exist_ok=True)
     assert storage_format(url) == (FIRST, NEW)  # reading the format does not upgrade
-    found = said(capsys, "storage", "upgrade", url)
-    assert found == {"url": url, "from": FIRST, "to": NEW, "upgraded": True}
-    found = said(capsys, "storage", "upgrade", url)
-    assert found == {"url": url, "from": NEW, "to": NEW, "upgraded": False}
-    assert [log["last"] for log in said(capsys, "log", "inspect", url)["logs"]] == before
+    result = run_json(capsys, "storage", "upgrade", url)
+    assert result == {"url": url, "from": FIRST, "to": NEW, "upgraded": True}
+    result = run_json(capsys, "storage", "upgrade", url)
+    assert result == {"url": url, "from": NEW, "to": NEW, "upgraded": False}
+    assert [log["last"] for log in run_json(capsys, "log", "inspect", url)["logs"]] == before
     assert main(["log", "verify", url]) == 0
 
 
-def test_upgrade_prints_old_and_new_format(tmp_path: Path, capsys: Capsys, tomorrow: Path) -> None:
+def test_upgrade_prints_old_and_new_format(
+    tmp_path: Path, capsys: Capsys, future_schema: Path
+) -> None:
     require("sqlite")
     shutil.copytree(GOLDEN / "format-1", tmp_path, dirs_exist_ok=True)
     settings = tmp_path / "mosaik.toml"
@@ -59,11 +63,11 @@ def test_upgrade_prints_old_and_new_format(tmp_path: Path, capsys: Capsys, tomor
 
 
 def test_failed_migration_leaves_store_unchanged(
-    tmp_path: Path, capsys: Capsys, tomorrow: Path
+    tmp_path: Path, capsys: Capsys, future_schema: Path
 ) -> None:
     require("sqlite")
     shutil.copytree(GOLDEN / "format-1", tmp_path, dirs_exist_ok=True)
-    script = tomorrow / "versions" / f"{NEW}_later.py"
+    script = future_schema / "versions" / f"{NEW}_later.py"
     script.write_text(f"{REVISION}    raise RuntimeError('in the middle')\n")
     assert main(["storage", "upgrade", "sqlite", "--data-dir", str(tmp_path)]) == 1
     assert "in the middle" in capsys.readouterr().err
@@ -74,15 +78,15 @@ def test_failed_migration_leaves_store_unchanged(
 def test_upgrade_leaves_current_store_unchanged(
     backend: str, tmp_path: Path, capsys: Capsys
 ) -> None:
-    found = said(capsys, "storage", "upgrade", made(backend, tmp_path))
-    assert found["from"] == found["to"] != ""
-    assert found["upgraded"] is False
+    result = run_json(capsys, "storage", "upgrade", make_store(backend, tmp_path))
+    assert result["from"] == result["to"] != ""
+    assert result["upgraded"] is False
 
 
 def test_upgrade_refuses_newer_store(tmp_path: Path, capsys: Capsys) -> None:
     import sqlite3
 
-    url = made("sqlite", tmp_path)
+    url = make_store("sqlite", tmp_path)
     connection = sqlite3.connect(tmp_path / "sqlite.db")
     with connection:
         connection.execute("UPDATE alembic_version SET version_num = '9999'")

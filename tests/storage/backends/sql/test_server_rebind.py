@@ -8,13 +8,13 @@ import pytest
 
 pytest.importorskip("sqlalchemy")
 
-from tests.cli.log.test_rebind import Node
+from tests.cli.log.test_rebind import StoppedNode
 from tests.storage.backends.sql.servers import ServerUnderTest
 
 
 def test_rebind_finds_the_store_without_a_store_option(
     subject: ServerUnderTest, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    node = Node(tmp_path, subject.base)
-    assert node.rebinds() == 0
+    node = StoppedNode(tmp_path, subject.base)
+    assert node.rebind() == 0
     assert "heartbeat_interval: 0.5 s -> 0.25 s" in capsys.readouterr().out
