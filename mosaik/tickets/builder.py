@@ -16,7 +16,7 @@ from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.expiration import MAX_DURATION, MAX_TIME, Expiration, to_timestamp
 from mosaik.tickets.jwt import JWT_CLASS, check_text
 from mosaik.tickets.keys.base import SigningKey
-from mosaik.tickets.pyjwt import require_pyjwt, signed_token
+from mosaik.tickets.pyjwt import require_pyjwt, sign_token
 from mosaik.tickets.strict_json import canonical_json
 from mosaik.tickets.token import MAX_HEADER, MAX_TOKEN, quote
 
@@ -163,7 +163,7 @@ class JwtTicketBuilder:
             raise ConfigError(
                 f"the claims take {len(payload)} bytes; a token has at most {MAX_TOKEN}"
             )
-        token = signed_token(payload, self._key, header)
+        token = sign_token(payload, self._key.algorithm, self._key.material, header)
         if len(token) > MAX_TOKEN:
             raise ConfigError(f"the token has {len(token)} bytes; at most {MAX_TOKEN} are read")
         if token.index(".") > MAX_HEADER:

@@ -37,8 +37,9 @@ from mosaik.tickets.expiration import MAX_DURATION, Expiration
 from mosaik.tickets.keys.base import VerifyingKey
 from mosaik.tickets.keys.keyset import MAX_KEYS, KeySet, check_verifying_key
 from mosaik.tickets.policy import ClaimsPolicy
-from mosaik.tickets.pyjwt import require_pyjwt, verified_payload
-from mosaik.tickets.strict_json import canonical_json, encode_tlv
+from mosaik.tickets.pyjwt import require_pyjwt, verify_token
+from mosaik.tickets.strict_json import canonical_json
+from mosaik.tickets.tlv import encode_tlv
 from mosaik.tickets.token import REGISTERED, JwtClaims, JwtHeader, quote
 
 __all__ = ["JWT_CLASS", "Jwt", "check_text"]
@@ -287,7 +288,7 @@ class Jwt:
             if not keys:
                 raise InvalidTicket(f"its kid is {quote(header.kid)}, which no key here has")
         for key in keys:
-            payload = verified_payload(token, key)
+            payload = verify_token(token, key.algorithm, key.material)
             if payload is not None:
                 return payload
         raise InvalidTicket("no key here made its signature")

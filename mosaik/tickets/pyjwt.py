@@ -1,7 +1,7 @@
-"""PyJWT, which makes and verifies signatures; loaded when the first of them is.
+"""Adapter for PyJWT, an optional dependency that is imported on first use.
 
-Only its lower half is used, JSON Web *Signature*: whose key and algorithm count, and what the claims mean
-and at what time, is decided here, by the configured key and the node's clock.
+mosaik uses PyJWT for signatures (RFC 7515) and JSON Web Keys (RFC 7517) only. It validates claims
+itself, because PyJWT reads the wall clock and mosaik validates against the node's clock.
 """
 
 from __future__ import annotations
@@ -11,36 +11,34 @@ from importlib import metadata
 from typing import TYPE_CHECKING, Any, Final
 
 from mosaik.errors import ConfigError
-from mosaik.tickets.keys.base import SigningKey, VerifyingKey
 
 if TYPE_CHECKING:
     from jwt import PyJWS
     from jwt.types import SigOptions
 
-__all__ = ["require_pyjwt", "signed_token", "verified_payload"]
+__all__ = ["decode_jwk", "encode_jwk", "require_pyjwt", "sign_token", "verify_token"]
 
-#: Older ones let a JWK pass as an HMAC secret, and had no limit for unencoded payloads.
-_OLDEST: Final = (2, 13)
+#: Older versions accept a JWK as an HMAC secret and do not limit unencoded payloads.
+_MIN_VERSION: Final = (2, 13)
 
 
 @cache
 def require_pyjwt() -> None:
-    """Makes sure, without loading it, that PyJWT can be loaded.
+    """Check that a supported PyJWT is installed, without importing it.
 
     Raises:
-        ConfigError: it is not installed, or too old.
+        ConfigError: PyJWT is missing or too old.
     """
     install = "run: pip install 'mosaik-raft[jwt]'"
+    subject = "JSON Web Tokens and JSON Web Keys"
     try:
         version = metadata.version("pyjwt")
     except metadata.PackageNotFoundError:
-        raise ConfigError(
-            f"JSON Web Tokens need PyJWT, which is not installed; {install}"
-        ) from None
+        raise ConfigError(f"{subject} need PyJWT, which is not installed; {install}") from None
     numbers = tuple(int(part) for part in version.split(".")[:2] if part.isdecimal())
-    if numbers < _OLDEST:
-        oldest = ".".join(map(str, _OLDEST))
-        raise ConfigError(f"JSON Web Tokens need PyJWT {oldest} or newer, not {version}; {install}")
+    if numbers < _MIN_VERSION:
+        minimum = ".".join(map(str, _MIN_VERSION))
+        raise ConfigError(f"{subject} need PyJWT {minimum} or newer, not {version}; {install}")
 
 
 @cache
@@ -48,33 +46,55 @@ def _jws(algorithm: str) -> PyJWS:
     require_pyjwt()
     from jwt import PyJWS
 
-    # One object for each algorithm, that knows no other: not "none", and not HMAC for public keys.
+    # Each object supports one algorithm, which rules out "none" and HMAC with a public key.
     options: SigOptions = {"verify_signature": True, "enforce_minimum_key_length": True}
     return PyJWS(algorithms=[algorithm], options=options)
 
 
-def verified_payload(token: str, key: VerifyingKey) -> bytes | None:
-    """The payload of a token that this key verifies with its own algorithm; None if it does not."""
-    jws = _jws(key.algorithm)
+def verify_token(token: str, algorithm: str, material: Any) -> bytes | None:
+    """Return the token's payload, or None if the key does not verify its signature."""
+    jws = _jws(algorithm)
     from jwt import PyJWTError
 
     try:
-        payload: bytes = jws.decode(token, key.verifies_with, algorithms=[key.algorithm])
+        payload: bytes = jws.decode(token, material, algorithms=[algorithm])
     except (PyJWTError, ValueError):
         return None
     return payload
 
 
-def signed_token(payload: bytes, key: SigningKey, header: dict[str, Any]) -> str:
-    """The payload as a token with this header, to which ``alg`` is added.
+def sign_token(payload: bytes, algorithm: str, material: Any, header: dict[str, Any]) -> str:
+    """Sign a payload and return the token. `alg` is added to the header.
 
     Raises:
-        ConfigError: PyJWT is missing or too old, or does not take the key.
+        ConfigError: PyJWT is missing or too old, or rejects the key.
     """
-    jws = _jws(key.algorithm)
+    jws = _jws(algorithm)
     from jwt import PyJWTError
 
     try:
-        return jws.encode(payload, key.signs_with, algorithm=key.algorithm, headers=header)
+        return jws.encode(payload, material, algorithm=algorithm, headers=header)
     except PyJWTError as error:
-        raise ConfigError(f"{key!r} cannot sign: {error}") from error
+        raise ConfigError(f"the {algorithm} key cannot sign: {error}") from error
+
+
+def decode_jwk(members: dict[str, Any], algorithm: str, problem: str) -> Any:
+    """Return the key material in a JWK.
+
+    Raises:
+        ConfigError: PyJWT is missing or too old, or rejects the JWK. In the second case the message
+            is `problem`, because PyJWT's own messages can contain the secret.
+    """
+    require_pyjwt()
+    from jwt import PyJWK, PyJWTError
+
+    try:
+        return PyJWK(members, algorithm).key
+    except (PyJWTError, KeyError, TypeError, ValueError):  # PyJWT does not wrap all of its errors
+        raise ConfigError(problem) from None
+
+
+def encode_jwk(material: Any, algorithm: str) -> dict[str, str]:
+    """Return the JWK members that describe the key material."""
+    require_pyjwt()
+    return _jws(algorithm).get_algorithm_by_name(algorithm).to_jwk(material, as_dict=True)

@@ -356,6 +356,7 @@ TARGETS: Final = {
         (keys,),
         (
             *("mosaik.groups.key", "mosaik.tickets.keys.loading", "mosaik.tickets.keys.encoding"),
+            *("mosaik.tickets.keys.asymmetric", "mosaik.tickets.keys.base"),
             *("mosaik.tickets.keys.eddsa", "mosaik.tickets.keys.ecdsa", "mosaik.tickets.keys.hmac"),
         ),
     ),

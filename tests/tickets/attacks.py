@@ -11,10 +11,10 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 
 from mosaik.errors import InvalidTicket
-from mosaik.tickets import Hs256, Hs512, Jwt, VerifyingKey, strict_json, token
+from mosaik.tickets import Hs256, Hs512, Jwt, strict_json, token
 from mosaik.tickets import jwt as module
 from mosaik.tickets.policy import ClaimsPolicy
-from mosaik.tickets.pyjwt import verified_payload
+from mosaik.tickets.pyjwt import verify_token
 from tests.tickets.forge import ED, ES, HS, NOW, OTHER, b64, claims, forged, mac, signature
 
 Plant = Callable[[pytest.MonkeyPatch], object]
@@ -79,7 +79,7 @@ PUBLIC = {
     "raw": ED.verifying_key().to_bytes(),
     "point": ES.verifying_key().to_bytes(),
     "PEM": ES.verifying_key().to_pem().encode(),
-    "DER": ES.verifying_key().verifies_with.public_bytes(
+    "DER": ES.verifying_key().material.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     ),
     "JWK": json.dumps(ES.verifying_key().to_jwk()).encode(),
@@ -115,10 +115,10 @@ def payload_of(text: str) -> bytes:
 def skip_verification(monkeypatch: pytest.MonkeyPatch) -> None:
     """The bug: what the verification says is not looked at."""
 
-    def verified(text: str, key: VerifyingKey) -> bytes:
+    def verified(text: str, algorithm: str, material: object) -> bytes:
         return payload_of(text)
 
-    monkeypatch.setattr(module, "verified_payload", verified)
+    monkeypatch.setattr(module, "verify_token", verified)
 
 
 def swapped(algorithm: str) -> bytes:
@@ -138,7 +138,7 @@ def ignore_kid(monkeypatch: pytest.MonkeyPatch) -> None:
     """The bug: a key is tried on what names another one."""
 
     def verified(self: Jwt, header: token.JwtHeader, text: str) -> bytes:
-        return verified_payload(text, self.keys[0]) or b""
+        return verify_token(text, self.keys[0].algorithm, self.keys[0].material) or b""
 
     monkeypatch.setattr(Jwt, "_verify", verified)
 
@@ -270,12 +270,12 @@ ENCODINGS = {
     "a token id that is a number": Attack(forged(HS, claims(jti=5)), "'jti' of type int", lax_text),
     "NaN": Attack(
         forged(HS, text(x="NaN")),
-        "NaN is no number",
+        "NaN is not a JSON number",
         replaced(strict_json, "_refuse_constant", float),
     ),
     "Infinity": Attack(
         forged(HS, text(x="-Infinity")),
-        "no number",
+        "not a JSON number",
         replaced(strict_json, "_refuse_constant", float),
     ),
     "a number too large for a float": Attack(

@@ -74,7 +74,7 @@ def mac(secret: bytes, algorithm: str, signed: bytes) -> bytes:
 
 def signature(key: SigningKey, signed: bytes) -> bytes:
     """What the key says of these bytes (RFC 7515, appendix A)."""
-    secret = key.signs_with
+    secret = key.material
     if isinstance(secret, bytes):
         return hmac.new(secret, signed, getattr(hashlib, f"sha{key.algorithm[2:]}")).digest()
     if isinstance(secret, ec.EllipticCurvePrivateKey):

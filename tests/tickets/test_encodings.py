@@ -12,7 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mosaik.tickets.keys.encoding import decode_base64url, encode_base64url
-from mosaik.tickets.strict_json import MAX_DEPTH, canonical_json, encode_tlv, parse_strict_object
+from mosaik.tickets.strict_json import MAX_DEPTH, canonical_json, parse_strict_object
+from mosaik.tickets.tlv import encode_tlv
 
 PLAIN = st.recursive(
     st.none()
@@ -44,9 +45,9 @@ def test_what_is_written_is_read(value: dict[str, Any]) -> None:
         (b'{"a":1,"\\u0061":2}', "twice"),
         (b'{"x":{"a":1,"a":1}}', "twice"),
         (b'{"x":[{"a":1,"a":1}]}', "twice"),
-        (b'{"a":NaN}', "no number"),
-        (b'{"a":Infinity}', "no number"),
-        (b'{"a":-Infinity}', "no number"),
+        (b'{"a":NaN}', "not a JSON number"),
+        (b'{"a":Infinity}', "not a JSON number"),
+        (b'{"a":-Infinity}', "not a JSON number"),
         (b'{"a":1e999}', "too large"),
         (b'{"a":-1e999}', "too large"),
         (b'{"a":' + b"9" * 65 + b"}", "digits"),

@@ -387,7 +387,7 @@ def test_what_is_accepted_is_accepted_by_pyjwt_too() -> None:
     assert validator.validate(token, entry(), now).seconds == now + 60
     decoded = jwt.decode(
         token.decode(),
-        key.verifying_key().verifies_with,
+        key.verifying_key().material,
         algorithms=["ES256"],
         audience="a",
         issuer="issuer",

@@ -48,6 +48,8 @@ def test_without_it_the_extra_is_named(
         Jwt.with_key,
         JwtTicketBuilder,
         lambda key: Jwt.key_set("a", key),
+        Hs256.to_jwk,
+        lambda key: Hs256.jwk({"kty": "oct", "k": "AQ" * 21 + "A"}),
     ]
     for use in uses:
         with pytest.raises(ConfigError, match=r"pip install 'mosaik-raft\[jwt\]'"):
@@ -78,7 +80,8 @@ def test_each_algorithm_s_object_knows_no_other(algorithm: str) -> None:
 def test_what_pyjwt_does_not_take_as_a_secret_verifies_nothing() -> None:
     """PyJWT refuses secrets that look like a key of another kind, with an error that is none of a token."""
     looks = Hs256(b'{"kty":"oct","k":"AAAAAAAAAAAA"}')
-    assert pyjwt.verified_payload(JwtTicketBuilder(HS).build(_peer()).data.decode(), looks) is None
+    token = JwtTicketBuilder(HS).build(_peer()).data.decode()
+    assert pyjwt.verify_token(token, "HS256", looks.material) is None
     with pytest.raises(ConfigError, match="cannot sign"):
         JwtTicketBuilder(looks).build(_peer())
 

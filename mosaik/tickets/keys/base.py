@@ -1,15 +1,14 @@
-"""Keys that sign tickets and keys that verify them: what all of them have in common.
+"""Base classes of the keys that sign and verify tickets.
 
-A key knows its one algorithm, and a token is never asked for it. Keys are made from exactly as many bytes
-as their algorithm has, or from PEM, JWK or a file; whatever else is given is a `ConfigError`.
+Each key belongs to exactly one algorithm, so a token can never choose how a key is used. A key is
+created from raw bytes, hexadecimal digits, PEM, a JSON Web Key (JWK) or a file. Reading or writing
+a JWK needs the `jwt` extra.
 
-============= ============== ====================== =============================================
-algorithm     verifies       signs                  raw form
-============= ============== ====================== =============================================
-HS256/384/512 ``Hs256`` …    the same key           32, 48 or 64 secret bytes
-ES256/384/512 ``Es256`` …    ``Es256SigningKey`` …  compressed SEC1 point; big-endian scalar
-EdDSA         ``EdDsa``      ``EdDsaSigningKey``    32 bytes of Ed25519 each
-============= ============== ====================== =============================================
+| Algorithm     | Verifying key | Signing key             | Raw form                                   |
+|---------------|---------------|-------------------------|--------------------------------------------|
+| HS256/384/512 | `Hs256`, ...  | the same key            | 32, 48 or 64 secret bytes                  |
+| ES256/384/512 | `Es256`, ...  | `Es256SigningKey`, ...  | compressed SEC 1 point; big-endian scalar  |
+| EdDSA         | `EdDsa`       | `EdDsaSigningKey`       | 32 bytes each (Ed25519)                    |
 """
 
 from __future__ import annotations
@@ -23,136 +22,138 @@ from typing import Any, ClassVar, Final, NoReturn, Self
 from mosaik._util.secret_file import KeyFile, write_new_file
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import Digest
-from mosaik.tickets.keys.encoding import MAX_KEY_TEXT, jwk_members, unhex
-from mosaik.tickets.strict_json import encode_tlv
+from mosaik.tickets.keys.encoding import MAX_KEY_TEXT, parse_jwk
+from mosaik.tickets.pyjwt import encode_jwk
+from mosaik.tickets.tlv import encode_tlv
 
-__all__ = [
-    "FILE_KIND",
-    "MAX_KID",
-    "Key",
-    "SecretKeyMixin",
-    "SigningKey",
-    "VerifyingKey",
-    "restored",
-]
+__all__ = ["FILE_KIND", "MAX_KID", "Key", "SigningKey", "VerifyingKey"]
 
-#: The longest key id, in characters.
+#: Maximum length of a key id, in characters.
 MAX_KID: Final = 128
-#: What error messages call a file of a key.
+#: The name of a key file in error messages.
 FILE_KIND: Final = "ticket key"
 _FINGERPRINT: Final = b"mosaik ticket key fingerprint 1"
 
 
 class Key(ABC):
-    """What every key has.
+    """A ticket key of one algorithm.
 
     Args:
-        raw: the key's bytes, exactly as many as its algorithm takes.
-        kid: a name by which tokens say that this key signed them; None for none. A key with a name is not
-            tried on tokens that name another one.
+        raw: The key in raw form, of exactly the size that the algorithm requires.
+        kid: The key id (RFC 7515 §4.1.4), 1 to 128 printable characters. A key with an id is not
+            tried on tokens that carry a different id.
 
     Attributes:
-        fingerprint: names the key and its algorithm without giving it away; equal for a signing key
-            and its verifying key.
-        kid: see above.
+        fingerprint: A hash that identifies the key and its algorithm without revealing the key. A
+            signing key and its verifying key have the same fingerprint.
+        kid: The key id, or None.
+        material: The key as PyJWT accepts it: a `cryptography` key object, or bytes for HMAC.
 
     Raises:
-        ConfigError: the bytes are not such a key, or the name is not text of 1 to `MAX_KID` characters.
+        ConfigError: `raw` is not a valid key, or `kid` is invalid.
     """
 
-    __slots__ = ("fingerprint", "kid")
+    __slots__ = ("fingerprint", "kid", "material")
 
-    #: The name in a token's header (RFC 7518 §3.1, RFC 8037 §3.1).
+    #: The `alg` value in a token's header (RFC 7518 §3.1, RFC 8037 §3.1).
     algorithm: ClassVar[str]
-    #: Whether who has this key can sign with it.
-    secret: ClassVar[bool]
-    #: How a JWK names the kind of key, and for curves the curve.
+    #: The key type and curve, as named in a JWK.
     kty: ClassVar[str]
     crv: ClassVar[str | None] = None
+    #: Whether the key can sign and must therefore be kept secret.
+    is_secret: ClassVar[bool] = False
+    #: Size and description of the raw form.
     _size: ClassVar[int]
     _form: ClassVar[str]
 
     def __init__(self, raw: bytes, *, kid: str | None = None) -> None:
+        name = type(self).__name__
         untyped: Any = raw
         if not isinstance(untyped, bytes):
             raise ConfigError(
-                f"{self._name()} takes {self._size} bytes, not {type(untyped).__name__}; "
-                "hex(), pem(), jwk() and from_file() take other forms"
+                f"{name} takes {self._size} bytes, not {type(raw).__name__}; "
+                "use hex(), pem(), jwk() or from_file() for other forms"
             )
-        if len(untyped) != self._size:
-            raise ConfigError(
-                f"{self._name()} takes {self._form} of {self._size} bytes, not {len(untyped)}"
-            )
-        self.kid: Final = _checked_kid(kid)
-        named_by = self._take(bytes(untyped))
-        self.fingerprint: Final = Digest.hash(_FINGERPRINT, encode_tlv((self.algorithm, named_by)))
-
-    @abstractmethod
-    def _take(self, raw: bytes) -> bytes:
-        """Keeps the key of the right size, and returns the bytes that its fingerprint is made of.
-
-        Raises:
-            ConfigError: it is not a key.
-        """
+        if len(raw) != self._size:
+            raise ConfigError(f"{name} takes {self._form} of {self._size} bytes, not {len(raw)}")
+        if self.is_secret and not any(raw):
+            raise ConfigError(f"{name}: an all-zero key is not secret; use {name}.random()")
+        self.kid: Final = _check_kid(kid)
+        self.material: Final[Any] = self._decode(bytes(raw))
+        identity = encode_tlv((self.algorithm, self._fingerprint_input()))
+        self.fingerprint: Final = Digest.hash(_FINGERPRINT, identity)
 
     @classmethod
     def from_bytes(cls, raw: bytes, *, kid: str | None = None) -> Self:
-        """The key with these bytes.
-
-        Raises:
-            ConfigError: they are not such a key.
-        """
+        """Create a key from its raw form. Equivalent to calling the class."""
         return cls(raw, kid=kid)
 
     @classmethod
     def hex(cls, text: str, *, kid: str | None = None) -> Self:
-        """The key whose bytes these hexadecimal digits are.
+        """Create a key from its raw form in hexadecimal digits.
 
         Raises:
-            ConfigError: they are not digits, or not such a key.
+            ConfigError: The text is not hexadecimal, or is not a valid key.
         """
-        return cls(unhex(cls._name(), text), kid=kid)
+        try:
+            raw = bytes.fromhex(str.strip(text))
+        except (TypeError, ValueError):
+            raise ConfigError(
+                f"{cls.__name__}.hex takes a string with an even number of hexadecimal digits"
+            ) from None
+        return cls(raw, kid=kid)
 
     @classmethod
     def pem(cls, text: str | bytes, *, kid: str | None = None) -> Self:
-        """The key in a PEM text: SubjectPublicKeyInfo for those that verify, PKCS 8 for those that sign.
+        """Create a key from PEM: SubjectPublicKeyInfo to verify, PKCS 8 or SEC 1 to sign.
 
         Raises:
-            ConfigError: it is not PEM, of another kind or curve, or encrypted.
+            ConfigError: The text is not PEM, is encrypted, or holds a different type of key.
         """
-        return cls(cls._of_pem(text), kid=kid)
+        return cls(cls._raw_from_pem(text), kid=kid)
 
     @classmethod
     def jwk(cls, value: str | bytes | Mapping[str, Any]) -> Self:
-        """The key in a JSON Web Key (RFC 7517), which may carry a ``kid``.
+        """Create a key from a JSON Web Key (RFC 7517), including its `kid`.
+
+        Args:
+            value: The JWK, as JSON text or as a mapping of its members.
 
         Raises:
-            ConfigError: it is not a JWK, or one of another kind, curve, algorithm or use.
+            ConfigError: The JWK is invalid, or has a different type, curve, algorithm or use; or
+                PyJWT is not installed.
         """
-        what = cls._name()
-        members = jwk_members(what, value)
-        for name, wanted in (("kty", cls.kty), ("crv", cls.crv)):
-            if members.get(name) != wanted:
-                raise ConfigError(f"{what} takes a JWK whose {name} is {wanted}")
-        if members.get("alg", cls.algorithm) != cls.algorithm:
-            raise ConfigError(f"{what} takes a JWK whose alg is {cls.algorithm}")
-        return cls(cls._of_jwk(members), kid=members.get("kid"))
+        name = cls.__name__
+        members = {"alg": cls.algorithm, **parse_jwk(name, value)}
+        for member, expected in (("kty", cls.kty), ("crv", cls.crv), ("alg", cls.algorithm)):
+            if members.get(member) != expected:
+                raise ConfigError(f"{name} takes a JWK whose {member} is {expected}")
+        raw = cls._raw_from_jwk(members)
+        try:
+            key = cls(raw, kid=members.get("kid"))
+        except ConfigError as error:
+            raise ConfigError(f"invalid JWK: {error}") from None
+        # PyJWT tolerates padding and skips foreign characters. A round trip detects both.
+        for member, expected in key.to_jwk().items():
+            if members.get(member, expected) != expected:
+                raise ConfigError(f"{name}: {member!r} of the JWK is not canonical base64url")
+        return key
 
     @classmethod
     def from_file(cls, path: str | Path, *, allow_group_access: bool | None = None) -> Self:
-        """The key in a file of PEM or JWK. Blocks.
+        """Read a key from a PEM or JWK file. This call blocks.
 
         Args:
-            path: the file.
-            allow_group_access: accept a file that its group can access. None takes the value from
-                ``MOSAIK_NETWORK__ALLOW_GROUP_ACCESS``.
+            path: The file.
+            allow_group_access: Accept a file that its group can access. None takes the value from
+                `MOSAIK_NETWORK__ALLOW_GROUP_ACCESS`.
 
         Raises:
-            ConfigError: it cannot be read, holds another kind of key, a secret that others than its owner
-                may read, or a key that others may change.
+            ConfigError: The file is unreadable or holds a different type of key; or other users can
+                read a secret key or modify a public one.
         """
         file = KeyFile(path, FILE_KIND, limit=MAX_KEY_TEXT, allow_group_access=allow_group_access)
-        if cls.secret:
+        if cls.is_secret:
             file.require_private()
         else:
             file.require_trusted()
@@ -160,7 +161,7 @@ class Key(ABC):
 
     @classmethod
     def from_content(cls, path: str | Path, content: bytes) -> Self:
-        """The key in what was read from a file; errors name the file."""
+        """Create a key from the content of a PEM or JWK file. `path` is used in errors only."""
         content = content.strip()
         try:
             return cls.jwk(content) if content.startswith(b"{") else cls.pem(content)
@@ -168,49 +169,50 @@ class Key(ABC):
             raise ConfigError(f"the {FILE_KIND} file {path}: {error}") from None
 
     def write_file(self, path: str | Path) -> None:
-        """Writes a new file that `from_file` reads: PEM, or JWK where PEM has no room. Blocks.
+        """Write the key to a new file that `from_file` can read. This call blocks.
 
-        A key that signs is readable by its owner alone, one that only verifies by anybody.
+        The format is PEM, or JWK for the keys that PEM cannot hold: HMAC keys and keys with a `kid`.
+        The file's mode is 0600 for a secret key and 0644 for a public key.
 
         Raises:
-            ConfigError: the file exists, or cannot be made.
+            ConfigError: The file exists or cannot be created, or a JWK needs PyJWT and it is missing.
         """
-        mode = 0o600 if self.secret else 0o644
-        write_new_file(path, FILE_KIND, self._written().encode(), mode=mode)
+        is_pem = self.crv is not None and self.kid is None
+        text = self.to_pem() if is_pem else json.dumps(self.to_jwk(), indent=2) + "\n"
+        write_new_file(path, FILE_KIND, text.encode(), mode=0o600 if self.is_secret else 0o644)
 
-    def _written(self) -> str:
-        # PEM has no place for the key's name.
-        return self.to_pem() if self.kid is None else json.dumps(self.to_jwk(), indent=2) + "\n"
+    def to_jwk(self) -> dict[str, str]:
+        """Return the members of the key's JWK. For a signing key they include the secret.
+
+        Raises:
+            ConfigError: PyJWT is not installed.
+        """
+        head = {"kty": self.kty, "alg": self.algorithm, "crv": self.crv, "kid": self.kid}
+        present = {member: value for member, value in head.items() if value is not None}
+        return present | encode_jwk(self.material, self.algorithm)
 
     @abstractmethod
     def to_pem(self) -> str:
-        """The key as PEM."""
-
-    @abstractmethod
-    def to_jwk(self) -> dict[str, str]:
-        """The members of the key's JWK."""
-
-    def _jwk_head(self) -> dict[str, str]:
-        head = {"kty": self.kty, "alg": self.algorithm}
-        if self.crv is not None:
-            head["crv"] = self.crv
-        if self.kid is not None:
-            head["kid"] = self.kid
-        return head
+        """Return the key as PEM."""
 
     @classmethod
     @abstractmethod
-    def _of_pem(cls, text: str | bytes) -> bytes:
-        """The raw form of a key in PEM."""
+    def _decode(cls, raw: bytes) -> Any:
+        """Convert a raw form of the right size to key material, or raise `ConfigError`."""
 
     @classmethod
     @abstractmethod
-    def _of_jwk(cls, members: Mapping[str, Any]) -> bytes:
-        """The raw form of a key in a JWK of this kind."""
+    def _raw_from_pem(cls, text: str | bytes) -> bytes:
+        """Return the raw form of a PEM key."""
 
     @classmethod
-    def _name(cls) -> str:
-        return cls.__name__
+    @abstractmethod
+    def _raw_from_jwk(cls, members: dict[str, Any]) -> bytes:
+        """Return the raw form of a JWK whose type, curve and algorithm match this class."""
+
+    @abstractmethod
+    def _fingerprint_input(self) -> bytes:
+        """Return the raw form of the verifying key."""
 
     def __eq__(self, other: object) -> bool:
         return (
@@ -224,50 +226,34 @@ class Key(ABC):
 
     def __repr__(self) -> str:
         kid = "" if self.kid is None else f", kid={self.kid!r}"
-        return f"{self._name()}(fingerprint={self.fingerprint.short}{kid})"
+        return f"{type(self).__name__}(fingerprint={self.fingerprint.short}{kid})"
 
 
 class VerifyingKey(Key):
-    """A key that tells whether a token was signed by the one who may."""
+    """A key that verifies token signatures."""
 
     __slots__ = ()
-
-    @property
-    @abstractmethod
-    def verifies_with(self) -> Any:
-        """The key as PyJWT takes it."""
 
 
 class SigningKey(Key):
-    """A key that signs tokens."""
+    """A key that signs tokens. It cannot be pickled, so it does not leave the process by accident."""
 
     __slots__ = ()
+
+    is_secret = True
 
     @classmethod
     @abstractmethod
     def random(cls, *, kid: str | None = None) -> Self:
-        """A new key from the operating system's randomness."""
+        """Generate a key from the operating system's random source."""
 
     @abstractmethod
     def reveal(self) -> bytes:
-        """The secret bytes, to keep them somewhere safe."""
-
-    @property
-    @abstractmethod
-    def signs_with(self) -> Any:
-        """The key as PyJWT takes it. A secret."""
+        """Return the secret key in raw form."""
 
     @abstractmethod
     def verifying_key(self) -> VerifyingKey:
-        """The key that verifies what this one signed."""
-
-
-class SecretKeyMixin:
-    """Keeps a key from leaving the process by accident."""
-
-    __slots__ = ()
-
-    secret: ClassVar[bool] = True
+        """Return the key that verifies this key's signatures."""
 
     def __copy__(self) -> Self:
         return self
@@ -281,14 +267,7 @@ class SecretKeyMixin:
         )
 
 
-def restored(kind: type[VerifyingKey], raw: bytes, kid: str | None) -> VerifyingKey:
-    """A pickled public key."""
-    return kind(raw, kid=kid)
-
-
-def _checked_kid(kid: Any) -> str | None:
-    if kid is None:
-        return None
-    if not isinstance(kid, str) or not 1 <= len(kid) <= MAX_KID or not kid.isprintable():
-        raise ConfigError(f"a key's kid is 1 to {MAX_KID} printable characters")
-    return kid
+def _check_kid(kid: object) -> str | None:
+    if kid is None or (isinstance(kid, str) and 1 <= len(kid) <= MAX_KID and kid.isprintable()):
+        return kid
+    raise ConfigError(f"a key's kid must be 1 to {MAX_KID} printable characters")

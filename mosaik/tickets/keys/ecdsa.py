@@ -2,270 +2,102 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, ClassVar, Self
+from typing import Self, TypeVar
 
-from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from mosaik.errors import ConfigError
-from mosaik.tickets.keys.base import Key, SecretKeyMixin, SigningKey, VerifyingKey, restored
-from mosaik.tickets.keys.encoding import (
-    encode_base64url,
-    encode_private_pem,
-    encode_public_pem,
-    jwk_bytes,
-    pem_key,
-)
+from mosaik.tickets.keys.asymmetric import CURVES, AsymmetricSigningKey, AsymmetricVerifyingKey
 
-__all__ = [
-    "Es256",
-    "Es256SigningKey",
-    "Es384",
-    "Es384SigningKey",
-    "Es512",
-    "Es512SigningKey",
-    "EsSigningKey",
-    "EsVerifyingKey",
-]
+__all__ = ["Es256", "Es256SigningKey", "Es384", "Es384SigningKey", "Es512", "Es512SigningKey"]
 
 
-class _EsKey(Key):
-    """What both halves have in common."""
-
+class _EsVerifyingKey(AsymmetricVerifyingKey):
     __slots__ = ()
-
-    kty: ClassVar[str] = "EC"
-    _curve: ClassVar[ec.EllipticCurve]
+    kty, _form = "EC", "a compressed SEC1 point"
 
     @classmethod
-    def _coordinate(cls) -> int:
-        """Bytes of a coordinate, and of a scalar."""
-        return (cls._curve.key_size + 7) // 8
-
-    @classmethod
-    def _point_of_jwk(cls, members: Mapping[str, Any]) -> bytes:
-        x, y = (jwk_bytes(cls._name(), members, name, cls._coordinate()) for name in ("x", "y"))
+    def _decode(cls, raw: bytes) -> ec.EllipticCurvePublicKey:
         try:
-            point = ec.EllipticCurvePublicKey.from_encoded_point(cls._curve, b"\4" + x + y)
+            return ec.EllipticCurvePublicKey.from_encoded_point(CURVES[cls.crv], raw)
         except ValueError:
             raise ConfigError(
-                f"{cls._name()}: x and y of the JWK are no point of {cls.crv}"
+                f"{cls.__name__}: the bytes are not a compressed point of {cls.crv}"
             ) from None
-        return _compressed(point)
+
+    @staticmethod
+    def encode(material: ec.EllipticCurvePublicKey) -> bytes:
+        """Return the point in compressed form (SEC 1 §2.3.3)."""
+        return material.public_bytes(Encoding.X962, PublicFormat.CompressedPoint)
 
 
-class EsVerifyingKey(VerifyingKey, _EsKey):
-    """The public half: a point of the curve, in the compressed form of SEC 1 §2.3.3.
-
-    Raises:
-        ConfigError: the bytes are no compressed point of this curve.
-    """
-
-    __slots__ = ("_key",)
-
-    secret: ClassVar[bool] = False
-    _form: ClassVar[str] = "a compressed SEC1 point"
-
-    def _take(self, raw: bytes) -> bytes:
-        try:
-            self._key = ec.EllipticCurvePublicKey.from_encoded_point(self._curve, raw)
-        except ValueError:
-            raise ConfigError(
-                f"{self._name()}: the bytes are no compressed point of {self.crv}"
-            ) from None
-        return raw
-
-    @property
-    def verifies_with(self) -> ec.EllipticCurvePublicKey:
-        """The point, as `cryptography` knows it."""
-        return self._key
-
-    def to_bytes(self) -> bytes:
-        """The point in compressed form."""
-        return _compressed(self._key)
-
-    def to_pem(self) -> str:
-        """The key as PEM (SubjectPublicKeyInfo)."""
-        return encode_public_pem(self._key)
-
-    def to_jwk(self) -> dict[str, str]:
-        """The members of the key's JWK."""
-        return {**self._jwk_head(), **_coordinates(self._key)}
-
-    @classmethod
-    def _of_pem(cls, text: str | bytes) -> bytes:
-        key = pem_key(cls._name(), text)
-        if isinstance(key, ec.EllipticCurvePrivateKey):
-            raise ConfigError(
-                f"{cls._name()}: this is a signing key; nodes that verify need only its verifying_key()"
-            )
-        if not isinstance(key, ec.EllipticCurvePublicKey) or key.curve.name != cls._curve.name:
-            raise ConfigError(f"{cls._name()}: the PEM key is not of {cls.crv}")
-        return _compressed(key)
-
-    @classmethod
-    def _of_jwk(cls, members: Mapping[str, Any]) -> bytes:
-        if "d" in members:
-            raise ConfigError(
-                f"{cls._name()}: the JWK holds a signing key; take its member d away for those who verify"
-            )
-        return cls._point_of_jwk(members)
-
-    def __reduce__(self) -> Any:
-        return restored, (type(self), self.to_bytes(), self.kid)
+V = TypeVar("V", bound=_EsVerifyingKey)
 
 
-class EsSigningKey(SecretKeyMixin, SigningKey, _EsKey):
-    """The secret half: a scalar, big-endian.
-
-    Raises:
-        ConfigError: the scalar is zero or not below the order of the curve.
-    """
-
-    __slots__ = ("_key",)
-
-    _form: ClassVar[str] = "a scalar"
-
-    def _take(self, raw: bytes) -> bytes:
-        try:
-            self._key = ec.derive_private_key(int.from_bytes(raw, "big"), self._curve)
-        except ValueError:
-            raise ConfigError(
-                f"{self._name()}: the scalar is zero, or not below the order of {self.crv}"
-            ) from None
-        return _compressed(self._key.public_key())
+class _EsSigningKey(AsymmetricSigningKey[V]):
+    __slots__ = ()
+    kty, _form = "EC", "a scalar"
 
     @classmethod
     def random(cls, *, kid: str | None = None) -> Self:
-        """A new key from the operating system's randomness."""
-        return cls(cls._scalar(ec.generate_private_key(cls._curve)), kid=kid)
-
-    @property
-    def signs_with(self) -> ec.EllipticCurvePrivateKey:
-        """The key, as `cryptography` knows it."""
-        return self._key
-
-    def reveal(self) -> bytes:
-        """The scalar, to keep it somewhere safe."""
-        return self._scalar(self._key)
-
-    def to_pem(self) -> str:
-        """The key as PEM (PKCS 8, not encrypted): a secret."""
-        return encode_private_pem(self._key)
-
-    def to_jwk(self) -> dict[str, str]:
-        """The members of the key's JWK, with the secret ``d``."""
-        point = _coordinates(self._key.public_key())
-        return {**self._jwk_head(), **point, "d": encode_base64url(self.reveal())}
+        """Generate a key from the operating system's random source."""
+        return cls(cls._encode(ec.generate_private_key(CURVES[cls.crv])), kid=kid)
 
     @classmethod
-    def _of_pem(cls, text: str | bytes) -> bytes:
-        key = pem_key(cls._name(), text)
-        if isinstance(key, ec.EllipticCurvePublicKey):
-            raise ConfigError(f"{cls._name()}: this is a verifying key, which cannot sign")
-        if not isinstance(key, ec.EllipticCurvePrivateKey) or key.curve.name != cls._curve.name:
-            raise ConfigError(f"{cls._name()}: the PEM key is not of {cls.crv}")
-        return cls._scalar(key)
+    def _decode(cls, raw: bytes) -> ec.EllipticCurvePrivateKey:
+        try:
+            return ec.derive_private_key(int.from_bytes(raw, "big"), CURVES[cls.crv])
+        except ValueError:
+            raise ConfigError(
+                f"{cls.__name__}: the scalar is not below the order of {cls.crv}"
+            ) from None
 
     @classmethod
-    def _of_jwk(cls, members: Mapping[str, Any]) -> bytes:
-        if "d" not in members:
-            raise ConfigError(f"{cls._name()}: the JWK holds a verifying key, which cannot sign")
-        scalar = jwk_bytes(cls._name(), members, "d", cls._coordinate())
-        if {"x", "y"} & members.keys():
-            point = cls._point_of_jwk(members)
-            if _compressed(cls(scalar)._key.public_key()) != point:
-                raise ConfigError(f"{cls._name()}: d of the JWK does not belong to its x and y")
-        return scalar
-
-    @classmethod
-    def _scalar(cls, key: ec.EllipticCurvePrivateKey) -> bytes:
-        return key.private_numbers().private_value.to_bytes(cls._coordinate(), "big")
+    def _encode(cls, material: ec.EllipticCurvePrivateKey) -> bytes:
+        return material.private_numbers().private_value.to_bytes(cls._size, "big")
 
 
-class _P256(_EsKey):
-    __slots__ = ()
-    algorithm: ClassVar[str] = "ES256"
-    crv: ClassVar[str | None] = "P-256"
-    _curve: ClassVar[ec.EllipticCurve] = ec.SECP256R1()
-
-
-class _P384(_EsKey):
-    __slots__ = ()
-    algorithm: ClassVar[str] = "ES384"
-    crv: ClassVar[str | None] = "P-384"
-    _curve: ClassVar[ec.EllipticCurve] = ec.SECP384R1()
-
-
-class _P521(_EsKey):
-    __slots__ = ()
-    algorithm: ClassVar[str] = "ES512"
-    crv: ClassVar[str | None] = "P-521"
-    _curve: ClassVar[ec.EllipticCurve] = ec.SECP521R1()
-
-
-class Es256(EsVerifyingKey, _P256):
-    """Verifies ECDSA on P-256 with SHA-256: a compressed point of 33 bytes. See `EsVerifyingKey`."""
+class Es256(_EsVerifyingKey):
+    """A verifying key for ECDSA on P-256 with SHA-256: a compressed point of 33 bytes."""
 
     __slots__ = ()
-    _size: ClassVar[int] = 33
+    algorithm, crv, _size = "ES256", "P-256", 33
 
 
-class Es384(EsVerifyingKey, _P384):
-    """Verifies ECDSA on P-384 with SHA-384: a compressed point of 49 bytes. See `EsVerifyingKey`."""
-
-    __slots__ = ()
-    _size: ClassVar[int] = 49
-
-
-class Es512(EsVerifyingKey, _P521):
-    """Verifies ECDSA on P-521 with SHA-512: a compressed point of 67 bytes. See `EsVerifyingKey`."""
+class Es384(_EsVerifyingKey):
+    """A verifying key for ECDSA on P-384 with SHA-384: a compressed point of 49 bytes."""
 
     __slots__ = ()
-    _size: ClassVar[int] = 67
+    algorithm, crv, _size = "ES384", "P-384", 49
 
 
-class Es256SigningKey(EsSigningKey, _P256):
-    """Signs for `Es256`: a scalar of 32 bytes. See `EsSigningKey`."""
-
-    __slots__ = ()
-    _size: ClassVar[int] = 32
-
-    def verifying_key(self) -> Es256:
-        """The public half."""
-        return Es256(_compressed(self._key.public_key()), kid=self.kid)
-
-
-class Es384SigningKey(EsSigningKey, _P384):
-    """Signs for `Es384`: a scalar of 48 bytes. See `EsSigningKey`."""
+class Es512(_EsVerifyingKey):
+    """A verifying key for ECDSA on P-521 with SHA-512: a compressed point of 67 bytes."""
 
     __slots__ = ()
-    _size: ClassVar[int] = 48
-
-    def verifying_key(self) -> Es384:
-        """The public half."""
-        return Es384(_compressed(self._key.public_key()), kid=self.kid)
+    algorithm, crv, _size = "ES512", "P-521", 67
 
 
-class Es512SigningKey(EsSigningKey, _P521):
-    """Signs for `Es512`: a scalar of 66 bytes. See `EsSigningKey`."""
+class Es256SigningKey(_EsSigningKey[Es256]):
+    """The signing key for `Es256`: a big-endian scalar of 32 bytes."""
 
     __slots__ = ()
-    _size: ClassVar[int] = 66
-
-    def verifying_key(self) -> Es512:
-        """The public half."""
-        return Es512(_compressed(self._key.public_key()), kid=self.kid)
+    algorithm, crv, _size = "ES256", "P-256", 32
+    _verifying_class = Es256
 
 
-def _compressed(key: ec.EllipticCurvePublicKey) -> bytes:
-    return key.public_bytes(serialization.Encoding.X962, serialization.PublicFormat.CompressedPoint)
+class Es384SigningKey(_EsSigningKey[Es384]):
+    """The signing key for `Es384`: a big-endian scalar of 48 bytes."""
+
+    __slots__ = ()
+    algorithm, crv, _size = "ES384", "P-384", 48
+    _verifying_class = Es384
 
 
-def _coordinates(key: ec.EllipticCurvePublicKey) -> dict[str, str]:
-    numbers = key.public_numbers()
-    size = (key.curve.key_size + 7) // 8
-    return {
-        name: encode_base64url(getattr(numbers, name).to_bytes(size, "big")) for name in ("x", "y")
-    }
+class Es512SigningKey(_EsSigningKey[Es512]):
+    """The signing key for `Es512`: a big-endian scalar of 66 bytes."""
+
+    __slots__ = ()
+    algorithm, crv, _size = "ES512", "P-521", 66
+    _verifying_class = Es512

@@ -1,6 +1,6 @@
-"""How keys and tokens are written: base64url, hexadecimal digits, PEM and JWK.
+"""Text encodings of keys and tokens: base64url, PEM and the JSON envelope of a JWK.
 
-Errors never show what was read, and are not chained to errors that keep it: it may be a secret.
+The input may be a secret, so errors never quote it and are not chained to errors that do.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -18,150 +19,105 @@ from mosaik.tickets.strict_json import parse_strict_object
 
 __all__ = [
     "MAX_KEY_TEXT",
+    "decode_base64url",
     "encode_base64url",
-    "jwk_bytes",
-    "jwk_members",
-    "pem_key",
     "encode_private_pem",
     "encode_public_pem",
-    "decode_base64url",
-    "unhex",
+    "is_private_pem",
+    "parse_jwk",
+    "parse_pem",
 ]
 
-#: The longest written key, in bytes.
+#: Maximum size of a PEM or JWK text, in bytes.
 MAX_KEY_TEXT: Final = 16 * 1024
-
-_BASE64URL: Final = re.compile(r"[A-Za-z0-9_-]*", re.ASCII)
+_PEM_KEY: Final = re.compile(rb"-----BEGIN [A-Z ]*KEY-----")
 
 
 def encode_base64url(raw: bytes) -> str:
-    """The bytes in base64url without padding (RFC 7515 §2)."""
+    """Encode bytes as base64url without padding (RFC 7515 §2)."""
     return base64.urlsafe_b64encode(raw).rstrip(b"=").decode("ascii")
 
 
 def decode_base64url(text: str) -> bytes:
-    """The bytes that `encode_base64url` wrote, and nothing else: each has one text only.
+    """Decode base64url, accepting only the text that `encode_base64url` produces.
 
     Raises:
-        ValueError: it is not that text of any bytes.
+        ValueError: The text has padding, a foreign character or non-zero trailing bits.
     """
-    if not _BASE64URL.fullmatch(text):
-        raise ValueError("it is not base64url without padding")
-    try:
+    with suppress(ValueError):
         raw = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
-    except ValueError:
-        raise ValueError("it is not base64url: of no whole number of bytes") from None
-    if encode_base64url(raw) != text:
-        raise ValueError("it is not base64url: its last bits are not zero")
-    return raw
+        if encode_base64url(raw) == text:
+            return raw
+    raise ValueError("not base64url in canonical, unpadded form")
 
 
-def unhex(what: str, text: str) -> bytes:
-    """The bytes in hexadecimal digits.
+def parse_pem(name: str, text: object) -> Any:
+    """Return the `cryptography` key in a PEM text. `name` prefixes error messages.
 
     Raises:
-        ConfigError: it is something else.
+        ConfigError: The text does not hold exactly one unencrypted key.
     """
-    untyped: Any = text
-    if not isinstance(untyped, str):
-        raise ConfigError(f"{what}.hex takes text, not {type(untyped).__name__}")
+    raw = _to_bytes(name, "PEM text", text)
+    if len(_PEM_KEY.findall(raw)) > 1:  # `cryptography` would silently use the first
+        raise ConfigError(f"{name}: the PEM text holds several keys; put each in its own file")
     try:
-        return bytes.fromhex(untyped.strip())
-    except ValueError:
-        raise ConfigError(f"{what}.hex takes an even number of hexadecimal digits") from None
-
-
-_PEM_KEY: Final = re.compile(rb"-----BEGIN [A-Z ]*KEY-----")
-
-
-def pem_key(what: str, text: str | bytes) -> Any:
-    """The public or private key in a PEM text, as `cryptography` knows it.
-
-    Raises:
-        ConfigError: it is none, is encrypted, or of an unknown kind.
-    """
-    untyped: Any = text
-    if not isinstance(untyped, str | bytes):
-        raise ConfigError(f"{what}.pem takes a PEM text, not {type(untyped).__name__}")
-    raw = untyped.encode(errors="replace") if isinstance(untyped, str) else untyped
-    if len(raw) > MAX_KEY_TEXT:
-        raise ConfigError(f"{what}: a PEM key has at most {MAX_KEY_TEXT} bytes, not {len(raw)}")
-    if len(_PEM_KEY.findall(raw)) > 1:
-        raise ConfigError(
-            f"{what}: there are several keys in one PEM text; give each a file of its own"
-        )
-    if b"-----BEGIN " not in raw:
-        raise ConfigError(f"{what}: this is no PEM text, which starts with -----BEGIN")
-    try:
-        if b"PRIVATE KEY-----" in raw:
+        if is_private_pem(raw):
             return serialization.load_pem_private_key(raw, password=None)
         return serialization.load_pem_public_key(raw)
     except TypeError:
         raise ConfigError(
-            f"{what}: the PEM key is encrypted; decrypt it with: openssl pkey -in FILE"
+            f"{name}: the PEM key is encrypted; decrypt it with: openssl pkey -in FILE"
         ) from None
     except (ValueError, UnsupportedAlgorithm):
         raise ConfigError(
-            f"{what}: the PEM text is damaged, or of a kind of key that is not known here"
+            f"{name}: not a valid PEM key of a supported type; PEM starts with -----BEGIN"
         ) from None
 
 
+def is_private_pem(raw: bytes) -> bool:
+    """Return True if a PEM text is labelled as a private key."""
+    return b"PRIVATE KEY-----" in raw
+
+
 def encode_public_pem(key: Any) -> str:
-    """A public key of `cryptography`'s as PEM (SubjectPublicKeyInfo)."""
+    """Encode a `cryptography` public key as SubjectPublicKeyInfo PEM."""
     form = serialization.PublicFormat.SubjectPublicKeyInfo
     pem: bytes = key.public_bytes(serialization.Encoding.PEM, form)
     return pem.decode("ascii")
 
 
 def encode_private_pem(key: Any) -> str:
-    """A private key of `cryptography`'s as PEM (PKCS 8, not encrypted)."""
-    pem: bytes = key.private_bytes(
-        serialization.Encoding.PEM,
-        serialization.PrivateFormat.PKCS8,
-        serialization.NoEncryption(),
-    )
+    """Encode a `cryptography` private key as unencrypted PKCS 8 PEM."""
+    form, encryption = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    pem: bytes = key.private_bytes(serialization.Encoding.PEM, form, encryption)
     return pem.decode("ascii")
 
 
-def jwk_members(what: str, value: str | bytes | Mapping[str, Any]) -> dict[str, Any]:
-    """The members of a JSON Web Key (RFC 7517).
+def parse_jwk(name: str, value: str | bytes | Mapping[str, Any]) -> dict[str, Any]:
+    """Return the members of a JSON Web Key (RFC 7517). `name` prefixes error messages.
 
     Raises:
-        ConfigError: it is not a JSON object, a name stands twice in it, or it is not there to sign.
+        ConfigError: The value is not a strict JSON object, is a key set, or is not a signature key.
     """
-    untyped: Any = value
-    if isinstance(untyped, Mapping):
-        members: dict[str, Any] = dict(value)  # type: ignore[arg-type]  # a mapping, as was just asked
-    elif isinstance(untyped, str | bytes):
-        raw = untyped.encode(errors="replace") if isinstance(untyped, str) else untyped
-        if len(raw) > MAX_KEY_TEXT:
-            raise ConfigError(f"{what}: a JWK has at most {MAX_KEY_TEXT} bytes, not {len(raw)}")
+    if isinstance(value, Mapping):
+        members = dict(value)
+    else:
+        raw = _to_bytes(name, "JWK", value)
         try:
             members = parse_strict_object(raw)
         except ValueError as error:
-            raise ConfigError(f"{what}: this is no JWK: {error}") from None
-    else:
-        raise ConfigError(f"{what}.jwk takes JSON or a mapping, not {type(untyped).__name__}")
+            raise ConfigError(f"{name}: invalid JWK: {error}") from None
     if "keys" in members:
-        raise ConfigError(f"{what}: this is a set of JWKs; give one of its keys")
+        raise ConfigError(f"{name}: this is a JWK set; pass one of its keys")
     if members.get("use", "sig") != "sig":
-        raise ConfigError(f"{what}: the JWK is not for signatures, its use is not sig")
+        raise ConfigError(f"{name}: the JWK is not a signature key; its use must be sig")
     return members
 
 
-def jwk_bytes(what: str, members: Mapping[str, Any], name: str, size: int) -> bytes:
-    """The bytes of one member of a JWK.
-
-    Raises:
-        ConfigError: it is missing, not base64url, or has not this many bytes.
-    """
-    text = members.get(name)
-    if not isinstance(text, str):
-        raise ConfigError(f"{what}: the JWK has no text {name!r}")
-    try:
-        raw = decode_base64url(text)
-    except ValueError as error:
-        raise ConfigError(f"{what}: {name!r} of the JWK: {error}") from None
-    if len(raw) != size:
-        raise ConfigError(f"{what}: {name!r} of the JWK has {size} bytes, not {len(raw)}")
+def _to_bytes(name: str, form: str, text: object) -> bytes:
+    raw = text.encode(errors="replace") if isinstance(text, str) else text
+    if not isinstance(raw, bytes):
+        raise ConfigError(f"{name}: expected a {form}, not {type(text).__name__}")
+    if len(raw) > MAX_KEY_TEXT:
+        raise ConfigError(f"{name}: a {form} has at most {MAX_KEY_TEXT} bytes, not {len(raw)}")
     return raw

@@ -115,7 +115,7 @@ def test_an_hmac_key_is_both_halves() -> None:
     for kind in SYMMETRIC:
         key = kind.random()
         assert key.verifying_key() is key
-        assert key.signs_with == key.verifies_with == key.reveal()
+        assert key.material == key.reveal()
         assert issubclass(kind, VerifyingKey)
         assert issubclass(kind, SigningKey)
 
@@ -196,7 +196,7 @@ def test_a_point_is_on_its_curve(kind: Any) -> None:
         bytes(SIZES[kind]),
     ]
     for wrong in wrongs:
-        with pytest.raises(ConfigError, match=f"no compressed point of {kind.crv}"):
+        with pytest.raises(ConfigError, match=f"not a compressed point of {kind.crv}"):
             kind(wrong)
     assert kind(bytes([point[0] ^ 1]) + point[1:]) != kind(point), "the other point with this x"
 
@@ -261,7 +261,7 @@ def verifies(key: Ed25519PublicKey, signature: bytes, message: bytes) -> bool:
 @pytest.mark.parametrize("digits", ["02" + "00" * 31, "ff" * 32, "ed" + "ff" * 30 + "7f"])
 def test_bytes_that_are_no_point_of_ed25519_are_refused(digits: str) -> None:
     Ed25519PublicKey.from_public_bytes(bytes.fromhex(digits))  # takes it
-    with pytest.raises(ConfigError, match="no point of Ed25519"):
+    with pytest.raises(ConfigError, match="not a point of Ed25519"):
         EdDsa.hex(digits)
 
 
@@ -335,7 +335,7 @@ def test_a_damaged_pem_is_refused(kind: Any) -> None:
 @pytest.mark.parametrize("kind", [Es256SigningKey, EdDsaSigningKey])
 def test_an_encrypted_pem_says_so(kind: Any) -> None:
     key = kind.random()
-    pem = key.signs_with.private_bytes(
+    pem = key.material.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
         serialization.BestAvailableEncryption(b"password"),
@@ -346,7 +346,7 @@ def test_an_encrypted_pem_says_so(kind: Any) -> None:
 
 def test_the_pem_of_openssl_s_ec_command_is_read() -> None:
     key = Es256SigningKey.random()
-    pem = key.signs_with.private_bytes(
+    pem = key.material.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.TraditionalOpenSSL,
         serialization.NoEncryption(),
@@ -403,7 +403,7 @@ def test_a_jwk_of_damaged_members_is_refused(kind: Any) -> None:
 @pytest.mark.parametrize("kind", CURVES)
 def test_the_coordinates_of_a_jwk_are_a_point_of_the_curve(kind: Any) -> None:
     good, other = random_key(kind).to_jwk(), random_key(kind).to_jwk()
-    with pytest.raises(ConfigError, match=f"no point of {kind.crv}"):
+    with pytest.raises(ConfigError, match=f"not a point of {kind.crv}"):
         kind.jwk({**good, "y": other["y"]})
 
 

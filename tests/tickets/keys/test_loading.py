@@ -89,7 +89,7 @@ def test_the_wrong_half_is_named(tmp_path: Path) -> None:
 def test_another_key_is_named(tmp_path: Path) -> None:
     path = tmp_path / "key"
     Es384SigningKey.random().write_file(path)
-    with pytest.raises(ConfigError, match=f"{path}.*not of P-256"):
+    with pytest.raises(ConfigError, match=f"{path}.*not on curve P-256"):
         Es256SigningKey.from_file(path)
     Hs384.random().write_file(tmp_path / "hs")
     with pytest.raises(ConfigError, match="alg is HS256"):
