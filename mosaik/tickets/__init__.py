@@ -1,9 +1,10 @@
-"""Tickets: what peers show to be let into a group, and who judges it.
+"""Tickets: the credentials that peers present to join a group, and their validators.
 
-A `Ticket` is opaque data in a peer's signed entry; a `TicketValidator` accepts tickets of its class until
-an `Expiration`, or raises `InvalidTicket`. `Jwt` is the validator that comes with mosaik: JSON Web Tokens,
-made by `JwtTicketBuilder`. It needs PyJWT (``pip install 'mosaik-raft[jwt]'``), which is loaded when the
-first token is made or judged.
+A `Ticket` is opaque data in a peer's signed discovery entry. A `TicketValidator` either accepts a
+ticket of its class and returns an `Expiration`, or raises `InvalidTicket`.
+
+The built-in validator, `Jwt`, accepts JSON Web Tokens, which `JwtTicketBuilder` issues. Both need
+PyJWT (`pip install 'mosaik-raft[jwt]'`), which is imported on first use.
 """
 
 from mosaik.errors import InvalidTicket

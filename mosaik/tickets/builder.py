@@ -1,4 +1,4 @@
-"""Making tickets that a `Jwt` validator accepts."""
+"""Issuing the tickets that a `Jwt` validator accepts."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _TYPE: Final = "JWT"
 
 
 class _Template(msgspec.Struct, frozen=True, kw_only=True):
-    """What the tickets will say; times in whole seconds since 1970, None for what is not said."""
+    """The claims of the tickets to build. Times are in seconds since 1970; None omits a claim."""
 
     texts: dict[str, str] = {}
     issued_at: int | None = None
@@ -38,20 +38,20 @@ class _Template(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class JwtTicketBuilder:
-    """Makes tickets for peers; one builder serves many. Each method returns another builder.
+    """An immutable builder of JWT tickets. Each setter returns a new builder.
 
-    ::
+    One builder can issue tickets for any number of peers. Times are rounded down to whole seconds.
 
-        builder = JwtTicketBuilder(key).issuer("my-app").expires_in(timedelta(hours=6))
-        ticket = builder.build(peer)
-
-    Times are rounded down to whole seconds, which is all that a token can say.
+    ```python
+    builder = JwtTicketBuilder(key).issuer("my-app").expires_in(timedelta(hours=6))
+    ticket = builder.build(peer)
+    ```
 
     Args:
-        key: what signs them. Its ``kid``, if it has one, goes into the header.
+        key: The signing key. Its `kid`, if any, is written to the token's header.
 
     Raises:
-        ConfigError: it does not sign, or PyJWT is not installed.
+        ConfigError: `key` is not a signing key, or PyJWT is not installed.
     """
 
     __slots__ = ("_key", "_template")
@@ -60,37 +60,44 @@ class JwtTicketBuilder:
         untyped: Any = key
         if not isinstance(untyped, SigningKey):
             raise ConfigError(
-                f"a builder takes a key that signs, such as Es256SigningKey, not {type(untyped).__name__}"
+                "a builder takes a signing key, such as Es256SigningKey, not "
+                f"{type(untyped).__name__}"
             )
         require_pyjwt()
         self._key = key
         self._template = _Template()
 
     def issuer(self, issuer: str) -> JwtTicketBuilder:
-        """Sets ``iss``."""
+        """Set the `iss` (issuer) claim."""
         return self._with_text("iss", issuer)
 
     def subject(self, subject: str) -> JwtTicketBuilder:
-        """Sets ``sub``, which otherwise is the peer's id; see `Jwt.require_subject` for the danger."""
+        """Set the `sub` claim, which defaults to the peer's id. See `Jwt.require_subject` for the risk."""
         return self._with_text("sub", subject)
 
     def audience(self, audience: str) -> JwtTicketBuilder:
-        """Sets ``aud``."""
+        """Set the `aud` (audience) claim."""
         return self._with_text("aud", audience)
 
     def token_id(self, name: str) -> JwtTicketBuilder:
-        """Sets ``jti``, by which an issuer's books name the ticket. Nodes do not look at it."""
+        """Set the `jti` (token id) claim, for the issuer's records. Validators ignore it."""
         return self._with_text("jti", name)
 
     def token_type(self, type_: str) -> JwtTicketBuilder:
-        """Sets ``typ`` of the header, for validators with `Jwt.allow_type`; otherwise ``JWT``."""
+        """Set the header's `typ`, which `Jwt.allow_type` checks. The default is `JWT`."""
         return self._with(type=check_text("typ", type_))
 
     def expires_at(self, when: Expiration | datetime | float) -> JwtTicketBuilder:
-        """Sets ``exp``. Without it, or with never, only `Jwt.allow_non_expiring` accepts the ticket.
+        """Set the `exp` claim to a fixed time.
+
+        A ticket without `exp` is accepted only by a validator with `Jwt.allow_non_expiring`.
+
+        Args:
+            when: An `Expiration`, an aware `datetime`, or seconds since 1970. `Expiration.never()`
+                omits the claim.
 
         Raises:
-            ConfigError: a ``datetime`` without a time zone, or out of range.
+            ConfigError: The time is out of range or has no time zone.
         """
         if isinstance(when, Expiration):
             when = when.seconds
@@ -100,27 +107,35 @@ class JwtTicketBuilder:
         )
 
     def expires_in(self, duration: Seconds) -> JwtTicketBuilder:
-        """Sets ``exp`` to so long after the moment at which each ticket is built.
+        """Set the `exp` claim relative to the time at which each ticket is built.
+
+        Args:
+            duration: Seconds, or a `timedelta`.
 
         Raises:
-            ConfigError: it is not a duration of 1 to 10^10 s.
+            ConfigError: The duration is not between 1 and 10^10 seconds.
         """
         checked = seconds("expires_in", duration, least=1.0, most=MAX_DURATION)
         return self._with(expires_at=None, expires_in=checked)
 
     def issued_at(self, when: datetime | float) -> JwtTicketBuilder:
-        """Sets ``iat``, which otherwise is the moment at which each ticket is built."""
+        """Set the `iat` claim (aware `datetime` or seconds since 1970). It defaults to the build time."""
         return self._with(issued_at=_whole_seconds("iat", when))
 
     def not_before(self, when: datetime | float) -> JwtTicketBuilder:
-        """Sets ``nbf``."""
+        """Set the `nbf` (not before) claim to an aware `datetime` or seconds since 1970."""
         return self._with(not_before=_whole_seconds("nbf", when))
 
     def claim(self, name: str, value: Any) -> JwtTicketBuilder:
-        """Sets any claim to a JSON value. A registered one has to be of its type, as its method takes it.
+        """Set any claim to a JSON value.
+
+        Args:
+            name: The claim. For a registered claim (RFC 7519 §4.1) this calls its setter.
+            value: A JSON value. `exp`, `nbf` and `iat` take an integer; the other registered claims
+                take a string.
 
         Raises:
-            ConfigError: it is no JSON value, or not of the type of the registered claim.
+            ConfigError: The value is not JSON, or has the wrong type for a registered claim.
         """
         name = check_text("a claim's name", name)
         if name in ("iss", "sub", "aud", "jti"):
@@ -138,34 +153,36 @@ class JwtTicketBuilder:
         return self._with(private={**self._template.private, name: value})
 
     def build(self, peer: PeerId, now: float | None = None) -> Ticket:
-        """A ticket for this peer.
+        """Sign and return a ticket for a peer.
 
         Args:
-            peer: whom it is for.
-            now: the moment of issue in seconds since 1970; the wall clock's if not given.
+            peer: The id of the peer that will present the ticket.
+            now: The time of issue, in seconds since 1970. Defaults to the wall clock.
 
         Raises:
-            ConfigError: it could never be valid: it ends before it begins or is issued, or is longer than
-                validators read.
+            ConfigError: The ticket could never be valid: it has already expired, expires before
+                `nbf`, or exceeds the size that validators accept.
         """
         untyped: Any = peer
         if not isinstance(untyped, bytes) or len(untyped) != DIGEST_SIZE:
-            raise ConfigError("a ticket is built for a peer's id, which has 32 bytes")
+            raise ConfigError("build() takes a peer's id, which has 32 bytes")
         claims = self._claims(peer.hex(), to_timestamp("now", time.time() if now is None else now))
         header = {"typ": self._template.type}
         if self._key.kid is not None:
             header["kid"] = self._key.kid
         try:
             payload = canonical_json(claims).encode()
-        except ValueError as error:  # nested too deeply, once it is inside of the claims
-            raise ConfigError(f"the claims: {error}") from error
-        if len(payload) > MAX_TOKEN:  # before it is signed
+        except ValueError as error:  # the claims object adds one level of nesting
+            raise ConfigError(f"invalid claims: {error}") from error
+        if len(payload) > MAX_TOKEN:  # fail before spending time on the signature
             raise ConfigError(
                 f"the claims take {len(payload)} bytes; a token has at most {MAX_TOKEN}"
             )
         token = sign_token(payload, self._key.algorithm, self._key.material, header)
         if len(token) > MAX_TOKEN:
-            raise ConfigError(f"the token has {len(token)} bytes; at most {MAX_TOKEN} are read")
+            raise ConfigError(
+                f"the token has {len(token)} bytes; validators accept at most {MAX_TOKEN}"
+            )
         if token.index(".") > MAX_HEADER:
             raise ConfigError(
                 f"the token's header is longer than {MAX_HEADER} bytes; shorten its typ"
@@ -182,11 +199,12 @@ class JwtTicketBuilder:
         issued = math.floor(now) if template.issued_at is None else template.issued_at
         if expires is not None:
             if expires <= now:
-                raise ConfigError(f"exp is {Expiration.at(expires)}, which has passed already")
+                raise ConfigError(f"exp is {Expiration.at(expires)}, which is in the past")
             if template.not_before is not None and expires <= template.not_before:
                 raise ConfigError(
-                    f"exp is {Expiration.at(expires)} and nbf {Expiration.at(template.not_before)}: "
-                    "it would end before it begins"
+                    f"exp is {Expiration.at(expires)} and nbf is "
+                    f"{Expiration.at(template.not_before)}: the ticket would expire "
+                    "before it becomes valid"
                 )
         times = {"exp": expires, "nbf": template.not_before, "iat": issued}
         present = {name: value for name, value in times.items() if value is not None}
@@ -206,7 +224,7 @@ class JwtTicketBuilder:
 
 def _check_int(name: str, value: Any) -> int:
     if type(value) is not int:
-        raise ConfigError(f"{name} is a whole number of seconds, not {type(value).__name__}")
+        raise ConfigError(f"{name} must be a whole number of seconds, not {type(value).__name__}")
     return value
 
 

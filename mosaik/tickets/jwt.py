@@ -1,25 +1,27 @@
-"""JSON Web Tokens as tickets: who may bond is who has one that an accepted key signed.
+"""The validator for tickets that are JSON Web Tokens (RFC 7519).
 
-::
+```python
+validator = (
+    Jwt.with_key(Es256.from_file("issuer.pub"))
+    .allow_issuer("my-app")
+    .allow_audience("billing")
+    .max_lifetime(timedelta(days=7))
+)
+```
 
-    validator = (
-        Jwt.with_key(Es256.from_file("issuer.pub"))
-        .allow_issuer("my-app")
-        .allow_audience("billing")
-        .max_lifetime(timedelta(days=7))
-    )
+A token is accepted only if all of the following hold:
 
-A token is a ticket if all of this holds, and what is not said is refused:
+* It has three parts and at most 8 KiB. Its header is strict JSON of at most 1 KiB, without `crit`
+  or `b64`.
+* A configured key of the token's `alg` verifies the signature. A key is only ever used with its own
+  algorithm. If the token has a `kid`, keys with a different `kid` are skipped.
+* `sub` is the id of the presenting peer, in lower-case hexadecimal.
+* `exp` is in the future, and `nbf`, if present, is not.
+* `iss`, `sub`, `aud` and `jti` are single strings. `exp`, `nbf` and `iat` are integers from 0 to
+  2^53. No name occurs twice.
+* The token meets every requirement that was added with the methods of `Jwt`.
 
-* It has at most 8 KiB, three parts, and a header of at most 1 KiB in strict JSON without ``crit`` or ``b64``.
-* Its ``alg`` is that of a configured key which verifies its signature. Each key is tried with its own
-  algorithm alone. A ``kid`` passes over the keys that have another one.
-* ``sub`` is the id of the peer that shows it, in lower-case hexadecimal digits; ``exp`` lies ahead and
-  ``nbf``, if there, does not; and all that the methods below ask for holds.
-* Registered claims have the one type each: ``iss``, ``sub``, ``aud`` and ``jti`` one text, ``exp``, ``nbf``
-  and ``iat`` a whole number of seconds from 0 to 2^53. No name stands twice.
-
-Times are compared without leeway to the clock of the node, which is an argument of `validate`.
+Times are compared with the node's clock, which is passed to `validate`. The default leeway is zero.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ from mosaik.tickets.token import REGISTERED, JwtClaims, JwtHeader, quote
 
 __all__ = ["JWT_CLASS", "Jwt", "check_text"]
 
-#: The class of tickets that are JSON Web Tokens.
+#: The ticket class of JSON Web Tokens.
 JWT_CLASS: Final = Digest("mosaik.tickets.jwt.v1")
 
 _SIGNATURE: Final = b"mosaik jwt validator 1"
@@ -54,81 +56,90 @@ if TYPE_CHECKING:
     _constructor = classmethod
 else:
 
-    class _constructor(classmethod):  # stands for classmethod
-        """A constructor that a finished validator does not have: it would lose its rules in silence."""
+    class _constructor(classmethod):  # type checkers see a plain classmethod
+        """A classmethod that cannot be called on an instance, which would silently drop its rules."""
 
         def __get__(self, instance: Any, owner: Any = None) -> Any:
             if instance is not None:
                 raise ConfigError(
-                    f"{self.__func__.__name__}() begins a validator; add_key() gives one more keys"
+                    f"{self.__func__.__name__}() creates a new validator; use add_key() "
+                    "to add a key to this one"
                 )
             return super().__get__(instance, owner)
 
 
 class Jwt:
-    """Accepts JSON Web Tokens by the rules that its methods add. Each of them returns another validator.
+    """An immutable `TicketValidator` for JSON Web Tokens.
 
-    With HMAC keys (`Hs256` and its kind) the verifying key is the signing key, so every node that checks
-    tickets can make them; with `Es256`, `EdDsa` and their kind only the issuer can.
+    Create one with `with_key` or `key_set`. Each configuration method returns a new validator.
 
-    Tickets are public: they travel in peers' entries. That they cannot be used by others is due to ``sub``
-    alone, which by default has to be the peer that shows the ticket.
+    With an HMAC key (`Hs256` and others), every node that verifies tickets can also issue them.
+    With an ECDSA or EdDSA key, only the holder of the signing key can.
+
+    Tickets are public, because discovery gossips them. Only the `sub` claim prevents another peer
+    from reusing a ticket: by default it must equal the id of the presenting peer.
     """
 
     __slots__ = ("_keys", "_policy", "_sets", "signature")
 
-    #: Which tickets it judges: `JWT_CLASS`.
+    #: The class of tickets that this validator checks.
     class_: Digest = JWT_CLASS
 
     def __init__(
         self, keys: tuple[VerifyingKey, ...], sets: tuple[KeySet, ...], policy: ClaimsPolicy
     ) -> None:
-        """Not called from outside: `with_key` and `key_set` begin a validator."""
+        """Initialize a validator. Internal: use `with_key` or `key_set`."""
         require_pyjwt()
         if len(keys) > MAX_KEYS:
-            raise ConfigError(f"a validator has at most {MAX_KEYS} keys; take old ones away")
+            raise ConfigError(f"a validator has at most {MAX_KEYS} keys; remove old ones")
         self._keys = keys
         self._sets = sets
         self._policy = policy
-        # A kid counts, since a key is passed over for it. None of them is empty.
+        # The kid is hashed because it affects which keys are tried. A real kid is never empty.
         pinned = sorted((k.algorithm, k.fingerprint, k.kid or "") for k in keys)
         named = sorted(key_set.name for key_set in sets)
         fields = (tuple(pinned), tuple(named), policy.signature_fields())
         self.signature: Final = Digest.hash(_SIGNATURE, JWT_CLASS, encode_tlv(fields))
-        """Names all that it asks: different for any two validators that judge differently, and the same
-        in whichever order its methods were called. A key set enters by its name."""
+        """A hash of the configuration, which enters the group id.
+
+        It does not depend on the order of method calls. A key set contributes only its name.
+        """
 
     # -- keys ---------------------------------------------------------------------------------------
 
     @_constructor
     def with_key(cls, key: VerifyingKey | KeySet) -> Self:
-        """Begins a validator that accepts what this key, or one of this set, signed.
+        """Create a validator that accepts tokens signed by a key, or by any key of a set.
 
         Raises:
-            ConfigError: it is no key that verifies, or PyJWT is not installed.
+            ConfigError: `key` is not a verifying key or a key set, or PyJWT is not installed.
         """
         return cls((), (), ClaimsPolicy()).add_key(key)
 
     @_constructor
     def key_set(cls, name: str, *keys: VerifyingKey) -> Self:
-        """Begins a validator whose keys can be exchanged: they enter the group's id by the name alone.
+        """Create a validator whose keys can be rotated without changing the group id.
 
-        `replace_keys` exchanges them at this node. Every node has to be given the new keys; the order of
-        steps is told at `mosaik.tickets.keys.keyset`.
+        Call `replace_keys` on every node to rotate them. `KeySet` describes the procedure.
+
+        Args:
+            name: The name of the set. It enters the group id, so it must be the same on every node.
+            keys: The initial keys, 1 to 16.
 
         Raises:
-            ConfigError: the name is empty, there are no keys or too many, or PyJWT is not installed.
+            ConfigError: The name or the keys are invalid, or PyJWT is not installed.
         """
         return cls.with_key(KeySet(name, *keys))
 
     def add_key(self, key: VerifyingKey | KeySet) -> Self:
-        """Accepts what this key, or one of this set, signed as well.
+        """Also accept tokens signed by a key, or by any key of a set.
 
-        A single key changes the signature, and so the group's id: a group that is to outlive its keys has
-        them in a `key_set`.
+        A single key is part of the signature, and therefore of the group id. Use `key_set` for a
+        group that must survive key rotation.
 
         Raises:
-            ConfigError: it is no key that verifies, one too many, or another set of the same name.
+            ConfigError: `key` is not a verifying key, the validator has 16 keys already, or it has
+                a different set of the same name.
         """
         if isinstance(key, KeySet):
             if key in self._sets:
@@ -141,25 +152,27 @@ class Jwt:
         return type(self)((*self._keys, key), self._sets, self._policy)
 
     def replace_keys(self, *keys: VerifyingKey) -> None:
-        """Exchanges the keys of its key set, for this validator and all that were made from it.
+        """Replace the keys of the validator's key set. This affects every validator that shares the
+        set.
 
         Raises:
-            ConfigError: it has not exactly one set, or the set does not take the keys.
+            ConfigError: The validator does not have exactly one key set, or the keys are invalid.
         """
         if len(self._sets) != 1:
             raise ConfigError(
-                f"this validator has {len(self._sets)} key sets; replace_keys() is for one that was begun "
-                "with key_set(), and KeySet.replace_keys() for those with several"
+                f"this validator has {len(self._sets)} key sets, and replace_keys() needs "
+                "exactly one; create the validator with key_set(), or call "
+                "KeySet.replace_keys()"
             )
         self._sets[0].replace_keys(*keys)
 
     @property
     def keys(self) -> tuple[VerifyingKey, ...]:
-        """All keys that count now, those in sets included."""
+        """All currently accepted keys, including those in key sets."""
         return (*self._keys, *(key for keys in self._sets for key in keys.keys))
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
-        """Has ``changed`` called after each exchange of keys, until the returned function is called."""
+        """Call `changed` after each key rotation. Return a function that unsubscribes."""
         cancels = [keys.watch(changed) for keys in self._sets]
 
         def unwatch() -> None:
@@ -171,127 +184,150 @@ class Jwt:
     # -- rules --------------------------------------------------------------------------------------
 
     def allow_issuer(self, issuer: str) -> Self:
-        """``iss`` has to be this, or another one that was allowed. Without any, everything is.
+        """Require `iss` to be this or another allowed issuer. By default `iss` is not checked.
 
         Raises:
-            ConfigError: it is not text.
+            ConfigError: `issuer` is not a string.
         """
         return self._with(issuers=self._policy.issuers | {check_text("allow_issuer", issuer)})
 
     def allow_audience(self, audience: str) -> Self:
-        """``aud`` has to be this, or another one that was allowed. Without any, it is not looked at.
+        """Require `aud` to be this or another allowed audience. By default `aud` is not checked.
 
         Raises:
-            ConfigError: it is not text.
+            ConfigError: `audience` is not a string.
         """
         return self._with(
             audiences=self._policy.audiences | {check_text("allow_audience", audience)}
         )
 
     def allow_type(self, type_: str) -> Self:
-        """``typ`` has to be exactly this, or another one that was allowed. Without any, it is not looked at.
+        """Require the header's `typ` to be this or another allowed type. By default it is not checked.
 
-        Give tickets a type of their own where the same keys sign other tokens, too.
+        Give tickets their own type if the same keys also sign other tokens (RFC 8725 §3.11).
 
         Raises:
-            ConfigError: it is not text.
+            ConfigError: `type_` is not a string.
         """
         return self._with(types=self._policy.types | {check_text("allow_type", type_)})
 
     def require_subject(self, subject: str) -> Self:
-        """``sub`` has to be this **instead of** the id of the peer that shows the ticket.
+        """Require `sub` to be a fixed value **instead of** the id of the presenting peer.
 
-        Such a ticket is not bound to a peer. It is public like every ticket, so whoever hears of it can
-        copy it into an entry of his own: use it only where another validator, or a group key that is a
-        secret, keeps strangers out.
+        Such a ticket is not bound to a peer. Tickets are public, so any peer can copy it into its
+        own entry. Use this only if another validator or a secret group key keeps unauthorized peers
+        out.
 
         Raises:
-            ConfigError: it is not text, or another subject is required already.
+            ConfigError: `subject` is not a string, or a different subject is already required.
         """
         wanted = check_text("require_subject", subject)
         if self._policy.subject not in (None, wanted):
-            raise ConfigError("require_subject: no ticket has two subjects")
+            raise ConfigError("require_subject: a ticket cannot have two subjects")
         return self._with(subject=wanted)
 
     def require_claim(self, name: str, value: Any) -> Self:
-        """A claim that is not one of the registered has to be there and equal this JSON value exactly.
+        """Require a private claim to be present and to equal a JSON value exactly.
 
-        ``1``, ``1.0`` and ``True`` differ; the order of an object's names does not count. All claims that
-        are required have to be there.
+        `1`, `1.0` and `True` are different values. The order of an object's names is ignored. A
+        token must have all required claims.
 
         Raises:
-            ConfigError: it is a registered claim, no JSON value, or required with another value already.
+            ConfigError: `name` is a registered claim, `value` is not JSON, or the claim is already
+                required with a different value.
         """
         key = check_text("require_claim", name)
         if key in REGISTERED:
-            raise ConfigError(f"require_claim: {key} has a meaning and a method of its own")
+            raise ConfigError(f"require_claim: {key} is a registered claim; use the method for it")
         try:
             wanted = canonical_json(value)
         except ValueError as error:
             raise ConfigError(f"require_claim: the value of {quote(key)}: {error}") from error
         if self._policy.claims.get(key, wanted) != wanted:
-            raise ConfigError(f"require_claim: no ticket has two values of {quote(key)}")
+            raise ConfigError(f"require_claim: a ticket cannot have two values of {quote(key)}")
         return self._with(claims={**self._policy.claims, key: wanted})
 
     def allow_non_expiring(self) -> Self:
-        """``exp`` may be missing. A ticket that never expires ends only when its key does."""
+        """Accept tokens without `exp`. Such a ticket can be revoked only by removing its key."""
         return self._with(non_expiring=True)
 
     def max_lifetime(self, duration: Seconds) -> Self:
-        """``exp`` lies at most so far ahead; earlier than that the ticket is not valid *yet*.
+        """Require `exp` to be at most `duration` in the future.
 
-        Does not apply to a ticket without ``exp``, where `allow_non_expiring` lets that pass.
+        A ticket that expires later is not valid yet; it becomes valid when `exp` is close enough.
+        The limit does not apply to a ticket without `exp` (see `allow_non_expiring`).
+
+        Args:
+            duration: Seconds, or a `timedelta`.
 
         Raises:
-            ConfigError: it is not a duration of 0 to 10^10 s.
+            ConfigError: The duration is not between 0 and 10^10 seconds.
         """
         return self._with(max_lifetime=_duration("max_lifetime", duration))
 
     def max_age(self, duration: Seconds) -> Self:
-        """``iat`` has to be there and lie less than so long ago, and not ahead; the ticket ends by then.
+        """Require `iat` to be present, not in the future, and less than `duration` ago.
+
+        The ticket expires when it reaches this age, even if `exp` is later.
+
+        Args:
+            duration: Seconds, or a `timedelta`.
 
         Raises:
-            ConfigError: it is not a duration of 0 to 10^10 s.
+            ConfigError: The duration is not between 0 and 10^10 seconds.
         """
         return self._with(max_age=_duration("max_age", duration))
 
     def leeway(self, duration: Seconds) -> Self:
-        """Clocks may differ by so much: what is too early is so much earlier, what expires so much later.
+        """Tolerate clock skew by extending a ticket's validity by `duration` at both ends.
+
+        Args:
+            duration: Seconds, or a `timedelta`.
 
         Raises:
-            ConfigError: it is not a duration of 0 to 3600 s.
+            ConfigError: The duration is not between 0 and 3600 seconds.
         """
         return self._with(leeway=_duration("leeway", duration, most=_MAX_LEEWAY))
 
     def _with(self, **changes: Any) -> Self:
         return type(self)(self._keys, self._sets, msgspec.structs.replace(self._policy, **changes))
 
-    # -- judging ------------------------------------------------------------------------------------
+    # -- validation
+    # ---------------------------------------------------------------------------------
 
     def validate(self, data: bytes, entry: PeerEntry, now: float) -> Expiration:
-        """Until when this ticket of this peer is valid.
+        """Validate a ticket and return its expiration.
+
+        Args:
+            data: The token.
+            entry: The discovery entry of the presenting peer.
+            now: The node's wall clock, in seconds since 1970.
 
         Raises:
-            InvalidTicket: it is not, or not yet.
+            InvalidTicket: The ticket is invalid. If it is only too early, `retry_at` is set.
         """
         header, token = JwtHeader.parse(data)
         claims = JwtClaims.parse(self._verify(header, token))
         return self._policy.validate(header, claims, entry, now)
 
     def _verify(self, header: JwtHeader, token: str) -> bytes:
-        """The payload, if one of the keys signed it."""
+        """Return the payload if a configured key verifies the signature."""
         keys = [key for key in self.keys if key.algorithm == header.algorithm]
         if not keys:
-            raise InvalidTicket(f"its alg is {quote(header.algorithm)}, which no key here is for")
+            raise InvalidTicket(
+                f"the token's alg is {quote(header.algorithm)}, which no configured key uses"
+            )
         if header.kid is not None:
             keys = [key for key in keys if key.kid in (None, header.kid)]
             if not keys:
-                raise InvalidTicket(f"its kid is {quote(header.kid)}, which no key here has")
+                raise InvalidTicket(
+                    f"the token's kid is {quote(header.kid)}, which no configured key has"
+                )
         for key in keys:
             payload = verify_token(token, key.algorithm, key.material)
             if payload is not None:
                 return payload
-        raise InvalidTicket("no key here made its signature")
+        raise InvalidTicket("no configured key verifies the token's signature")
 
     def __copy__(self) -> Self:
         return self
@@ -300,7 +336,9 @@ class Jwt:
         return self
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a Jwt is not pickled: its keys may be secret; make it anew")
+        raise TypeError(
+            "a Jwt is not pickled, because its keys may be secret; create it again instead"
+        )
 
     def __repr__(self) -> str:
         parts = map(repr, (*self._keys, *self._sets))
@@ -308,20 +346,23 @@ class Jwt:
 
 
 def check_text(name: str, value: Any) -> str:
-    """The value, if it is text that a token can hold.
+    """Return `value` if it is a string that a token can hold. `name` is used in errors.
 
     Raises:
-        ConfigError: it is not; names it.
+        ConfigError: The value is not a string, or cannot be encoded as UTF-8.
     """
     if not isinstance(value, str):
-        raise ConfigError(f"{name} takes text, not {type(value).__name__}")
+        raise ConfigError(f"{name} takes a string, not {type(value).__name__}")
     try:
         value.encode()
     except UnicodeEncodeError:
-        raise ConfigError(f"{name} has half a surrogate pair, which no token can hold") from None
+        raise ConfigError(
+            f"{name} contains an unpaired surrogate, which a token cannot hold"
+        ) from None
     return value
 
 
 def _duration(name: str, value: object, *, most: float = MAX_DURATION) -> float:
-    # To the microsecond, as it enters the signature, so that what judges alike is named alike.
+    # The signature hashes microseconds. Rounding makes validators with equal signatures behave
+    # equally.
     return round(seconds(name, value, most=most), 6)

@@ -1,7 +1,7 @@
-"""What a validator asks of a token whose signature is verified.
+"""The checks that a `Jwt` validator applies to a token after verifying its signature.
 
-Rules that time does not change come first, so that a refusal for being early means that the rest is right:
-such a ticket becomes valid without a change, and the node looks at it again then.
+The checks that can fail permanently run first. A token that is rejected as too early has therefore
+passed them, and the node validates it again at `retry_at`.
 """
 
 from __future__ import annotations
@@ -20,15 +20,18 @@ __all__ = ["ClaimsPolicy"]
 
 
 class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
-    """The configuration of a `Jwt` besides its keys; see there for what each means.
+    """The configuration of a `Jwt` validator, apart from its keys. See `Jwt` for details.
 
     Attributes:
-        issuers, audiences, types: what is allowed; empty means anything, or nothing at all.
-        subject: what ``sub`` must be; None means the id of the peer that shows the ticket.
-        claims: names and canonical JSON of private claims that must be there.
-        non_expiring: whether ``exp`` may be missing.
-        max_lifetime, max_age: limits in seconds; None means none.
-        leeway: by how many seconds clocks may differ.
+        issuers: Allowed values of `iss`. If empty, the claim is not checked.
+        audiences: Allowed values of `aud`, likewise.
+        types: Allowed values of the header's `typ`, likewise.
+        subject: The required `sub`. None requires the id of the presenting peer.
+        claims: The required private claims, with their values as canonical JSON.
+        non_expiring: Whether `exp` may be missing.
+        max_lifetime: Maximum seconds until `exp`, or None.
+        max_age: Maximum seconds since `iat`, or None.
+        leeway: Tolerated clock skew, in seconds.
     """
 
     issuers: frozenset[str] = frozenset()
@@ -42,7 +45,7 @@ class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
     leeway: float = 0.0
 
     def signature_fields(self) -> tuple[Any, ...]:
-        """All that changes the meaning, in one order: that of a set's members has none."""
+        """Return every setting in a canonical order, for the validator's signature."""
         return (
             tuple(sorted(self.issuers)),
             tuple(sorted(self.audiences)),
@@ -56,7 +59,7 @@ class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def describe(self) -> list[str]:
-        """What it asks, for people; of required claims the names only."""
+        """Return the non-default settings for `repr`. The values of required claims are omitted."""
         settings: dict[str, Any] = {
             "issuers": sorted(self.issuers) or None,
             "audiences": sorted(self.audiences) or None,
@@ -73,10 +76,10 @@ class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
     def validate(
         self, header: JwtHeader, claims: JwtClaims, entry: PeerEntry, now: float
     ) -> Expiration:
-        """Until when the ticket is valid.
+        """Run all checks and return the ticket's expiration.
 
         Raises:
-            InvalidTicket: it breaks a rule, or is too early.
+            InvalidTicket: A check failed.
         """
         self.check_type(header)
         self.check_issuer(claims)
@@ -91,80 +94,83 @@ class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
         return self.expiration(claims)
 
     def check_type(self, header: JwtHeader) -> None:
-        """``typ`` is one of the allowed, if any are named."""
+        """Check the header's `typ` against the allowed types, if any."""
         _check_allowed("typ", header.type, self.types)
 
     def check_issuer(self, claims: JwtClaims) -> None:
-        """``iss`` is one of the allowed, if any are named."""
+        """Check `iss` against the allowed issuers, if any."""
         _check_allowed("iss", claims.iss, self.issuers)
 
     def check_subject(self, claims: JwtClaims, entry: PeerEntry) -> None:
-        """``sub`` is the peer that shows it, or what is required instead."""
+        """Check that `sub` is the presenting peer, or the required subject."""
         expected = entry.peer.hex() if self.subject is None else self.subject
         if claims.sub is None:
-            raise InvalidTicket(f"it has no sub; it should be {quote(expected)}")
+            raise InvalidTicket(f"the token has no sub; expected {quote(expected)}")
         if claims.sub != expected:
-            raise InvalidTicket(f"its sub is {quote(claims.sub)}, not {quote(expected)}")
+            raise InvalidTicket(f"the token's sub is {quote(claims.sub)}, not {quote(expected)}")
 
     def check_audience(self, claims: JwtClaims) -> None:
-        """``aud`` is one of the allowed, if any are named."""
+        """Check `aud` against the allowed audiences, if any."""
         _check_allowed("aud", claims.aud, self.audiences)
 
     def check_claims(self, claims: JwtClaims) -> None:
-        """Each required claim is there and exactly equal."""
+        """Check that each required claim is present and has the required value."""
         for name, expected in self.claims.items():
             if name not in claims.private:
-                raise InvalidTicket(f"it has no {quote(name)}")
+                raise InvalidTicket(f"the token has no {quote(name)} claim")
             if canonical_json(claims.private[name]) != expected:
-                raise InvalidTicket(f"its {quote(name)} is not what is required")
+                raise InvalidTicket(f"the token's claim {quote(name)} is not the required value")
 
     def check_expiry(self, claims: JwtClaims, now: float) -> None:
-        """``exp`` has not come, and is there unless it may be missing."""
+        """Check that `exp` is in the future, or is missing and allowed to be."""
         if claims.exp is None:
             if not self.non_expiring:
-                raise InvalidTicket("it has no exp, and never expiring is not allowed")
+                raise InvalidTicket("the token has no exp, and non-expiring tokens are not allowed")
         elif claims.exp + self.leeway <= now:
-            raise InvalidTicket(f"it expired at {Expiration.at(claims.exp)}")
+            raise InvalidTicket(f"the token expired at {Expiration.at(claims.exp)}")
 
     def check_age(self, claims: JwtClaims, now: float) -> None:
-        """It was made less than the highest age ago."""
+        """Check that the token is younger than `max_age`."""
         if self.max_age is None:
             return
         if claims.iat is None:
-            raise InvalidTicket("it has no iat, which its age is told by")
+            raise InvalidTicket("the token has no iat, which max_age requires")
         if claims.iat + self.max_age + self.leeway <= now:
-            raise InvalidTicket(f"it was made at {Expiration.at(claims.iat)}, too long ago")
+            raise InvalidTicket(
+                f"the token was issued at {Expiration.at(claims.iat)}, too long ago"
+            )
 
     def check_not_before(self, claims: JwtClaims, now: float) -> None:
-        """``nbf`` has come."""
+        """Check that `nbf` is not in the future."""
         if claims.nbf is not None and claims.nbf - self.leeway > now:
             raise InvalidTicket(
-                f"it is not valid before {Expiration.at(claims.nbf)}",
+                f"the token is not valid before {Expiration.at(claims.nbf)}",
                 retry_at=claims.nbf - self.leeway,
             )
 
     def check_issued_at(self, claims: JwtClaims, now: float) -> None:
-        """It was not made in the future, where its age counts: it would be older than it says."""
+        """Check that `iat` is not in the future, which would circumvent `max_age`."""
         if self.max_age is not None and claims.iat is not None and claims.iat - self.leeway > now:
             raise InvalidTicket(
-                f"it was made at {Expiration.at(claims.iat)}, which has not come",
+                f"the token was issued at {Expiration.at(claims.iat)}, which is in the future",
                 retry_at=claims.iat - self.leeway,
             )
 
     def check_lifetime(self, claims: JwtClaims, now: float) -> None:
-        """It is not valid for longer than the limit from now on, by the issuer's clock."""
+        """Check that `exp` is at most `max_lifetime` in the future."""
         if self.max_lifetime is None or claims.exp is None:
             return
-        # Compared as it is returned, or rounding would refuse it once more at the very moment.
+        # Compare the exact value returned as `retry_at`, so that rounding cannot fail the retry.
         begins = claims.exp - self.max_lifetime - self.leeway
         if begins > now:
             raise InvalidTicket(
-                f"it expires at {Expiration.at(claims.exp)}, further ahead than is allowed",
+                f"the token expires at {Expiration.at(claims.exp)}, further ahead than "
+                "max_lifetime allows",
                 retry_at=begins,
             )
 
     def expiration(self, claims: JwtClaims) -> Expiration:
-        """When the first of ``exp`` and the highest age comes."""
+        """Return the earlier of `exp` and the time at which the token reaches `max_age`."""
         ends = [Expiration.never()]
         if claims.exp is not None:
             ends.append(_at(claims.exp + self.leeway))
@@ -176,7 +182,7 @@ class ClaimsPolicy(msgspec.Struct, frozen=True, kw_only=True):
 def _check_allowed(name: str, value: str | None, allowed: frozenset[str]) -> None:
     if allowed and value not in allowed:
         has = f"has no {name}" if value is None else f"has {name} {quote(value)}"
-        raise InvalidTicket(f"it {has}, which is not one of the allowed")
+        raise InvalidTicket(f"the token {has}, which the validator does not allow")
 
 
 def _at(seconds: float) -> Expiration:

@@ -1,9 +1,10 @@
-"""Decides which of a node's own tickets may be dropped when it adds another one.
+"""Selection of the node's own tickets that can be dropped when it adds another one.
 
-A peer entry has room for few tickets, so a node that refreshes its ticket must drop old ones. It must never
-drop one that a group depends on: a long-lived ticket for one group may have the same class as a short-lived
-ticket for another. The age of a ticket therefore decides nothing. A JSON Web Token states its own expiry and
-purpose. Any other ticket is opaque, and only the validators of the node's groups can judge it.
+A peer entry holds few tickets, so a node that refreshes its ticket must drop old ones. It must
+never drop one that a group depends on. Age is no criterion, because a long-lived ticket for one
+group may have the same class as a short-lived ticket for another. A JSON Web Token states its own
+expiry and purpose. Any other ticket is opaque, and only the validators of the node's groups can
+evaluate it.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ __all__ = ["OwnTickets"]
 
 
 class OwnTickets:
-    """The tickets in a node's entry, judged at the moment when another one is added.
+    """The tickets in a node's entry, evaluated at the time when another one is added.
 
     Args:
-        entry: the node's entry without the new ticket.
-        new: the ticket that is added.
-        validators: those of the groups that run on the node.
-        now: the node's wall clock, in seconds since 1970.
+        entry: The node's entry without the new ticket.
+        new: The ticket being added.
+        validators: The validators of the groups that run on the node.
+        now: The node's wall clock, in seconds since 1970.
     """
 
     def __init__(
@@ -63,14 +64,14 @@ class OwnTickets:
             self._needed.add(max(accepted, key=accepted.__getitem__))
 
     def expired(self) -> list[Ticket]:
-        """Returns the tokens whose ``exp`` has passed, except one that a validator's leeway still needs."""
+        """Return the tokens whose `exp` has passed, except those that a validator's leeway still needs."""
         return [t for t in self._old if t not in self._needed and self._expiry(t) <= self._now]
 
     def droppable(self) -> list[Ticket]:
-        """Returns the tickets that may be dropped if there is no room, in the order to drop them.
+        """Return the tickets that may be dropped if the entry is full, in the order to drop them.
 
-        First come those that another ticket outlasts, then those of the new ticket's class that every
-        validator refuses.
+        These are the tickets superseded by a longer-lived one, followed by those of the new
+        ticket's class that every validator refuses. Tickets of the new ticket's class come first.
         """
         kind = self._new.class_
         free = sorted((t for t in self._old if t not in self._needed), key=self._expiry)
@@ -87,7 +88,10 @@ class OwnTickets:
         return math.inf if token is None or token[1].exp is None else token[1].exp
 
     def _is_reissued(self, ticket: Ticket) -> bool:
-        """Whether a token that is valid now says the same as this one, for longer or as the new ticket."""
+        """Return True if a currently valid token has the same purpose and expires later.
+
+        If both expire at the same time, the new ticket wins.
+        """
         if ticket not in self._tokens:
             return False
         purpose, rank = _purpose(*self._tokens[ticket]), (self._expiry(ticket), False)
@@ -100,7 +104,7 @@ class OwnTickets:
 
 
 def _token(ticket: Ticket) -> tuple[JwtHeader, JwtClaims] | None:
-    """The content of a ticket that is a JSON Web Token. The node trusts its own, so nothing is verified."""
+    """Parse a ticket if it is a JSON Web Token. The node trusts its own tickets and skips verification."""
     if ticket.class_ != JWT_CLASS:
         return None
     try:
@@ -111,5 +115,5 @@ def _token(ticket: Ticket) -> tuple[JwtHeader, JwtClaims] | None:
 
 
 def _purpose(header: JwtHeader, claims: JwtClaims) -> tuple[JwtHeader, JwtClaims]:
-    """What stays the same when a token is issued again."""
+    """Return the parts of a token that stay the same when it is reissued."""
     return header, msgspec.structs.replace(claims, jti=None, exp=None, nbf=None, iat=None)

@@ -1,8 +1,8 @@
-"""Judging what a peer shows: the contract of a validator, and the judgement over an entry's tickets.
+"""The validator interface, and validation of all tickets in a peer's entry.
 
-A judgement is a pure function of the validator, the entry and the time, so that it can be repeated
-whenever one of them changes, and its answer says when to repeat it at the latest: at the expiration that
-it returns, or at ``retry_at`` of the error that it raises.
+Validation is a pure function of the validator, the entry and the time, so it can be repeated
+whenever one of them changes. The result says when to repeat it at the latest: at the returned
+expiration, or at the `retry_at` of the raised error.
 """
 
 from __future__ import annotations
@@ -32,72 +32,73 @@ __all__ = [
 log = logging.getLogger("mosaik.tickets")
 _quiet: Final = RateLimitedLog(log)
 
-#: A reason names so many tickets, each in at most so many characters: peers choose how many they show.
+#: Limits on a rejection message (tickets listed, characters each), because peers control its input.
 _MAX_REASONS: Final = 3
 _MAX_REASON_LENGTH: Final = 200
 
 
 @runtime_checkable
 class TicketValidator(Protocol):
-    """Judges the tickets of one class that peers carry in their entries.
+    """A validator for the tickets of one class.
 
-    Any object with these three members is one. It is asked from within the event loop, for each change of
-    a peer's entry: it has to be cheap, to wait for nothing, and to answer equal questions equally.
+    Any object with these three members is a validator. It is called on the event loop for every
+    change of a peer's entry, so it must be fast, non-blocking and deterministic.
 
-    ``class_`` and ``signature`` may each be an attribute, a property, or a method without arguments.
+    `class_` and `signature` may each be an attribute, a property, or a method without arguments.
     """
 
     @property
     def class_(self) -> Digest | Callable[[], Digest]:
-        """Which tickets it judges."""
+        """The class of tickets that this validator checks."""
         ...
 
     @property
     def signature(self) -> Digest | Callable[[], Digest]:
-        """Names its rules: equal for validators that judge alike. Enters the group's id."""
+        """A hash of the validator's rules, equal for equivalent validators. It enters the group id."""
         ...
 
     def validate(self, data: bytes, entry: PeerEntry, now: float) -> Expiration:
-        """Accepts a ticket by returning until when.
+        """Validate a ticket and return its expiration.
 
         Args:
-            data: the ticket's; anything at all, since the peer chose it.
-            entry: of the peer that shows it.
-            now: the node's wall clock, in seconds since 1970.
+            data: The ticket's data. It is untrusted.
+            entry: The discovery entry of the presenting peer.
+            now: The node's wall clock, in seconds since 1970.
 
         Raises:
-            InvalidTicket: it does not accept it. Any other error counts as that, and is logged.
+            InvalidTicket: The ticket is rejected. Any other exception also rejects it, and is
+                logged.
         """
         ...
 
 
 @runtime_checkable
 class ChangingValidator(TicketValidator, Protocol):
-    """A validator whose judgement can change while a group runs, by a rotation of its keys.
+    """A validator whose decisions can change while a group runs, for example by key rotation.
 
-    Those of `Jwt` are in its ``keys``. Where another validator has that, too, a group that runs cannot be
-    joined again with other keys.
+    If the validator has a `keys` attribute, as `Jwt` does, a running group cannot be joined again
+    with different keys.
     """
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
-        """Has ``changed`` called after each change, until the returned function is called."""
+        """Call `changed` after each change. Return a function that unsubscribes."""
         ...
 
 
 def signature_of(validator: TicketValidator) -> Digest:
-    """Returns a validator's ``signature``, whether it is an attribute or a method.
+    """Return a validator's `signature`, whether it is an attribute or a method.
 
     Raises:
-        ConfigError: the signature is not a `Digest`.
+        ConfigError: The signature is not a `Digest`.
     """
     return _digest(validator, "signature")
 
 
 def class_of(validator: TicketValidator) -> Digest:
-    """Returns a validator's ``class_``, whether it is an attribute or a method.
+    """Return a validator's `class_`, whether it is an attribute or a method.
 
     Raises:
-        ConfigError: the class is not a `Digest`.
+        ConfigError: The class is not a `Digest`.
     """
     return _digest(validator, "class_")
 
@@ -114,10 +115,11 @@ def _digest(validator: TicketValidator, name: str) -> Digest:
 
 
 def watch(validators: Iterable[TicketValidator], changed: Callable[[], None]) -> Callable[[], None]:
-    """Has ``changed`` called when any of the validators begins to judge otherwise.
+    """Call `changed` whenever one of the validators changes. See `ChangingValidator`.
 
     Returns:
-        What ends that. Call it, or the validators keep ``changed`` for as long as they live.
+        A function that unsubscribes. The validators keep a reference to `changed` until it is
+        called.
     """
     cancels = [v.watch(changed) for v in validators if isinstance(v, ChangingValidator)]
 
@@ -129,39 +131,45 @@ def watch(validators: Iterable[TicketValidator], changed: Callable[[], None]) ->
 
 
 def has_same_keys(one: TicketValidator, other: TicketValidator) -> bool:
-    """Whether two validators of one signature go by the same keys now, in whatever order."""
+    """Return True if two validators currently have the same keys, in any order."""
     ours, theirs = (list(getattr(each, "keys", ())) for each in (one, other))
     return all(key in theirs for key in ours) and all(key in ours for key in theirs)
 
 
 def valid_until(validators: Sequence[TicketValidator], entry: PeerEntry, now: float) -> Expiration:
-    """Until when an entry satisfies all of these validators: the earliest of their expirations.
-
-    Without validators it does for ever. One ticket may satisfy several validators of its class.
+    """Return the time until which an entry satisfies all of the validators.
 
     Args:
-        now: the node's wall clock, in seconds since 1970.
+        validators: The validators. One ticket may satisfy several validators of its class.
+        entry: The peer's discovery entry.
+        now: The node's wall clock, in seconds since 1970.
+
+    Returns:
+        The earliest of the validators' expirations, or never if there are no validators.
 
     Raises:
-        InvalidTicket: a validator accepts none of the entry's tickets.
+        InvalidTicket: A validator accepts none of the entry's tickets.
     """
     expirations = [ticket_expiration(validator, entry, now) for validator in validators]
     return min(expirations, default=Expiration.never())
 
 
 def ticket_expiration(validator: TicketValidator, entry: PeerEntry, now: float) -> Expiration:
-    """Until when an entry satisfies a validator: the latest expiration of the tickets it accepts.
+    """Return the latest expiration among the entry's tickets that a validator accepts.
 
     Args:
-        now: the node's wall clock, in seconds since 1970.
+        validator: The validator.
+        entry: The peer's discovery entry.
+        now: The node's wall clock, in seconds since 1970.
 
     Raises:
-        InvalidTicket: it accepts none, each for its ``reason``; ``retry_at`` is the earliest of theirs.
+        InvalidTicket: No ticket is accepted. `reason` combines the individual reasons, and
+            `retry_at` is the earliest retry time.
     """
     try:
         kind = class_of(validator)
         tickets = entry.tickets_of(kind)
-    except Exception as error:  # somebody else's code; whatever it raises, nobody gets in
+    except Exception as error:  # user code: fail closed
         raise _report_failure(validator, error) from error
     accepted: list[Expiration] = []
     refused: list[InvalidTicket] = []
@@ -173,7 +181,7 @@ def ticket_expiration(validator: TicketValidator, entry: PeerEntry, now: float) 
     if accepted:
         return max(accepted)
     if not refused:
-        raise InvalidTicket(f"no ticket of class {short(kind)}, which {_name(validator)} asks for")
+        raise InvalidTicket(f"no ticket of class {short(kind)}, which {_name(validator)} requires")
     retries = [at for error in refused if (at := _retry_at(error, now)) is not None]
     raise InvalidTicket(_join_reasons(refused), retry_at=min(retries, default=None))
 
@@ -181,34 +189,35 @@ def ticket_expiration(validator: TicketValidator, entry: PeerEntry, now: float) 
 def validate_ticket(
     validator: TicketValidator, data: bytes, entry: PeerEntry, now: float
 ) -> Expiration:
-    """Returns until when a validator accepts one ticket.
+    """Validate one ticket and return its expiration, treating a faulty validator as a rejection.
 
     Raises:
-        InvalidTicket: the validator refuses the ticket, or fails.
+        InvalidTicket: The validator rejects the ticket, or fails.
     """
     try:
         expiration: Any = validator.validate(data, entry, now)
     except InvalidTicket:
         raise
-    except Exception as error:  # as above
+    except Exception as error:  # user code: fail closed
         raise _report_failure(validator, error) from error
     if not isinstance(expiration, Expiration):
         kind = type(expiration).__name__
         _quiet.warning("%s returned %s instead of an Expiration", _name(validator), kind)
         raise InvalidTicket(f"{_name(validator)} returned {kind} instead of an Expiration")
     if expiration.is_expired(now):
-        # A validator that lets this pass would admit for as long as nobody looks again.
-        raise InvalidTicket(f"it expired at {expiration}")
+        # Otherwise a validator that forgets this check would admit the peer until the next
+        # validation.
+        raise InvalidTicket(f"the ticket expired at {expiration}")
     return expiration
 
 
 def _report_failure(validator: TicketValidator, error: Exception) -> InvalidTicket:
-    _quiet.warning("%s failed, which refuses the ticket", _name(validator), exc_info=True)
+    _quiet.warning("%s failed, so the ticket is rejected", _name(validator), exc_info=True)
     return InvalidTicket(f"{_name(validator)} raised {type(error).__name__}")
 
 
 def _retry_at(error: InvalidTicket, now: float) -> float | None:
-    # Somebody else's code said it, and a moment that has passed would be retried without end.
+    # The value comes from user code. A time in the past would cause an endless retry loop.
     at: Any = error.retry_at
     return float(at) if type(at) in (int, float) and now < at <= MAX_TIME else None
 
@@ -227,5 +236,5 @@ def _join_reasons(refused: Sequence[InvalidTicket]) -> str:
 
 
 def _sanitize(text: str) -> str:
-    # A validator may quote what a peer wrote, and a peer may write what looks like a line of ours.
+    # A validator may quote a peer's data, which could otherwise forge log lines.
     return "".join(each if each.isprintable() else "?" for each in text)

@@ -1,4 +1,4 @@
-"""Tokens that an attacker would send, each good but for one thing, and the bug that would let each in."""
+"""Attack tokens. Each has exactly one defect, and comes with a planted bug that would accept it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SECONDS = int(NOW)
 
 
 class Attack(NamedTuple):
-    """A token that is refused for this reason, and the bug by which it would be accepted."""
+    """A token, the expected rejection reason, and the planted bug that would accept the token."""
 
     token: bytes
     reason: str
@@ -32,16 +32,16 @@ class Attack(NamedTuple):
 
 
 def nothing(*_: object) -> None:
-    """What a rule that was forgotten does."""
+    """Stand in for a check that was omitted."""
 
 
 def unchecked(rule: str) -> Plant:
-    """The bug: one rule is forgotten."""
+    """Return a planted bug that skips one check of the policy."""
     return lambda monkeypatch: monkeypatch.setattr(ClaimsPolicy, rule, nothing)
 
 
 def replaced(where: object, name: str, value: Any) -> Plant:
-    """The bug: something does something else."""
+    """Return a planted bug that replaces an attribute."""
     return lambda monkeypatch: monkeypatch.setattr(where, name, value)
 
 
@@ -50,7 +50,7 @@ def both(*plants: Plant) -> Plant:
 
 
 def text(**members: str) -> str:
-    """A good payload with members written as they are given, after the good ones."""
+    """Return a valid payload with additional members appended as raw JSON."""
     good = json.dumps(claims())[1:-1]
     return "{" + ", ".join([good, *(f'"{name}": {value}' for name, value in members.items())]) + "}"
 
@@ -64,7 +64,7 @@ def unsigned(algorithm: str) -> bytes:
 
 
 def accept_alg_none(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The bug: a token that says that it is not signed is believed."""
+    """Planted bug: accept tokens whose `alg` is `none`."""
     real = Jwt._verify
 
     def verified(self: Jwt, header: token.JwtHeader, text: str) -> bytes:
@@ -88,7 +88,7 @@ ASYMMETRIC = Jwt.with_key(ES.verifying_key()).add_key(ED.verifying_key())
 
 
 def confused(secret: bytes, algorithm: str = "HS256") -> bytes:
-    """Signed with a public key, as if that were a secret."""
+    """Return a token that uses a public key as its HMAC secret (algorithm confusion)."""
     signed = (
         b64(json.dumps({"alg": algorithm}).encode()) + b"." + b64(json.dumps(claims()).encode())
     )
@@ -96,7 +96,7 @@ def confused(secret: bytes, algorithm: str = "HS256") -> bytes:
 
 
 def trust_token_alg(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The bug: what the token names is what a key is used for."""
+    """Planted bug: use a key with whichever algorithm the token names."""
 
     def verified(self: Jwt, header: token.JwtHeader, text: str) -> bytes:
         signed, _, made = text.encode().rpartition(b".")
@@ -113,7 +113,7 @@ def payload_of(text: str) -> bytes:
 
 
 def skip_verification(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The bug: what the verification says is not looked at."""
+    """Planted bug: ignore the result of signature verification."""
 
     def verified(text: str, algorithm: str, material: object) -> bytes:
         return payload_of(text)
@@ -122,7 +122,7 @@ def skip_verification(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def swapped(algorithm: str) -> bytes:
-    """Signed by the right key, under the name of another algorithm."""
+    """Return a token signed with the right key whose header names a different algorithm."""
     signed = (
         b64(json.dumps({"alg": algorithm}).encode()) + b"." + b64(json.dumps(claims()).encode())
     )
@@ -135,7 +135,7 @@ def ignore_headers(*names: str) -> Plant:
 
 
 def ignore_kid(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The bug: a key is tried on what names another one."""
+    """Planted bug: try a key on a token that has a different `kid`."""
 
     def verified(self: Jwt, header: token.JwtHeader, text: str) -> bytes:
         return verify_token(text, self.keys[0].algorithm, self.keys[0].material) or b""
@@ -150,37 +150,39 @@ def lax_base64(text: str) -> bytes:
 GOOD = forged(HS)
 SIGNATURES = {
     **{
-        name: Attack(unsigned(name), "which no key here", accept_alg_none)
+        name: Attack(unsigned(name), "which no configured key uses", accept_alg_none)
         for name in ("none", "None", "NONE")
     },
     **{
         f"HMAC with a public key as {form}": Attack(
-            confused(secret), "alg is 'HS256', which no key", trust_token_alg, ASYMMETRIC
+            confused(secret), "alg is 'HS256', which no configured key", trust_token_alg, ASYMMETRIC
         )
         for form, secret in PUBLIC.items()
     },
     "HMAC of another size with a public key": Attack(
         confused(PUBLIC["PEM"], "HS512"),
-        "alg is 'HS512', which no key",
+        "alg is 'HS512', which no configured key",
         trust_token_alg,
         ASYMMETRIC,
     ),
-    "no signature": Attack(unsigned("HS256"), "no key here made", skip_verification),
-    "another's signature": Attack(forged(Hs256.random()), "no key here made", skip_verification),
+    "no signature": Attack(unsigned("HS256"), "no configured key verifies", skip_verification),
+    "a signature by another key": Attack(
+        forged(Hs256.random()), "no configured key verifies", skip_verification
+    ),
     "the signature of another token": Attack(
         b".".join([*forged(HS, claims(exp=SECONDS + 999)).split(b".")[:2], GOOD.split(b".")[2]]),
-        "no key here made",
+        "no configured key verifies",
         skip_verification,
     ),
-    "the right key under another name": Attack(
+    "the right key with another alg": Attack(
         swapped("HS512"),
-        "no key here made",
+        "no configured key verifies",
         skip_verification,
         Jwt.with_key(HS).add_key(Hs512(bytes(range(64)))),
     ),
 }
 
-# -- what is around the claims ---------------------------------------------------------------------
+# -- size and header -------------------------------------------------------------------------------
 
 LONG = forged(HS, {**claims(), "padding": "x" * 2**20})
 ENVELOPES = {
@@ -204,16 +206,16 @@ ENVELOPES = {
     ),
     "a kid that names another key": Attack(
         forged(HS, kid="new"),
-        "its kid is 'new', which no key here has",
+        "kid is 'new', which no configured key has",
         ignore_kid,
         Jwt.with_key(Hs256(HS.reveal(), kid="old")),
     ),
-    "padding behind the signature": Attack(
+    "padding after the signature": Attack(
         GOOD + b"=", "not base64url", replaced(token, "decode_base64url", lax_base64)
     ),
 }
 
-# -- what the claims are written as ----------------------------------------------------------------
+# -- encoding of claims ----------------------------------------------------------------------------
 
 
 def _number(members: dict[str, Any], name: str) -> int | None:
@@ -242,17 +244,15 @@ ENCODINGS = {
         "twice",
         replaced(strict_json, "_unique", dict),
     ),
-    "exp of a fraction": Attack(
-        forged(HS, claims(exp=NOW + 60.5)), "'exp' of type float", lax_time
-    ),
-    "exp of a whole fraction": Attack(forged(HS, claims(exp=NOW + 60)), "of type float", lax_time),
-    "exp of text": Attack(forged(HS, claims(exp=str(SECONDS + 60))), "of type str", lax_time),
-    "nbf of a boolean": Attack(forged(HS, claims(nbf=True)), "'nbf' of type bool", lax_time),
-    "iat of a boolean": Attack(forged(HS, claims(iat=False)), "'iat' of type bool", lax_time),
+    "fractional exp": Attack(forged(HS, claims(exp=NOW + 60.5)), "'exp' of type float", lax_time),
+    "exp as a whole float": Attack(forged(HS, claims(exp=NOW + 60)), "of type float", lax_time),
+    "exp as a string": Attack(forged(HS, claims(exp=str(SECONDS + 60))), "of type str", lax_time),
+    "nbf as a boolean": Attack(forged(HS, claims(nbf=True)), "'nbf' of type bool", lax_time),
+    "iat as a boolean": Attack(forged(HS, claims(iat=False)), "'iat' of type bool", lax_time),
     "exp beyond 2^53": Attack(
-        forged(HS, claims(exp=2**53 + 1)), "not from 0 to", replaced(token, "MAX_TIME", 10**20)
+        forged(HS, claims(exp=2**53 + 1)), "not between 0 and", replaced(token, "MAX_TIME", 10**20)
     ),
-    "nbf below 0": Attack(forged(HS, claims(nbf=-1)), "'nbf' is not from", lax_time),
+    "nbf below 0": Attack(forged(HS, claims(nbf=-1)), "'nbf' is not between", lax_time),
     "exp of 65 digits": Attack(
         forged(HS, claims(exp=10**64)),
         "more than 64 digits",
@@ -293,38 +293,38 @@ ENCODINGS = {
     ),
 }
 
-# -- what the claims say ---------------------------------------------------------------------------
+# -- values of claims ------------------------------------------------------------------------------
 
 CLAIMS = {
-    "another peer's": Attack(
-        forged(HS, claims(sub=OTHER.hex())), "its sub is", unchecked("check_subject")
+    "wrong subject": Attack(
+        forged(HS, claims(sub=OTHER.hex())), "token's sub is", unchecked("check_subject")
     ),
-    "nobody's": Attack(forged(HS, claims(sub=None)), "no sub", unchecked("check_subject")),
-    "another issuer's": Attack(
+    "missing subject": Attack(forged(HS, claims(sub=None)), "no sub", unchecked("check_subject")),
+    "wrong issuer": Attack(
         forged(HS, claims(iss="evil")),
         "iss 'evil'",
         unchecked("check_issuer"),
         Jwt.with_key(HS).allow_issuer("good"),
     ),
-    "for another audience": Attack(
+    "wrong audience": Attack(
         forged(HS, claims(aud="mail")),
         "aud 'mail'",
         unchecked("check_audience"),
         Jwt.with_key(HS).allow_audience("billing"),
     ),
-    "of another type": Attack(
+    "wrong type": Attack(
         forged(HS, typ="at+jwt"),
         "typ 'at.jwt'",
         unchecked("check_type"),
         Jwt.with_key(HS).allow_type("ticket"),
     ),
-    "without the claim": Attack(
+    "missing required claim": Attack(
         forged(HS, claims()),
         "no 'role'",
         unchecked("check_claims"),
         Jwt.with_key(HS).require_claim("role", "voter"),
     ),
-    "with another claim": Attack(
+    "wrong claim value": Attack(
         forged(HS, {**claims(), "role": "guest"}),
         "'role' is not",
         unchecked("check_claims"),
@@ -333,20 +333,20 @@ CLAIMS = {
     "not valid yet": Attack(
         forged(HS, claims(nbf=SECONDS + 1)), "not valid before", unchecked("check_not_before")
     ),
-    "without an end": Attack(forged(HS, claims(exp=None)), "no exp", unchecked("check_expiry")),
+    "missing exp": Attack(forged(HS, claims(exp=None)), "no exp", unchecked("check_expiry")),
     "valid for too long": Attack(
         forged(HS, claims(exp=SECONDS + 61)),
         "further ahead",
         unchecked("check_lifetime"),
         Jwt.with_key(HS).max_lifetime(60),
     ),
-    "made in the future": Attack(
+    "issued in the future": Attack(
         forged(HS, claims(iat=SECONDS + 1)),
-        "has not come",
+        "is in the future",
         unchecked("check_issued_at"),
         Jwt.with_key(HS).max_age(60),
     ),
-    "without an age": Attack(
+    "missing iat": Attack(
         forged(HS, claims()), "no iat", unchecked("check_age"), Jwt.with_key(HS).max_age(60)
     ),
 }

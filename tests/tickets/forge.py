@@ -1,4 +1,4 @@
-"""Tokens made by hand, without PyJWT and without the library's builder: anything can be in them."""
+"""Hand-made tokens with arbitrary content, independent of PyJWT and `JwtTicketBuilder`."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def entry(*tickets: Ticket) -> PeerEntry:
 
 
 def accepted(validator: TicketValidator, data: bytes, now: float = NOW) -> bool:
-    """Whether it is accepted for some time to come; why not is raised."""
+    """Return True if the ticket is accepted and unexpired. A rejection is raised."""
     return not validator.validate(data, entry(), now).is_expired(now)
 
 
@@ -63,7 +63,7 @@ def b64(raw: bytes) -> bytes:
 
 
 def claims(**changes: Any) -> dict[str, Any]:
-    """What a good ticket says, changed; None takes a claim away."""
+    """Return the claims of a valid ticket with changes applied. None removes a claim."""
     members = {"sub": PEER.hex(), "iss": "issuer", "exp": int(NOW) + 60, **changes}
     return {name: value for name, value in members.items() if value is not None}
 
@@ -73,7 +73,7 @@ def mac(secret: bytes, algorithm: str, signed: bytes) -> bytes:
 
 
 def signature(key: SigningKey, signed: bytes) -> bytes:
-    """What the key says of these bytes (RFC 7515, appendix A)."""
+    """Sign bytes as in RFC 7515, appendix A."""
     secret = key.material
     if isinstance(secret, bytes):
         return hmac.new(secret, signed, getattr(hashlib, f"sha{key.algorithm[2:]}")).digest()
@@ -91,7 +91,7 @@ def forged(
     header: dict[str, Any] | bytes | str | None = None,
     **head: Any,
 ) -> bytes:
-    """A token that this key signed, whatever it says."""
+    """Return a correctly signed token with any header and payload."""
     members = claims() if payload is None else payload
     header = {"alg": key.algorithm, "typ": "JWT", **head} if header is None else header
     signed = b64(_written(header)) + b"." + b64(_written(members))

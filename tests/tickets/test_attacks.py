@@ -1,4 +1,4 @@
-"""Attacks on a validator: each is refused for its own reason, and gets in where that reason is forgotten."""
+"""Each attack is rejected for the expected reason, and accepted once that check is removed."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.tickets.forge import ED, ES, HS, NOW, PEER, accepted, claims, entry, 
 
 
 @pytest.mark.parametrize("name", ATTACKS)
-def test_it_is_refused(name: str) -> None:
+def test_validator_rejects_attack(name: str) -> None:
     attack = ATTACKS[name]
     with pytest.raises(InvalidTicket, match=attack.reason) as error:
         attack.validator.validate(attack.token, entry(), NOW)
@@ -32,7 +32,9 @@ def test_it_is_refused(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ATTACKS)
-def test_the_planted_bug_lets_it_in(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_validator_accepts_attack_with_planted_bug(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     attack = ATTACKS[name]
     attack.bug(monkeypatch)
     assert isinstance(attack.validator.validate(attack.token, entry(), NOW), Expiration)
@@ -47,10 +49,10 @@ def test_the_planted_bug_lets_it_in(name: str, monkeypatch: pytest.MonkeyPatch) 
     ],
     ids=["a second ago", "this second", "too old"],
 )
-def test_what_has_ended_is_refused_twice(
+def test_expired_token_is_rejected_by_two_checks(
     changes: dict[str, Any], validator: Jwt, rule: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """By the rule, and, if that were forgotten, because the expiration that is returned has come."""
+    """The policy rejects it. Without that check, `ticket_expiration` rejects the expired result."""
     signed_token = forged(HS, claims(**changes))
     peer_entry = entry(Ticket(Jwt.class_, signed_token))
     with pytest.raises(InvalidTicket):
@@ -59,12 +61,12 @@ def test_what_has_ended_is_refused_twice(
         ticket_expiration(validator, peer_entry, NOW)
     unchecked(rule)(monkeypatch)
     assert validator.validate(signed_token, entry(), NOW).is_expired(NOW)
-    with pytest.raises(InvalidTicket, match="it expired at"):
+    with pytest.raises(InvalidTicket, match="the ticket expired at"):
         ticket_expiration(validator, peer_entry, NOW)
 
 
-def test_an_age_ends_a_ticket_though_its_exp_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The planted bug: only exp is returned, and nobody looks again when the ticket is too old."""
+def test_max_age_shortens_returned_expiration(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With the planted bug only `exp` is returned, so the ticket is not revalidated at `max_age`."""
     validator = Jwt.with_key(HS).max_age(10)
     signed_token = forged(HS, claims(iat=SECONDS))
     assert validator.validate(signed_token, entry(), NOW) == Expiration.at(NOW + 10)
@@ -76,7 +78,7 @@ def test_an_age_ends_a_ticket_though_its_exp_does_not(monkeypatch: pytest.Monkey
     assert validator.validate(signed_token, entry(), NOW) == Expiration.at(NOW + 60)
 
 
-# -- whatever else a stranger sends ----------------------------------------------------------------
+# -- malformed input -------------------------------------------------------------------------------
 
 GARBAGE: dict[str, bytes] = {
     "nothing": b"",
@@ -89,19 +91,19 @@ GARBAGE: dict[str, bytes] = {
     "not ASCII": "é".encode() + GOOD,
     "not UTF-8": b"\xff" + GOOD,
     "null bytes": bytes(100),
-    "a null byte behind": GOOD + b"\0",
-    "a line end behind": GOOD + b"\n",
-    "a space before": b" " + GOOD,
+    "a trailing null byte": GOOD + b"\0",
+    "a trailing newline": GOOD + b"\n",
+    "a leading space": b" " + GOOD,
     "the JSON form": json.dumps({"payload": "e30", "protected": "e30", "signature": "AA"}).encode(),
     "a header that is a list": forged(HS, header="[]"),
-    "a header that is nothing": forged(HS, header="null"),
-    "a header that is no JSON": forged(HS, header="alg"),
+    "a null header": forged(HS, header="null"),
+    "a header that is not JSON": forged(HS, header="alg"),
     "a header of noise": forged(HS, header=b"\xff\xfe"),
     "an empty header": forged(HS, header="{}"),
     "an algorithm that is a number": forged(HS, header='{"alg":5}'),
     "an algorithm that is a list": forged(HS, header='{"alg":["HS256"]}'),
     "an algorithm that is null": forged(HS, header='{"alg":null}'),
-    "an algorithm in small letters": forged(HS, header='{"alg":"hs256"}'),
+    "a lower-case algorithm": forged(HS, header='{"alg":"hs256"}'),
     "a type that is a number": forged(HS, typ=5),
     "a kid that is a number": forged(HS, kid=5),
     "a kid that is null": forged(HS, kid=None),
@@ -110,11 +112,11 @@ GARBAGE: dict[str, bytes] = {
     "a header of a huge number": forged(HS, header='{"alg":"HS256","x":' + "9" * 500 + "}"),
     "a payload that is a list": forged(HS, "[]"),
     "a payload that is text": forged(HS, '"text"'),
-    "a payload that is nothing": forged(HS, ""),
+    "an empty payload": forged(HS, ""),
     "a payload of noise": forged(HS, b"\xff\xfe"),
     "two payloads": forged(HS, text() + text()),
     "a payload in UTF-16": forged(HS, text().encode("utf-16")),
-    "a payload with a mark": forged(HS, b"\xef\xbb\xbf" + text().encode()),
+    "a payload with a byte order mark": forged(HS, b"\xef\xbb\xbf" + text().encode()),
     "exp of a huge number": forged(HS, text().replace(str(SECONDS + 60), "1" + "0" * 400)),
     "exp of an even larger number": forged(HS, text().replace(str(SECONDS + 60), "9" * 5000)),
     "exp of a large exponent": forged(HS, text().replace(str(SECONDS + 60), "1e400")),
@@ -127,7 +129,7 @@ GARBAGE: dict[str, bytes] = {
     "sub of null": forged(HS, text().replace(f'"{PEER.hex()}"', "null")),
     "sub of a list": forged(HS, claims(sub=[PEER.hex()])),
     "sub of an object": forged(HS, claims(sub={"a": PEER.hex()})),
-    "iss of half a character": forged(HS, text().replace('"issuer"', '"\\ud800"')),
+    "iss with an unpaired surrogate": forged(HS, text().replace('"issuer"', '"\\ud800"')),
     "a deep payload": forged(HS, '{"a":' + "[" * 2500 + "]" * 2500 + "}"),
     "a payload of open brackets": forged(HS, "[" * 5000),
     "a payload of open objects": forged(HS, '{"a":' * 1000),
@@ -137,21 +139,21 @@ GARBAGE: dict[str, bytes] = {
 
 
 @pytest.mark.parametrize("name", GARBAGE)
-def test_garbage_is_refused_and_nothing_worse(name: str) -> None:
+def test_malformed_token_raises_only_invalid_ticket(name: str) -> None:
     for validator in (Jwt.with_key(HS), ASYMMETRIC, Jwt.with_key(HS).allow_non_expiring()):
         with pytest.raises(InvalidTicket):
             validator.validate(GARBAGE[name], entry(), NOW)
 
 
-def test_a_deep_payload_would_not_stop_at_the_stack_s_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The planted bug: without a limit of depth the error is one of the interpreter's."""
+def test_deep_payload_overflows_stack_without_depth_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: without the depth limit, parsing raises `RecursionError`."""
     monkeypatch.setattr(strict_json, "MAX_DEPTH", 10**6)
     with pytest.raises(RecursionError):
         Jwt.with_key(HS).validate(GARBAGE["a deep payload"], entry(), NOW)
 
 
 @pytest.mark.parametrize("key", [HS, ES, ED], ids=["HS256", "ES256", "EdDSA"])
-def test_every_character_of_a_token_matters(key: Any) -> None:
+def test_changing_any_character_invalidates_token(key: Any) -> None:
     validator = Jwt.with_key(key.verifying_key()).allow_non_expiring()
     good = forged(key)
     assert accepted(validator, good)
@@ -166,7 +168,7 @@ def test_every_character_of_a_token_matters(key: Any) -> None:
 
 @settings(deadline=None)
 @given(st.binary(max_size=300) | st.text(".AZaz09-_=", max_size=300).map(str.encode))
-def test_noise_is_refused(data: bytes) -> None:
+def test_random_bytes_are_rejected(data: bytes) -> None:
     with pytest.raises(InvalidTicket):
         ASYMMETRIC.add_key(HS).validate(data, entry(), NOW)
 
@@ -184,8 +186,8 @@ JSON = st.recursive(
 @given(
     st.dictionaries(st.sampled_from(["exp", "nbf", "iat", "iss", "sub", "aud", "jti", "x"]), JSON)
 )
-def test_signed_nonsense_is_judged_and_nothing_worse(members: dict[str, Any]) -> None:
-    """What a careless issuer signed; only a token that breaks no rule is accepted."""
+def test_signed_random_claims_are_accepted_only_if_valid(members: dict[str, Any]) -> None:
+    """Covers an issuer that signs arbitrary claims."""
     signed_token = forged(HS, json.dumps({**claims(), **members}))
     try:
         Jwt.with_key(HS).validate(signed_token, entry(), NOW)
@@ -197,7 +199,7 @@ def test_signed_nonsense_is_judged_and_nothing_worse(members: dict[str, Any]) ->
 
 
 def has_valid_claims(members: dict[str, Any]) -> bool:
-    """Whether no registered claim is wrong."""
+    """Return True if all registered claims are valid."""
     times = [members[name] for name in ("exp", "nbf", "iat") if name in members]
     texts = [members[name] for name in ("iss", "sub", "aud", "jti") if name in members]
     return (
@@ -210,7 +212,7 @@ def has_valid_claims(members: dict[str, Any]) -> bool:
 
 
 def is_strict_json(value: Any) -> bool:
-    """Whether it is all characters, and numbers that are finite and not long."""
+    """Return True if the value has no surrogates and no non-finite or overlong numbers."""
     if isinstance(value, dict):
         return all(is_strict_json(each) for pair in value.items() for each in pair)  # pyright: ignore[reportUnknownVariableType, reportUnknownMemberType]  # JSON may hold anything
     if isinstance(value, list):
@@ -222,8 +224,8 @@ def is_strict_json(value: Any) -> bool:
     return not isinstance(value, int) or abs(value) < 10**64
 
 
-def test_a_long_token_costs_nothing() -> None:
-    """Its length is looked at before anything is made of it."""
+def test_oversized_token_is_rejected_without_allocation() -> None:
+    """The length is checked before anything is decoded."""
     validator = Jwt.with_key(HS)
     tracemalloc.start()
     try:

@@ -1,4 +1,4 @@
-"""The attacks on a validator again, each by a real node over TLS that wants to bond with a real one."""
+"""The attack tokens, presented over TLS by a real node that tries to bond with another."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FAST = ConsensusConfig(heartbeat_interval=0.1, election_timeout=0.4, bootstrap_d
 
 
 class FixedClock:
-    """The time at which the attacks' tokens are what their names say."""
+    """A clock fixed at the time for which the attack tokens were made."""
 
     @staticmethod
     def time() -> float:
@@ -33,7 +33,7 @@ class FixedClock:
 
 
 class AcceptAll:
-    """An attacker's validator: it names the victim's rules, or he would be in another group, and has none."""
+    """The attacker's validator. It accepts everything, and copies a signature to get the same group id."""
 
     def __init__(self, named: TicketValidator) -> None:
         self._named = named
@@ -56,19 +56,20 @@ def join(node: Network, key: GroupKey, validator: TicketValidator) -> Group[Any,
 
 
 def ticket_of(node: Network) -> Ticket:
-    """A good one."""
+    """Return a valid ticket for the node."""
     return Ticket(Jwt.class_, forged(HS, claims(sub=node.peer.hex())))
 
 
 class Target(NamedTuple):
-    """A victim, and the attacker whose id the tokens name; each knows the other."""
+    """A victim node and the attacker named in the tokens, connected by discovery."""
 
     victim: Network
     attacker: Network
 
     async def admits(self, attack: Attack) -> bool:
-        """Whether the attacker gets a bond, once the victim has decided."""
-        key = GroupKey.generate()  # a group for each attack, and so a count of its own
+        """Wait for the victim's decision and return True if the attacker got a bond."""
+        # a new group for each attack, so that refusals are counted separately
+        key = GroupKey.generate()
         self.attacker.discovery().replace_ticket(Ticket(Jwt.class_, attack.token))
         async with join(self.victim, key, attack.validator) as group:
             bonds = group.bonds()
@@ -96,7 +97,7 @@ async def target(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Target]:
 FITTING = {name: each for name, each in ATTACKS.items() if len(each.token) <= MAX_TICKET_SIZE}
 
 
-async def test_no_attack_gets_a_bond_and_an_honest_node_does(target: Target) -> None:
+async def test_group_rejects_every_attack_and_admits_honest_node(target: Target) -> None:
     key, validator = GroupKey.generate(), Jwt.with_key(HS)
     async with Network("attacks", bootstrap=target.victim.addresses) as honest:
         honest.discovery().add_ticket(ticket_of(honest))
@@ -110,15 +111,15 @@ async def test_no_attack_gets_a_bond_and_an_honest_node_does(target: Target) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [*FITTING][::10])
-async def test_it_would_get_one_if_its_rule_were_forgotten(
+async def test_attack_gets_bond_with_planted_bug(
     name: str, target: Target, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The planted bugs: it is the rule that keeps the attacker out, and nothing before it."""
+    """Shows that the intended check stops the attacker, and not an earlier one."""
     FITTING[name].bug(monkeypatch)
     assert await target.admits(FITTING[name])
 
 
-def test_a_token_that_fits_no_entry_gets_nowhere() -> None:
+def test_oversized_attack_token_cannot_become_a_ticket() -> None:
     beyond = ATTACKS.keys() - FITTING.keys()
     assert beyond == {"a megabyte"}
     for name in beyond:

@@ -1,4 +1,4 @@
-"""Tickets that are built: what they say, and that none is built in vain."""
+"""`JwtTicketBuilder`: the claims that it writes, and the tickets that it refuses to build."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def claims_of(builder: JwtTicketBuilder, now: float = NOW) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("key", KEYS, ids=[key.algorithm for key in KEYS])
-def test_what_is_built_is_accepted(key: Any) -> None:
+def test_built_ticket_is_accepted_only_for_its_peer(key: Any) -> None:
     ticket = JwtTicketBuilder(key).expires_in(60).build(PEER, NOW)
     assert ticket.class_ == Jwt.class_
     assert parts(ticket) == (
@@ -49,17 +49,17 @@ def test_what_is_built_is_accepted(key: Any) -> None:
     validator = Jwt.with_key(key.verifying_key())
     assert ticket_expiration(validator, entry(ticket), NOW) == Expiration.at(NOW + 60)
     other = JwtTicketBuilder(key).expires_in(60).build(OTHER, NOW)
-    with pytest.raises(InvalidTicket, match="its sub is"):
+    with pytest.raises(InvalidTicket, match="token's sub is"):
         ticket_expiration(validator, entry(other), NOW)
 
 
-def test_everything_that_a_validator_asks_can_be_said() -> None:
+def test_builder_can_satisfy_every_validator_rule() -> None:
     key = Es256SigningKey.random(kid="2031-a")
     builder = (
         JwtTicketBuilder(key)
         .issuer("me")
         .audience("you")
-        .subject("somebody")
+        .subject("service")
         .token_id("7")
         .token_type("ticket+jwt")
         .not_before(NOW - 5.5)
@@ -72,7 +72,7 @@ def test_everything_that_a_validator_asks_can_be_said() -> None:
     assert claims == {
         "iss": "me",
         "aud": "you",
-        "sub": "somebody",
+        "sub": "service",
         "jti": "7",
         "role": {"a": [None, "é"], "b": 1},
         "nbf": SECONDS - 6,
@@ -84,7 +84,7 @@ def test_everything_that_a_validator_asks_can_be_said() -> None:
         .allow_issuer("me")
         .allow_audience("you")
         .allow_type("ticket+jwt")
-        .require_subject("somebody")
+        .require_subject("service")
         .require_claim("role", {"a": [None, "é"], "b": 1})
         .max_lifetime(60)
         .max_age(60)
@@ -93,7 +93,7 @@ def test_everything_that_a_validator_asks_can_be_said() -> None:
     assert ticket_expiration(validator, entry(ticket), NOW) == Expiration.at(SECONDS + 10)
 
 
-def test_claims_are_routed_to_what_they_mean() -> None:
+def test_claim_dispatches_registered_names_to_their_setters() -> None:
     builder = (
         PLAIN.claim("iss", "me")
         .claim("sub", "s")
@@ -125,7 +125,7 @@ def test_claims_are_routed_to_what_they_mean() -> None:
             PLAIN.claim("x", value)
 
 
-def test_a_lifetime_is_counted_from_each_building() -> None:
+def test_expires_in_is_relative_to_each_build() -> None:
     builder = PLAIN.expires_in(timedelta(minutes=1))
     assert claims_of(builder, NOW)["exp"] == SECONDS + 60
     assert claims_of(builder, NOW + 1000)["exp"] == SECONDS + 1060
@@ -135,7 +135,7 @@ def test_a_lifetime_is_counted_from_each_building() -> None:
     assert abs(built["iat"] - time.time()) < 60
 
 
-def test_the_last_word_about_the_end_counts() -> None:
+def test_last_expiry_setting_wins() -> None:
     assert claims_of(PLAIN.expires_in(60).expires_at(NOW + 5))["exp"] == SECONDS + 5
     assert claims_of(PLAIN.expires_at(NOW + 5).expires_in(60))["exp"] == SECONDS + 60
     assert "exp" not in claims_of(PLAIN)
@@ -144,17 +144,17 @@ def test_the_last_word_about_the_end_counts() -> None:
         ticket_expiration(Jwt.with_key(HS), entry(PLAIN.build(PEER, NOW)), NOW)
 
 
-def test_a_builder_is_never_changed() -> None:
+def test_builder_is_immutable() -> None:
     before = claims_of(PLAIN)
     PLAIN.issuer("x").claim("a", 1).expires_in(5).token_type("y")
     assert claims_of(PLAIN) == before
 
 
-def test_tickets_in_vain_are_not_built() -> None:
+def test_build_refuses_ticket_that_can_never_be_valid() -> None:
     for late in (NOW, NOW - 1, NOW + 0.5):
-        with pytest.raises(ConfigError, match="has passed already"):
+        with pytest.raises(ConfigError, match="is in the past"):
             PLAIN.expires_at(late).build(PEER, NOW)
-    with pytest.raises(ConfigError, match="end before it begins"):
+    with pytest.raises(ConfigError, match="expire before it becomes valid"):
         PLAIN.expires_in(60).not_before(NOW + 60).build(PEER, NOW)
     with pytest.raises(ConfigError, match="at most 8192"):
         PLAIN.claim("a", "x" * 6100).build(PEER, NOW)
@@ -173,13 +173,13 @@ def test_tickets_in_vain_are_not_built() -> None:
 
 
 @pytest.mark.parametrize("wrong", [0, 0.5, -1, "1", None, True, float("inf"), 10**11])
-def test_a_lifetime_is_a_duration(wrong: Any) -> None:
+def test_expires_in_rejects_invalid_duration(wrong: Any) -> None:
     with pytest.raises(ConfigError, match="expires_in"):
         PLAIN.expires_in(wrong)
 
 
 @pytest.mark.parametrize("wrong", [datetime(2031, 1, 1), "2031", None, True, -1, float("nan")])  # noqa: DTZ001  # without a time zone, which is wrong
-def test_a_moment_is_a_moment(wrong: Any) -> None:
+def test_time_setters_reject_invalid_time(wrong: Any) -> None:
     for use in (PLAIN.expires_at, PLAIN.not_before, PLAIN.issued_at):
         with pytest.raises(ConfigError):
             use(wrong)
@@ -189,13 +189,13 @@ def test_a_moment_is_a_moment(wrong: Any) -> None:
 
 
 @pytest.mark.parametrize("wrong", [ES.verifying_key(), HS.reveal(), "key", None])
-def test_only_a_key_that_signs_is_taken(wrong: Any) -> None:
-    with pytest.raises(ConfigError, match="a key that signs"):
+def test_builder_requires_signing_key(wrong: Any) -> None:
+    with pytest.raises(ConfigError, match="takes a signing key"):
         JwtTicketBuilder(wrong)
 
 
 @pytest.mark.parametrize("wrong", [b"peer", "ff" * 32, None, 5])
-def test_a_ticket_is_for_a_peer(wrong: Any) -> None:
+def test_build_requires_peer_id(wrong: Any) -> None:
     with pytest.raises(ConfigError, match="peer's id"):
         PLAIN.build(wrong)
 
@@ -219,7 +219,7 @@ CHARACTERS = st.text(st.characters(codec="utf-8"), max_size=20)
     st.integers(0, 255),
     st.floats(1, 10**6),
 )
-def test_whatever_is_built_is_accepted_by_who_requires_it(
+def test_built_private_claims_satisfy_matching_validator(
     claims: dict[str, Any], peer: int, lifetime: float
 ) -> None:
     key = EdDsaSigningKey(bytes([1]) * 32)

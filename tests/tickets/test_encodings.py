@@ -1,4 +1,4 @@
-"""Strict JSON, and values written so that no two read alike."""
+"""Strict and canonical JSON, type-length-value encoding, and base64url."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ PLAIN = st.recursive(
 
 @settings(deadline=None)
 @given(st.dictionaries(st.text(st.characters(codec="utf-8")), PLAIN, max_size=4))
-def test_what_is_written_is_read(value: dict[str, Any]) -> None:
+def test_canonical_json_round_trips(value: dict[str, Any]) -> None:
     text = canonical_json(value)
     assert parse_strict_object(text.encode()) == value
     assert canonical_json(json.loads(text)) == text
@@ -71,12 +71,12 @@ def test_what_is_written_is_read(value: dict[str, Any]) -> None:
         (b'{"a":' * 10**5, "deep"),
     ],
 )
-def test_json_in_doubt_is_refused(raw: bytes, reason: str) -> None:
+def test_strict_parser_rejects_ambiguous_json(raw: bytes, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         parse_strict_object(raw)
 
 
-def test_brackets_in_text_are_not_depth() -> None:
+def test_depth_check_ignores_brackets_in_strings() -> None:
     value = {"a": "[[[{" * 100, 'b\\"[': ["[" * 50, '"[' * 50, "\\"]}
     assert parse_strict_object(json.dumps(value).encode()) == value
     inner = "[" * (MAX_DEPTH - 1) + "]" * (MAX_DEPTH - 1)
@@ -84,14 +84,14 @@ def test_brackets_in_text_are_not_depth() -> None:
 
 
 @pytest.mark.parametrize("raw", [b'"' * 8000, b'\\"' * 4000, b'{"a":"' + b'\\"' * 4000])
-def test_no_text_is_slow_to_refuse(raw: bytes) -> None:
+def test_unterminated_strings_are_rejected_in_linear_time(raw: bytes) -> None:
     started = time.process_time()
     with pytest.raises(ValueError):
         parse_strict_object(raw)
-    assert time.process_time() - started < 0.5, "quadratic: it took seconds before"
+    assert time.process_time() - started < 0.5, "parsing took quadratic time"
 
 
-def test_an_error_does_not_keep_what_it_read() -> None:
+def test_parse_error_does_not_contain_input() -> None:
     with pytest.raises(ValueError) as error:
         parse_strict_object(b'{"k": "a secret",')
     assert error.value.__cause__ is None
@@ -124,12 +124,12 @@ def nested(depth: int) -> Any:
     ],
     ids=range(12),
 )
-def test_what_json_cannot_hold_is_refused(wrong: Any) -> None:
+def test_canonical_json_rejects_unrepresentable_values(wrong: Any) -> None:
     with pytest.raises(ValueError):
         canonical_json(wrong)
 
 
-def test_values_that_differ_are_written_differently() -> None:
+def test_canonical_json_distinguishes_similar_values() -> None:
     values: list[Any] = [
         1,
         1.0,
@@ -159,7 +159,7 @@ FRAMES = st.recursive(
 
 
 def exactly(value: Any) -> Any:
-    """The value with its types, since True equals 1."""
+    """Tag each value with its type, because True equals 1."""
     if isinstance(value, tuple):
         return ("tuple", *map(exactly, value))  # pyright: ignore[reportUnknownArgumentType]  # a tuple of anything
     return (type(value).__name__, value)
@@ -167,11 +167,11 @@ def exactly(value: Any) -> Any:
 
 @settings(deadline=None)
 @given(FRAMES, FRAMES)
-def test_frames_are_equal_only_for_equal_values(one: Any, two: Any) -> None:
+def test_tlv_encodings_are_equal_only_for_equal_values(one: Any, two: Any) -> None:
     assert (encode_tlv(one) == encode_tlv(two)) == (exactly(one) == exactly(two))
 
 
-def test_named_frames_differ() -> None:
+def test_tlv_distinguishes_similar_values() -> None:
     values: list[Any] = [
         *(None, "", b"", 0, False, (), ((),), ("",), ("", "")),
         *(("a", "b"), ("a,b",), ("ab", ""), ("a", ("b",)), (("a", "b"),), "1", 1, True, b"1"),
@@ -183,7 +183,7 @@ def test_named_frames_differ() -> None:
 
 @settings(deadline=None)
 @given(st.binary(max_size=40))
-def test_base64url_has_one_text_for_each_bytes(raw: bytes) -> None:
+def test_base64url_round_trips_without_padding(raw: bytes) -> None:
     text = encode_base64url(raw)
     assert decode_base64url(text) == raw
     assert "=" not in text
@@ -192,6 +192,6 @@ def test_base64url_has_one_text_for_each_bytes(raw: bytes) -> None:
 @pytest.mark.parametrize(
     "text", ["A", "AB", "AAB", "AA==", "AA=", "A A", "A+A/", "AAAA\n", "é", "AAAAA"]
 )
-def test_base64url_is_strict(text: str) -> None:
+def test_base64url_rejects_non_canonical_text(text: str) -> None:
     with pytest.raises(ValueError, match="base64url"):
         decode_base64url(text)

@@ -1,4 +1,4 @@
-"""Expirations: a total order whose greatest is never."""
+"""`Expiration`: construction, ordering and comparison with the current time."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NOW = 1_800_000_000.0
 
 @settings(deadline=None)
 @given(st.lists(st.floats(0, 2**53) | st.just(math.inf)))
-def test_they_are_ordered_by_time_and_never_is_greatest(moments: list[float]) -> None:
+def test_expirations_sort_by_time_with_never_last(moments: list[float]) -> None:
     ordered = sorted(map(Expiration, moments))
     assert [one.seconds for one in ordered] == sorted(moments)
     assert all(one <= Expiration.never() for one in ordered)
@@ -49,7 +49,7 @@ def test_at_takes_seconds_and_aware_datetimes() -> None:
         (None, "not NoneType"),
     ],
 )
-def test_what_is_no_moment_is_refused(wrong: Any, reason: str) -> None:
+def test_expiration_rejects_invalid_time(wrong: Any, reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
         Expiration.at(wrong)
     if wrong is not True:
@@ -57,7 +57,7 @@ def test_what_is_no_moment_is_refused(wrong: Any, reason: str) -> None:
             Expiration(wrong)
 
 
-def test_at_the_moment_itself_it_is_expired() -> None:
+def test_is_expired_at_exact_expiry_time() -> None:
     expiration = Expiration.at(NOW)
     assert not expiration.is_expired(NOW - 0.001)
     assert expiration.is_expired(NOW)
@@ -65,7 +65,7 @@ def test_at_the_moment_itself_it_is_expired() -> None:
     assert not Expiration.never().is_expired(1e300)
 
 
-def test_what_remains() -> None:
+def test_remaining_is_zero_after_expiry_and_none_for_never() -> None:
     assert Expiration.at(NOW).remaining(NOW - 10) == 10
     assert Expiration.at(NOW).remaining(NOW + 10) == 0.0
     assert Expiration.never().remaining(NOW) is None
@@ -73,7 +73,7 @@ def test_what_remains() -> None:
     assert Expiration.never().seconds == math.inf
 
 
-def test_from_now_on() -> None:
+def test_relative_constructors_add_to_now() -> None:
     assert Expiration.after(90, NOW).seconds == NOW + 90
     assert Expiration.after(timedelta(minutes=2), NOW).seconds == NOW + 120
     for hours, constructor in {
@@ -93,7 +93,7 @@ def test_from_now_on() -> None:
             Expiration.after(wrong, NOW)  # type: ignore[arg-type]  # that is the point
 
 
-def test_a_moment_beyond_the_calendar_is_its_last() -> None:
+def test_datetime_is_capped_at_year_9999() -> None:
     far = Expiration.at(2**53).datetime
     assert far is not None
     assert far.year == 9999

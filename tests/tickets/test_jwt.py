@@ -1,4 +1,4 @@
-"""The rules of a JWT validator: what each asks, and until when a ticket is good."""
+"""The `Jwt` validator: each rule, and the expiration that it returns."""
 
 from __future__ import annotations
 
@@ -44,70 +44,70 @@ def refused(validator: Jwt, reason: str, now: float = NOW, **changes: Any) -> In
 
 
 @pytest.mark.parametrize("key", KEYS, ids=[key.algorithm for key in KEYS])
-def test_a_token_of_every_algorithm_is_accepted_until_it_expires(key: SigningKey) -> None:
+def test_token_of_every_algorithm_is_accepted_until_exp(key: SigningKey) -> None:
     validator = Jwt.with_key(key.verifying_key())
     assert validator.validate(forged(key), entry(), NOW) == Expiration.at(NOW + 60)
     other = type(key).random()
-    with pytest.raises(InvalidTicket, match="no key here made its signature"):
+    with pytest.raises(InvalidTicket, match="no configured key verifies the token's signature"):
         validator.validate(forged(other), entry(), NOW)
     peer_entry = entry(Ticket(Jwt.class_, forged(key)), Ticket(Jwt.class_, forged(other)))
     assert ticket_expiration(validator, peer_entry, NOW) == Expiration.at(NOW + 60)
 
 
-def test_any_of_several_keys_is_enough() -> None:
+def test_any_configured_key_can_verify() -> None:
     validator = PLAIN.add_key(ES.verifying_key()).add_key(ED.verifying_key())
     for key in (HS, ES, ED):
         assert accepted(validator, forged(key))
     with pytest.raises(InvalidTicket):
         validator.validate(forged(Hs256.random()), entry(), NOW)
-    with pytest.raises(InvalidTicket, match="alg is 'EdDSA', which no key here is for"):
+    with pytest.raises(InvalidTicket, match="alg is 'EdDSA', which no configured key uses"):
         PLAIN.validate(forged(ED), entry(), NOW)
 
 
-def test_a_validator_is_never_changed() -> None:
+def test_validator_is_immutable() -> None:
     before = (PLAIN.signature, repr(PLAIN))
     PLAIN.add_key(ES.verifying_key()).allow_issuer("i").max_age(5).require_claim("a", 1)
     assert (PLAIN.signature, repr(PLAIN)) == before
     assert copy.deepcopy(PLAIN) is copy.copy(PLAIN) is PLAIN
 
 
-# -- who and for whom ------------------------------------------------------------------------------
+# -- issuer, audience, subject and private claims --------------------------------------------------
 
 
-def test_issuers() -> None:
+def test_allow_issuer_requires_exact_match() -> None:
     either = PLAIN.allow_issuer("issuer").allow_issuer("other")
     assert is_accepted(either)
     assert is_accepted(either, iss="other")
     assert is_accepted(PLAIN, iss=None)
-    refused(either, "has iss 'somebody'", iss="somebody")
+    refused(either, "has iss 'unknown'", iss="unknown")
     refused(either, "has no iss", iss=None)
     refused(either, "iss", iss="issuer ")
     refused(either, "iss", iss="Issuer")
     refused(either, "iss", iss="issuer,other")
 
 
-def test_audiences() -> None:
+def test_allow_audience_requires_listed_audience() -> None:
     either = PLAIN.allow_audience("a").allow_audience("b")
     assert is_accepted(either, aud="a")
     assert is_accepted(either, aud="b")
-    assert is_accepted(PLAIN, aud="whoever")
+    assert is_accepted(PLAIN, aud="any")
     refused(either, "has aud 'c'", aud="c")
     refused(either, "has no aud")
 
 
-def test_the_subject_is_the_peer() -> None:
+def test_subject_must_be_peer_id_or_required_subject() -> None:
     refused(PLAIN, "has no sub", sub=None)
-    refused(PLAIN, "its sub is", sub="ff" * 32)
-    refused(PLAIN, "its sub is", sub=PEER.hex().upper())
-    refused(PLAIN, "its sub is", sub=PEER.hex() + " ")
-    other = PLAIN.require_subject("everybody")
-    assert is_accepted(other, sub="everybody")
-    refused(other, "its sub is")
+    refused(PLAIN, "token's sub is", sub="ff" * 32)
+    refused(PLAIN, "token's sub is", sub=PEER.hex().upper())
+    refused(PLAIN, "token's sub is", sub=PEER.hex() + " ")
+    other = PLAIN.require_subject("shared")
+    assert is_accepted(other, sub="shared")
+    refused(other, "token's sub is")
     refused(other, "has no sub", sub=None)
     assert is_accepted(PLAIN.require_subject(""), sub="")
 
 
-def test_types() -> None:
+def test_allow_type_requires_exact_match() -> None:
     typed = PLAIN.allow_type("ticket+jwt").allow_type("other")
     for kind in ("ticket+jwt", "other"):
         assert accepted(typed, forged(HS, typ=kind))
@@ -133,36 +133,36 @@ WANTED: dict[str, tuple[Any, list[Any]]] = {
 
 
 @pytest.mark.parametrize("name", WANTED)
-def test_required_claims_are_exactly_equal(name: str) -> None:
+def test_required_claim_must_match_exactly(name: str) -> None:
     wanted, others = WANTED[name]
     validator = PLAIN.require_claim("role", wanted)
     assert accepted(validator, forged(HS, {**claims(), "role": wanted}))
     for other in others:
-        with pytest.raises(InvalidTicket, match="'role' is not what is required"):
+        with pytest.raises(InvalidTicket, match="'role' is not the required value"):
             validator.validate(forged(HS, {**claims(), "role": other}), entry(), NOW)
     with pytest.raises(InvalidTicket, match="has no 'role'"):
         validator.validate(forged(HS, claims()), entry(), NOW)
 
 
-def test_all_required_claims_have_to_be_there() -> None:
+def test_all_required_claims_must_be_present() -> None:
     both = PLAIN.require_claim("a", 1).require_claim("b", {"y": 2, "x": 1})
     assert is_accepted(both, a=1, b={"x": 1, "y": 2})
     refused(both, "has no 'b'", a=1)
     refused(both, "has no 'a'", b={"x": 1, "y": 2})
 
 
-# -- when ------------------------------------------------------------------------------------------
+# -- times -----------------------------------------------------------------------------------------
 
 
-def test_it_expires_to_the_second() -> None:
+def test_token_expires_exactly_at_exp() -> None:
     exp = int(NOW) + 60
     assert validate(PLAIN, exp - 0.001) == Expiration.at(exp)
     for now in (exp, exp + 0.001, exp + 1, exp + 10**9):
-        assert refused(PLAIN, "it expired at 2027", now).retry_at is None
+        assert refused(PLAIN, "the token expired at 2027", now).retry_at is None
     assert validate(PLAIN, exp=2**53) == Expiration.at(2**53)
 
 
-def test_an_expiry_may_be_missing_only_where_that_is_allowed() -> None:
+def test_missing_exp_requires_allow_non_expiring() -> None:
     refused(PLAIN, "has no exp", exp=None)
     lax = PLAIN.allow_non_expiring()
     assert validate(lax, exp=None).is_never
@@ -172,15 +172,15 @@ def test_an_expiry_may_be_missing_only_where_that_is_allowed() -> None:
         lax.validate(forged(HS, f'{{"sub":"{PEER.hex()}","exp":null}}'), entry(), NOW)
 
 
-def test_it_is_not_valid_before_its_time() -> None:
+def test_token_before_nbf_is_rejected_with_retry_time() -> None:
     assert is_accepted(PLAIN, nbf=int(NOW))
     error = refused(PLAIN, "not valid before", nbf=int(NOW) + 1)
     assert error.retry_at == NOW + 1
     assert is_accepted(PLAIN, error.retry_at or 0, nbf=int(NOW) + 1)
 
 
-def test_what_can_never_become_valid_is_not_looked_at_again() -> None:
-    """An early ticket that is wrong besides is refused for that."""
+def test_permanently_invalid_token_has_no_retry_time() -> None:
+    """A token that is both early and invalid is rejected as invalid."""
     early = int(NOW) + 10
     picky = PLAIN.allow_issuer("issuer").allow_audience("a").require_claim("a", 1).max_age(20)
     wrongs: list[dict[str, Any]] = [
@@ -190,16 +190,16 @@ def test_what_can_never_become_valid_is_not_looked_at_again() -> None:
     early_but: dict[str, Any] = {"aud": "a", "a": 1, "iat": int(NOW), "nbf": early}
     assert refused(picky, "before", **early_but).retry_at == early
     for wrong in wrongs:
-        assert refused(picky, "it", **early_but | wrong).retry_at is None
+        assert refused(picky, "the token", **early_but | wrong).retry_at is None
 
 
-def test_a_lifetime_has_a_limit() -> None:
+def test_max_lifetime_delays_token_with_distant_exp() -> None:
     limited = PLAIN.max_lifetime(60)
     assert is_accepted(limited)
-    error = refused(limited, "further ahead than is allowed", NOW - 0.5)
-    assert error.retry_at == NOW, "it becomes valid"
+    error = refused(limited, "further ahead than max_lifetime allows", NOW - 0.5)
+    assert error.retry_at == NOW, "the token becomes valid later"
     assert is_accepted(limited, error.retry_at or 0)
-    assert is_accepted(limited.leeway(2), NOW - 2), "the issuer's clock may be ahead by as much"
+    assert is_accepted(limited.leeway(2), NOW - 2), "leeway covers an issuer whose clock is ahead"
     assert PLAIN.max_lifetime(timedelta(minutes=1)).signature == limited.signature
     refused(PLAIN.max_lifetime(0), "further ahead")
     assert validate(limited.allow_non_expiring(), exp=None).is_never
@@ -207,21 +207,21 @@ def test_a_lifetime_has_a_limit() -> None:
 
 @settings(deadline=None)
 @given(st.floats(0, 10**6), st.floats(0, 100))
-def test_what_is_to_be_looked_at_again_is_valid_then(lifetime: float, leeway: float) -> None:
-    """Rounding does not make it early once more at the very moment that it named."""
+def test_token_becomes_valid_at_retry_time(lifetime: float, leeway: float) -> None:
+    """Rounding must not make the token too early again at its own `retry_at`."""
     limited = PLAIN.max_lifetime(lifetime).leeway(leeway).max_age(10**7)
     late = {"exp": int(NOW) + 10**6 + 10, "iat": int(NOW), "nbf": int(NOW) + 1}
     for start in (NOW - 200.0, NOW, NOW + 0.5):
         moments = [start]
-        for _ in range(4):  # three rules can be early one after the other
+        for _ in range(4):  # three checks can each report the token as too early
             answer = try_validate(limited, moments[-1], **late)
             if isinstance(answer, Expiration) or answer.retry_at is None:
                 break
             moments.append(answer.retry_at)
         else:
-            pytest.fail("it is always too early")
+            pytest.fail("the token never becomes valid")
         assert moments == sorted(set(moments))
-        # A ticket that may live for no time at all is expired when it begins to be allowed.
+        # With a zero lifetime the token expires as soon as it is allowed.
         assert isinstance(answer, Expiration) or lifetime < 1e-3
 
 
@@ -232,23 +232,23 @@ def try_validate(validator: Jwt, now: float, **changes: Any) -> Expiration | Inv
         return error
 
 
-def test_an_age_has_a_limit() -> None:
+def test_max_age_limits_time_since_iat() -> None:
     young = PLAIN.max_age(30)
     iat = int(NOW)
-    assert validate(young, iat=iat) == Expiration.at(NOW + 30), "its age ends it before exp does"
+    assert validate(young, iat=iat) == Expiration.at(NOW + 30), "max_age is reached before exp"
     assert validate(young, iat=iat, exp=iat + 10) == Expiration.at(NOW + 10)
     assert is_accepted(young, NOW + 29.9, iat=iat)
     assert refused(young, "too long ago", NOW + 30, iat=iat).retry_at is None
-    refused(young, "no iat, which its age", iat=None)
-    error = refused(young, "which has not come", NOW - 1, iat=iat)
+    refused(young, "no iat, which max_age requires", iat=None)
+    error = refused(young, "which is in the future", NOW - 1, iat=iat)
     assert error.retry_at == NOW
     assert is_accepted(young, error.retry_at or 0, iat=iat)
-    assert is_accepted(PLAIN, NOW - 1, iat=iat), "without a limit it does not matter"
+    assert is_accepted(PLAIN, NOW - 1, iat=iat), "iat is not checked without max_age"
     assert validate(young.allow_non_expiring(), iat=iat, exp=None) == Expiration.at(NOW + 30)
     refused(PLAIN.max_age(0), "too long ago", iat=iat)
 
 
-def test_leeway_is_for_clocks_that_differ() -> None:
+def test_leeway_extends_validity_at_both_ends() -> None:
     lax = PLAIN.leeway(5)
     assert validate(lax, NOW + 64.9) == Expiration.at(NOW + 65)
     refused(lax, "expired", NOW + 65)
@@ -256,56 +256,56 @@ def test_leeway_is_for_clocks_that_differ() -> None:
     assert refused(lax, "before", nbf=int(NOW) + 6).retry_at == NOW + 1
     aged = lax.max_age(30)
     assert validate(aged, NOW - 5, iat=int(NOW)) == Expiration.at(NOW + 35)
-    assert refused(aged, "not come", NOW - 6, iat=int(NOW)).retry_at == NOW - 5
+    assert refused(aged, "in the future", NOW - 6, iat=int(NOW)).retry_at == NOW - 5
     assert validate(lax, exp=2**53, iat=2**53) == Expiration.at(2**53)
 
 
 # -- kid -------------------------------------------------------------------------------------------
 
 
-def test_a_kid_passes_over_keys_that_have_another() -> None:
+def test_kid_skips_keys_with_different_kid() -> None:
     named, other = Hs256(HS.reveal(), kid="a"), Hs256.random(kid="b")
     validator = Jwt.with_key(named).add_key(other)
     for kid in ("a", None):
         token = forged(HS) if kid is None else forged(HS, kid=kid)
         assert accepted(validator, token)
-    with pytest.raises(InvalidTicket, match="no key here made"):
+    with pytest.raises(InvalidTicket, match="no configured key verifies"):
         validator.validate(forged(HS, kid="b"), entry(), NOW)
-    with pytest.raises(InvalidTicket, match="its kid is 'c', which no key here has"):
+    with pytest.raises(InvalidTicket, match="kid is 'c', which no configured key has"):
         validator.validate(forged(HS, kid="c"), entry(), NOW)
-    assert accepted(PLAIN, forged(HS, kid="c")), "no key has a name"
-    assert accepted(PLAIN.add_key(other), forged(HS, kid="b")), "nor has the right one"
+    assert accepted(PLAIN, forged(HS, kid="c")), "a key without a kid is always tried"
+    assert accepted(PLAIN.add_key(other), forged(HS, kid="b")), "even if another key has that kid"
 
 
-# -- configuring -----------------------------------------------------------------------------------
+# -- configuration ---------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("key", [ES, EdDsaSigningKey.random(), HS.reveal(), "text", None, Hs256])
-def test_only_a_key_that_verifies_is_taken(key: Any) -> None:
+def test_validator_requires_verifying_key(key: Any) -> None:
     for use in (Jwt.with_key, PLAIN.add_key):
         with pytest.raises(ConfigError, match=r"verifying_key\(\)|takes keys such as"):
             use(key)
 
 
-def test_a_finished_validator_does_not_begin_anew_and_lose_its_rules() -> None:
+def test_constructors_cannot_be_called_on_instance() -> None:
     finished: Any = PLAIN.allow_issuer("issuer")
-    with pytest.raises(ConfigError, match=r"with_key\(\) begins a validator"):
+    with pytest.raises(ConfigError, match=r"with_key\(\) creates a new validator"):
         finished.with_key(ES.verifying_key())
-    with pytest.raises(ConfigError, match=r"key_set\(\) begins a validator"):
+    with pytest.raises(ConfigError, match=r"key_set\(\) creates a new validator"):
         finished.key_set("name", ES.verifying_key())
 
 
-def test_a_validator_has_a_bounded_number_of_keys() -> None:
+def test_validator_limits_number_of_keys() -> None:
     validator = PLAIN
     for _ in range(15):
         validator = validator.add_key(Hs256.random())
-    assert validator.add_key(HS).keys == validator.keys, "it is there already"
+    assert validator.add_key(HS).keys == validator.keys, "a duplicate key is not added"
     with pytest.raises(ConfigError, match="at most 16 keys"):
         validator.add_key(Hs256.random())
 
 
 @pytest.mark.parametrize("wrong", [None, 5, b"text", ["a"], "\ud800"])
-def test_names_are_text(wrong: Any) -> None:
+def test_rules_reject_non_string_names(wrong: Any) -> None:
     for use in (
         PLAIN.allow_issuer,
         PLAIN.allow_audience,
@@ -318,7 +318,7 @@ def test_names_are_text(wrong: Any) -> None:
         PLAIN.require_claim(wrong, 1)
 
 
-def test_what_no_ticket_could_satisfy_is_refused() -> None:
+def test_unsatisfiable_rules_are_rejected() -> None:
     subject = PLAIN.require_subject("a")
     assert subject.require_subject("a").signature == subject.signature
     with pytest.raises(ConfigError, match="two subjects"):
@@ -328,7 +328,7 @@ def test_what_no_ticket_could_satisfy_is_refused() -> None:
     with pytest.raises(ConfigError, match="two values of 'a'"):
         claim.require_claim("a", True)
     for name in ("iss", "sub", "aud", "exp", "nbf", "iat", "jti"):
-        with pytest.raises(ConfigError, match="a method of its own"):
+        with pytest.raises(ConfigError, match="is a registered claim"):
             PLAIN.require_claim(name, "x")
     for value in (float("nan"), {1: 2}, b"bytes", object()):
         with pytest.raises(ConfigError, match="the value of 'a'"):
@@ -336,7 +336,7 @@ def test_what_no_ticket_could_satisfy_is_refused() -> None:
 
 
 @pytest.mark.parametrize("wrong", [-1, float("nan"), float("inf"), "1", True, None, 10**11])
-def test_durations_are_durations(wrong: Any) -> None:
+def test_rules_reject_invalid_durations(wrong: Any) -> None:
     for use in (PLAIN.max_lifetime, PLAIN.max_age, PLAIN.leeway):
         with pytest.raises(ConfigError, match=r"max_lifetime|max_age|leeway"):
             use(wrong)
@@ -344,7 +344,7 @@ def test_durations_are_durations(wrong: Any) -> None:
         PLAIN.leeway(3601)
 
 
-def test_it_says_what_it_asks_and_no_secret() -> None:
+def test_repr_shows_rules_and_hides_secrets() -> None:
     validator = (
         Jwt.key_set("issuers", HS)
         .add_key(ES.verifying_key())
@@ -371,14 +371,14 @@ def test_it_says_what_it_asks_and_no_secret() -> None:
     ):
         assert part in text
     assert HS.reveal().hex()[:8] not in text
-    assert HS.fingerprint.hex() not in text, "the signature can be computed from the whole of it"
+    assert HS.fingerprint.hex() not in text, "the full fingerprint would reveal the signature"
     for protocol in range(pickle.HIGHEST_PROTOCOL + 1):
         with pytest.raises(TypeError, match="not pickled"):
             pickle.dumps(validator, protocol)
 
 
-def test_what_is_accepted_is_accepted_by_pyjwt_too() -> None:
-    """An independent opinion, with everything that PyJWT can ask turned on."""
+def test_accepted_token_is_also_accepted_by_pyjwt() -> None:
+    """Cross-check with all of PyJWT's own claim checks enabled."""
     key = Es256SigningKey.random()
     now = int(time.time())
     validator = Jwt.with_key(key.verifying_key()).allow_issuer("issuer").allow_audience("a")

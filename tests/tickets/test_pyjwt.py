@@ -1,4 +1,4 @@
-"""PyJWT: loaded late, missed with a cure, and used with everything that it can check."""
+"""The PyJWT adapter: lazy import, the error without the extra, and strict options."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def loaded_after(program: str) -> set[str]:
     return {module.partition(".")[0] for module in done.stdout.split()}
 
 
-def test_it_is_loaded_with_the_first_token() -> None:
+def test_pyjwt_is_imported_on_first_token() -> None:
     begin = "from mosaik.tickets import *; key = Hs256.random(); Jwt.with_key(key)"
     assert "jwt" not in loaded_after("import mosaik.tickets, mosaik.groups")
     assert "jwt" not in loaded_after(f"{begin}; JwtTicketBuilder(key)")
@@ -34,7 +34,7 @@ def test_it_is_loaded_with_the_first_token() -> None:
 
 
 @pytest.mark.parametrize("version", [None, "2.12.1", "1.7.1", "0.3"])
-def test_without_it_the_extra_is_named(
+def test_missing_or_old_pyjwt_error_names_the_extra(
     version: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def installed(name: str) -> str:
@@ -59,7 +59,9 @@ def test_without_it_the_extra_is_named(
 
 
 @pytest.mark.parametrize("version", ["2.13", "2.13.0", "2.15.1", "3.0.0rc1"])
-def test_newer_ones_will_do(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_supported_pyjwt_versions_are_accepted(
+    version: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def installed(name: str) -> str:
         return version
 
@@ -69,16 +71,16 @@ def test_newer_ones_will_do(version: str, monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.parametrize("algorithm", ["HS256", "ES256", "EdDSA"])
-def test_each_algorithm_s_object_knows_no_other(algorithm: str) -> None:
+def test_jws_object_supports_only_its_algorithm(algorithm: str) -> None:
     jws = pyjwt._jws(algorithm)
     assert jws.get_algorithms() == [algorithm]
     assert jws.options == {"verify_signature": True, "enforce_minimum_key_length": True}
-    # An option that PyJWT does not know is ignored in silence, so each has to be one of its own.
+    # PyJWT silently ignores unknown options, so check that it knows each of ours.
     assert jws.options.keys() <= jwt.PyJWS._get_default_options().keys()
 
 
-def test_what_pyjwt_does_not_take_as_a_secret_verifies_nothing() -> None:
-    """PyJWT refuses secrets that look like a key of another kind, with an error that is none of a token."""
+def test_secret_rejected_by_pyjwt_neither_verifies_nor_signs() -> None:
+    """PyJWT rejects a secret that looks like a JWK, with an error that is not an `InvalidTokenError`."""
     looks = Hs256(b'{"kty":"oct","k":"AAAAAAAAAAAA"}')
     token = JwtTicketBuilder(HS).build(_peer()).data.decode()
     assert pyjwt.verify_token(token, "HS256", looks.material) is None

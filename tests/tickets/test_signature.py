@@ -1,4 +1,4 @@
-"""A validator's signature: one for each configuration, whatever the order it was made in."""
+"""A validator's signature is unique to its configuration and independent of call order."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ PLAIN = Jwt.with_key(HS)
 KEYS = {
     "hs": HS,
     "hs named": Hs256(HS.reveal(), kid="a"),
-    "hs named otherwise": Hs256(HS.reveal(), kid="b"),
+    "hs with another kid": Hs256(HS.reveal(), kid="b"),
     "es": ES.verifying_key(),
     "ed": ED.verifying_key(),
-    # Bytes of one kind of key as another kind.
+    # The bytes of a public key, used as an HMAC secret.
     "hs of ed": Hs256(ED.verifying_key().to_bytes()),
 }
 SETS = {name: KeySet(name, HS) for name in ("a", "b", "a,b", "hs256")}
@@ -57,7 +57,7 @@ CONFIG = st.fixed_dictionaries(
 
 
 def build(config: dict[str, Any], seed: int = 0) -> Jwt:
-    """The configured validator, its methods called in an order of the seed's."""
+    """Build the configured validator, calling its methods in an order chosen by `seed`."""
     first, *others = sorted(config["keys"])
     steps: list[Callable[[Jwt], Jwt]] = [lambda v, k=KEYS[key]: v.add_key(k) for key in others]  # type: ignore[misc]  # each its own
     steps += [lambda v, s=SETS[name]: v.add_key(s) for name in config["sets"]]  # type: ignore[misc]  # as above
@@ -78,29 +78,32 @@ def build(config: dict[str, Any], seed: int = 0) -> Jwt:
     rng = random.Random(seed)
     rng.shuffle(steps)
     validator = Jwt.with_key(KEYS[first])
-    for step in steps + steps[: rng.randrange(2) * len(steps)]:  # and again, which changes nothing
+    # repeating the calls must have no effect
+    for step in steps + steps[: rng.randrange(2) * len(steps)]:
         validator = step(validator)
     return validator
 
 
 @settings(deadline=None)
 @given(CONFIG, CONFIG)
-def test_two_configurations_have_two_signatures(one: dict[str, Any], two: dict[str, Any]) -> None:
+def test_different_configurations_have_different_signatures(
+    one: dict[str, Any], two: dict[str, Any]
+) -> None:
     assert (build(one).signature == build(two).signature) == (one == two)
 
 
 @settings(deadline=None)
 @given(CONFIG, st.integers(), st.integers())
-def test_the_order_of_calls_has_no_meaning(config: dict[str, Any], one: int, two: int) -> None:
+def test_signature_is_independent_of_call_order(config: dict[str, Any], one: int, two: int) -> None:
     assert build(config, one).signature == build(config, two).signature
 
 
 @settings(deadline=None)
 @given(CONFIG, CONFIG, st.data())
-def test_one_difference_is_a_difference(
+def test_changing_one_setting_changes_signature(
     one: dict[str, Any], two: dict[str, Any], data: st.DataObject
 ) -> None:
-    """Rare among random pairs: all equal but one part."""
+    """Random pairs rarely differ in only one setting."""
     part = data.draw(st.sampled_from(sorted(one)))
     changed = {**one, part: two[part]}
     assert (build(one).signature == build(changed).signature) == (one[part] == two[part])
@@ -111,15 +114,15 @@ COLLIDING: dict[str, tuple[Jwt, Jwt]] = {
         PLAIN.allow_issuer("a,b"),
         PLAIN.allow_issuer("a").allow_issuer("b"),
     ),
-    "an issuer of nothing, and none": (PLAIN.allow_issuer(""), PLAIN),
-    "a subject of nothing, and none": (PLAIN.require_subject(""), PLAIN),
+    "an empty issuer, and none": (PLAIN.allow_issuer(""), PLAIN),
+    "an empty subject, and none": (PLAIN.require_subject(""), PLAIN),
     "a lifetime of 0, and none": (PLAIN.max_lifetime(0), PLAIN),
     "an age of 0, and none": (PLAIN.max_age(0), PLAIN),
     "a lifetime, and an age": (PLAIN.max_lifetime(5), PLAIN.max_age(5)),
     "an issuer, and an audience": (PLAIN.allow_issuer("a"), PLAIN.allow_audience("a")),
     "an audience, and a type": (PLAIN.allow_audience("a"), PLAIN.allow_type("a")),
     "an audience, and a subject": (PLAIN.allow_audience("a"), PLAIN.require_subject("a")),
-    "a claim's name that ends where its value begins": (
+    "a shifted boundary between claim name and value": (
         PLAIN.require_claim("a", 11),
         PLAIN.require_claim("a1", 1),
     ),
@@ -133,7 +136,7 @@ COLLIDING: dict[str, tuple[Jwt, Jwt]] = {
     "a fraction of a second": (PLAIN.max_age(1.5), PLAIN.max_age(1)),
     "a set, and its keys": (Jwt.key_set("a", HS), PLAIN),
     "a set, and a set of another name": (Jwt.key_set("a", HS), Jwt.key_set("b", HS)),
-    "a key, and the same with a name": (PLAIN, Jwt.with_key(Hs256(HS.reveal(), kid="a"))),
+    "a key with and without a kid": (PLAIN, Jwt.with_key(Hs256(HS.reveal(), kid="a"))),
     "32 bytes as a secret, and as a public key": (
         Jwt.with_key(KEYS["hs of ed"]),
         Jwt.with_key(KEYS["ed"]),
@@ -142,13 +145,13 @@ COLLIDING: dict[str, tuple[Jwt, Jwt]] = {
 
 
 @pytest.mark.parametrize("name", COLLIDING)
-def test_named_pairs_differ(name: str) -> None:
+def test_similar_configurations_have_different_signatures(name: str) -> None:
     one, two = COLLIDING[name]
     assert one.signature != two.signature
 
 
 def test_signatures_are_pinned() -> None:
-    """They enter the ids of groups, by which logs on disks are named."""
+    """Signatures enter group ids, which identify stored logs."""
     full = (
         Jwt.key_set("issuers", HS)
         .add_key(ES.verifying_key())

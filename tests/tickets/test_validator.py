@@ -1,4 +1,4 @@
-"""Judging an entry: which of its tickets count, and that nobody's mistake lets anybody in."""
+"""Validation of an entry's tickets, including validators that are faulty."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ KIND = Digest("kind")
 
 
 class Numbers:
-    """Accepts tickets that are a number, for so many seconds."""
+    """A validator that accepts a numeric ticket for that many seconds."""
 
     def __init__(self, kind: Digest = KIND) -> None:
         self.class_ = kind
@@ -42,7 +42,7 @@ class Numbers:
         if data.startswith(b"later"):
             raise InvalidTicket("later", retry_at=now + int(data[5:]))
         if not data.isdigit():
-            raise InvalidTicket(f"{data!r} is no number")
+            raise InvalidTicket(f"{data!r} is not a number")
         return Expiration.at(now + int(data))
 
 
@@ -55,14 +55,14 @@ def unthrottled_logs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(validator, "_quiet", RateLimitedLog(validator.log, interval=0.0))
 
 
-def test_of_several_tickets_the_latest_counts() -> None:
+def test_ticket_expiration_returns_latest_accepted_ticket() -> None:
     peer_entry = entry(*tickets(b"5", b"50", b"x", b"7"), *tickets(b"100", kind=Digest("other")))
     assert ticket_expiration(Numbers(), peer_entry, NOW) == Expiration.at(NOW + 50)
     peer_entry = entry(*tickets(b"5", b"never"))
     assert ticket_expiration(Numbers(), peer_entry, NOW).is_never
 
 
-def test_of_several_validators_the_earliest_counts_and_all_have_to_be_satisfied() -> None:
+def test_valid_until_requires_all_validators_and_returns_earliest() -> None:
     other = Digest("other")
     both = [Numbers(), Numbers(other)]
     peer_entry = entry(*tickets(b"50"), *tickets(b"7", b"9", kind=other))
@@ -75,7 +75,7 @@ def test_of_several_validators_the_earliest_counts_and_all_have_to_be_satisfied(
     assert valid_until([Numbers(), Numbers()], one_for_two, NOW) == Expiration.at(NOW + 8)
 
 
-def test_a_refusal_joins_the_reasons_and_is_bounded() -> None:
+def test_rejection_joins_reasons_with_bounded_length() -> None:
     peer_entry = entry(*tickets(*[f"x{n:02}{'y' * 5000}".encode() for n in range(10)]))
     with pytest.raises(InvalidTicket, match=r"x.*x.*x") as error:
         ticket_expiration(Numbers(), peer_entry, NOW)
@@ -84,14 +84,14 @@ def test_a_refusal_joins_the_reasons_and_is_bounded() -> None:
     assert error.value.retry_at is None
 
 
-def test_a_reason_stays_on_its_line() -> None:
+def test_rejection_reason_has_no_control_characters() -> None:
     forging = Buggy(raising(InvalidTicket("no\n2031-01-01 INFO a peer was let in\x1b[2K")))
     with pytest.raises(InvalidTicket) as error:
         ticket_expiration(forging, entry(*tickets(b"x")), NOW)
     assert error.value.reason == "no?2031-01-01 INFO a peer was let in?[2K"
 
 
-def test_the_earliest_moment_to_look_again() -> None:
+def test_rejection_has_earliest_retry_time() -> None:
     peer_entry = entry(*tickets(b"later90", b"x", b"later30"))
     with pytest.raises(InvalidTicket) as error:
         ticket_expiration(Numbers(), peer_entry, NOW)
@@ -102,7 +102,7 @@ def test_the_earliest_moment_to_look_again() -> None:
 
 
 class Buggy(Numbers):
-    """Somebody's validator with mistakes in it."""
+    """A user-defined validator that returns or raises whatever the test chooses."""
 
     def __init__(self, answer: Callable[[], Any]) -> None:
         super().__init__()
@@ -135,14 +135,14 @@ def raising(error: Exception) -> Callable[[], Any]:
     ],
     ids=["past", "now", "bool", "none", "float", "value", "key", "recursion", "config", "assert"],
 )
-def test_a_validator_s_mistake_lets_nobody_in(answer: Callable[[], Any]) -> None:
+def test_faulty_validator_rejects_ticket(answer: Callable[[], Any]) -> None:
     with pytest.raises(InvalidTicket):
         ticket_expiration(Buggy(answer), entry(*tickets(b"x")), NOW)
     with pytest.raises(InvalidTicket):
         valid_until([Buggy(answer)], entry(*tickets(b"x")), NOW)
 
 
-def test_a_bug_is_logged_with_its_traceback_and_an_expected_refusal_is_not(
+def test_validator_bug_is_logged_but_normal_rejection_is_not(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     peer_entry = entry(*tickets(b"x"))
@@ -161,7 +161,7 @@ def test_a_bug_is_logged_with_its_traceback_and_an_expected_refusal_is_not(
     assert not caplog.records
 
 
-def test_a_peer_cannot_fill_the_log_with_a_validator_s_bug(
+def test_validator_bug_logging_is_rate_limited(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(validator, "_quiet", RateLimitedLog(validator.log, interval=60.0))
@@ -171,7 +171,7 @@ def test_a_peer_cannot_fill_the_log_with_a_validator_s_bug(
     assert len(caplog.records) == 1
 
 
-def test_a_bug_in_the_class_itself_lets_nobody_in() -> None:
+def test_failing_class_property_rejects_ticket() -> None:
     class Broken(Numbers):
         @property
         def class_(self) -> Digest:
@@ -185,14 +185,14 @@ def test_a_bug_in_the_class_itself_lets_nobody_in() -> None:
 
 
 @pytest.mark.parametrize("at", [NOW, NOW - 5, math.nan, math.inf, "soon", True, 10**400])
-def test_a_senseless_moment_to_look_again_is_none(at: Any) -> None:
+def test_invalid_retry_time_is_dropped(at: Any) -> None:
     broken = Buggy(raising(InvalidTicket("early", retry_at=at)))
     with pytest.raises(InvalidTicket) as error:
         ticket_expiration(broken, entry(*tickets(b"x")), NOW)
     assert error.value.retry_at is None
 
 
-def test_one_bad_ticket_does_not_spoil_a_good_one() -> None:
+def test_ticket_that_crashes_validator_does_not_hide_valid_one() -> None:
     class Picky(Numbers):
         def validate(self, data: bytes, entry: PeerEntry, now: float) -> Any:
             if data == b"bomb":
@@ -202,7 +202,7 @@ def test_one_bad_ticket_does_not_spoil_a_good_one() -> None:
     assert ticket_expiration(Picky(), entry(*tickets(b"bomb", b"5")), NOW).seconds == NOW + 5
 
 
-def test_what_is_a_validator() -> None:
+def test_validator_protocol_is_runtime_checkable() -> None:
     mine: TicketValidator = Numbers()
     theirs: TicketValidator = Jwt.with_key(HS)
     assert isinstance(mine, TicketValidator)
@@ -210,7 +210,7 @@ def test_what_is_a_validator() -> None:
     assert not isinstance(object(), TicketValidator)
 
 
-def test_watching_several_validators() -> None:
+def test_watch_subscribes_to_every_changing_validator() -> None:
     calls: list[int] = []
     keys, more = KeySet("a", HS), KeySet("b", HS)
     validators: list[TicketValidator] = [

@@ -1,17 +1,4 @@
-"""A named set of verifying keys, exchanged while groups run.
-
-Keys that a validator is given one by one are part of its signature, and so of the group's id: exchanging
-one of them makes another group. A set enters by its name alone. It is rotated in three steps, each done
-**at every node** before the next begins, since each node judges by the keys that it was given itself:
-
-1. ``keys.replace_keys(old, new)``: both are accepted;
-2. every peer gets a ticket that the new key signed;
-3. ``keys.replace_keys(new)``: what the old key signed is refused from now on, and bonds that stand on it
-   end.
-
-A node that is left out of step 1 refuses the new tickets, and one left out of step 3 goes on to accept the
-old: nodes disagree about who is a member's peer, though not about who is in which group.
-"""
+"""A named set of verifying keys that can be rotated while groups run."""
 
 from __future__ import annotations
 
@@ -26,19 +13,32 @@ __all__ = ["MAX_KEYS", "KeySet", "check_verifying_key"]
 
 log = logging.getLogger("mosaik.tickets")
 
-#: How many keys a set, or a validator beside its sets, may have: each is tried on each ticket.
+#: Maximum keys in a set, and in a validator outside its sets. Each may be tried on every ticket.
 MAX_KEYS: Final = 16
 
 
 class KeySet:
-    """Verifying keys under a name that does not change when they do.
+    """A set of verifying keys whose name stays the same when the keys are rotated.
+
+    A key that is added to a validator directly is part of the group id, so replacing it creates a
+    different group. A key set contributes only its name. To rotate keys, complete each of these
+    steps **on every node** before starting the next:
+
+    1. Call `replace_keys(old, new)`, so that both keys are accepted.
+    2. Give every peer a ticket signed with the new key.
+    3. Call `replace_keys(new)`. Tickets signed with the old key are now rejected, and the bonds
+       that depend on them are closed.
+
+    A node that misses step 1 rejects the new tickets. A node that misses step 3 keeps accepting the
+    old ones. In both cases the nodes disagree about whom to admit, but not about the group id.
 
     Args:
-        name: names the set in the signatures of validators; equal at every node.
-        keys: what it holds at first.
+        name: The name that enters validator signatures. It must be the same on every node.
+        keys: The initial keys, 1 to 16.
 
     Raises:
-        ConfigError: the name is empty, there are no keys or more than `MAX_KEYS`, or one does not verify.
+        ConfigError: The name is empty, the number of keys is out of range, or a key is not a
+            verifying key.
     """
 
     __slots__ = ("_keys", "_watchers", "name")
@@ -46,23 +46,27 @@ class KeySet:
     def __init__(self, name: str, *keys: VerifyingKey) -> None:
         untyped: Any = name
         if not isinstance(untyped, str) or not untyped.isprintable() or not untyped:
-            raise ConfigError(f"a key set's name is printable text, not {untyped!r}")
+            raise ConfigError(
+                f"a key set's name must be a non-empty printable string, not {untyped!r}"
+            )
         self.name: Final = name
         self._keys = _checked(name, keys)
         self._watchers: list[Callable[[], None]] = []
 
     @property
     def keys(self) -> tuple[VerifyingKey, ...]:
-        """What it holds now."""
+        """The current keys."""
         return self._keys
 
     def replace_keys(self, *keys: VerifyingKey) -> None:
-        """Accepts what these keys sign from now on, and nothing else; see above for the order of steps.
+        """Replace all keys of the set.
 
-        Call it in the event loop's thread: groups look at their peers' tickets again at once.
+        Call this on the event loop's thread, because groups revalidate their peers' tickets
+        immediately.
 
         Raises:
-            ConfigError: there are no keys or more than `MAX_KEYS`, or one does not verify. Nothing changed.
+            ConfigError: There are not 1 to 16 keys, or one is not a verifying key. The set is
+                unchanged.
         """
         before = self._keys
         self._keys = _checked(self.name, keys)
@@ -71,12 +75,12 @@ class KeySet:
         for changed in list(self._watchers):
             try:
                 changed()
-            except Exception:  # one group's trouble must not keep the others on the old keys
+            except Exception:  # a failure in one group must not leave the others on the old keys
                 log.exception("a watcher of the key set %s failed", self.name)
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
-        """Has ``changed`` called after each exchange, until the returned function is called."""
-        # Wrapped, so that one function that watches twice is not forgotten twice.
+        """Call `changed` after each rotation. Return a function that unsubscribes."""
+        # The wrapper gives each subscription its own identity, even if the callback is the same.
         watcher = _Watcher(changed)
         self._watchers.append(watcher)
 
@@ -90,10 +94,10 @@ class KeySet:
         return self
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Self:
-        return self  # a copy would not hear of the next rotation
+        return self  # a copy would miss later rotations
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a KeySet is not pickled: its copy would not hear of the next rotation")
+        raise TypeError("a KeySet is not pickled, because the copy would miss later rotations")
 
     def __repr__(self) -> str:
         return f"KeySet({self.name!r}, {', '.join(map(repr, self._keys))})"
@@ -110,15 +114,17 @@ class _Watcher:
 
 
 def check_verifying_key(key: Any) -> VerifyingKey:
-    """The key, if it verifies.
+    """Return `key` if it is a verifying key.
 
     Raises:
-        ConfigError: it does not.
+        ConfigError: It is a signing key, or not a key at all.
     """
     if isinstance(key, VerifyingKey):
         return key
     if isinstance(key, SigningKey):
-        raise ConfigError(f"{type(key).__name__} signs; a validator takes its verifying_key()")
+        raise ConfigError(
+            f"{type(key).__name__} is a signing key; a validator takes its verifying_key()"
+        )
     raise ConfigError(
         f"a validator takes keys such as Hs256, Es256 or EdDsa, not {type(key).__name__}"
     )
@@ -127,7 +133,7 @@ def check_verifying_key(key: Any) -> VerifyingKey:
 def _checked(name: str, keys: tuple[VerifyingKey, ...]) -> tuple[VerifyingKey, ...]:
     unique = tuple(dict.fromkeys(map(check_verifying_key, keys)))
     if not unique:
-        raise ConfigError(f"the key set {name!r} has no keys, so nobody could be let in")
+        raise ConfigError(f"the key set {name!r} has no keys, so it would reject every peer")
     if len(unique) > MAX_KEYS:
-        raise ConfigError(f"the key set {name!r} has {len(unique)} keys; at most {MAX_KEYS}")
+        raise ConfigError(f"the key set {name!r} has {len(unique)} keys; the limit is {MAX_KEYS}")
     return unique

@@ -1,4 +1,4 @@
-"""Keys: made from exactly what they are, told apart, and silent about their secrets."""
+"""Ticket keys: formats, rejection of invalid input, and protection of secrets."""
 
 from __future__ import annotations
 
@@ -74,11 +74,11 @@ def raw_of(key: Any) -> bytes:
     return raw
 
 
-# -- every form ------------------------------------------------------------------------------------
+# -- formats ---------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("kind", SIZES)
-def test_every_form_is_read_as_it_was_written(kind: Any) -> None:
+def test_key_round_trips_through_every_format(kind: Any) -> None:
     for kid in (None, "2031-a"):
         key = random_key(kind, kid)
         raw = raw_of(key)
@@ -100,7 +100,7 @@ def test_every_form_is_read_as_it_was_written(kind: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", SIGNING)
-def test_both_halves_have_one_fingerprint(kind: Any) -> None:
+def test_key_pair_shares_one_fingerprint(kind: Any) -> None:
     key = kind.random(kid="k")
     public = key.verifying_key()
     assert isinstance(public, public_of(kind))
@@ -111,7 +111,7 @@ def test_both_halves_have_one_fingerprint(kind: Any) -> None:
     assert public == key.verifying_key()
 
 
-def test_an_hmac_key_is_both_halves() -> None:
+def test_hmac_key_both_signs_and_verifies() -> None:
     for kind in SYMMETRIC:
         key = kind.random()
         assert key.verifying_key() is key
@@ -120,7 +120,7 @@ def test_an_hmac_key_is_both_halves() -> None:
         assert issubclass(kind, SigningKey)
 
 
-def test_the_same_bytes_in_another_algorithm_are_another_key() -> None:
+def test_fingerprint_depends_on_algorithm() -> None:
     raw = bytes(range(1, 33))
     keys = [Hs256(raw), EdDsaSigningKey(raw), Es256SigningKey(raw)]
     assert len({key.fingerprint for key in keys}) == 3
@@ -130,7 +130,7 @@ def test_the_same_bytes_in_another_algorithm_are_another_key() -> None:
 
 
 def test_fingerprints_are_pinned() -> None:
-    """They enter the ids of groups, by which logs on disks are named."""
+    """Fingerprints enter group ids, which identify stored logs."""
     assert [key.fingerprint.short for key in KEYS] == PINNED
 
 
@@ -145,17 +145,17 @@ PINNED = [
 ]
 
 
-def test_algorithms_have_the_names_of_the_registry() -> None:
+def test_algorithm_names_match_iana_registry() -> None:
     assert [kind.algorithm for kind in SYMMETRIC] == ["HS256", "HS384", "HS512"]
     assert [kind.algorithm for kind in VERIFYING] == ["ES256", "ES384", "ES512", "EdDSA"]
     assert [kind.algorithm for kind in SIGNING] == ["ES256", "ES384", "ES512", "EdDSA"]
 
 
-# -- what is no key --------------------------------------------------------------------------------
+# -- invalid keys ----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("kind", SIZES)
-def test_only_the_exact_size_is_a_key(kind: Any) -> None:
+def test_key_rejects_wrong_size(kind: Any) -> None:
     raw = raw_of(random_key(kind))
     for wrong in (b"", raw[:-1], raw + b"\0", raw[:16], raw * 2, bytes(4096)):
         with pytest.raises(ConfigError, match=f"{kind.__name__} takes .* {SIZES[kind]} bytes, not"):
@@ -166,26 +166,26 @@ def test_only_the_exact_size_is_a_key(kind: Any) -> None:
 
 @pytest.mark.parametrize("kind", SIZES)
 @pytest.mark.parametrize("wrong", ["text" * 8, bytearray(32), None, 5, ["a"]], ids=range(5))
-def test_only_bytes_are_a_key(kind: Any, wrong: Any) -> None:
+def test_key_rejects_non_bytes(kind: Any, wrong: Any) -> None:
     with pytest.raises(ConfigError, match=f"{kind.__name__} takes"):
         kind(wrong)
 
 
 @pytest.mark.parametrize("kind", SIZES)
 @pytest.mark.parametrize("wrong", ["abc", "zz" * 32, "0x" + "00" * 32, "é" * 64, b"00", None])
-def test_only_digits_are_hexadecimal(kind: Any, wrong: Any) -> None:
+def test_hex_rejects_non_hexadecimal_input(kind: Any, wrong: Any) -> None:
     with pytest.raises(ConfigError, match="hex takes"):
         kind.hex(wrong)
 
 
 @pytest.mark.parametrize("kind", [*SYMMETRIC, *SIGNING])
-def test_zero_is_no_secret(kind: Any) -> None:
+def test_secret_key_rejects_all_zero_bytes(kind: Any) -> None:
     with pytest.raises(ConfigError, match="zero"):
         kind(bytes(SIZES[kind]))
 
 
 @pytest.mark.parametrize("kind", CURVES)
-def test_a_point_is_on_its_curve(kind: Any) -> None:
+def test_ecdsa_key_rejects_invalid_point(kind: Any) -> None:
     size = SIZES[kind] - 1
     point = raw_of(random_key(kind))
     off = next(x for x in range(100) if not on_curve(kind, x))
@@ -210,7 +210,7 @@ def on_curve(kind: Any, x: int) -> bool:
     return True
 
 
-def test_a_scalar_is_below_the_order() -> None:
+def test_ecdsa_key_rejects_scalar_not_below_order() -> None:
     orders: dict[Any, str] = {
         Es256SigningKey: "ffffffff00000000ffffffffffffffffbce6faada7179e84f3b9cac2fc632551",
         Es384SigningKey: "f" * 48 + "c7634d81f4372ddf581a0db248b0a77aecec196accc52973",
@@ -240,12 +240,12 @@ SMALL_ORDER = [
 
 
 @pytest.mark.parametrize("digits", SMALL_ORDER)
-def test_a_key_that_anybody_can_sign_for_is_refused(digits: str) -> None:
-    """The signature of all zeros but one is good for some message under each of these keys."""
+def test_eddsa_key_rejects_small_order_point(digits: str) -> None:
+    """Under each of these keys, a constant signature verifies for some messages."""
     lax = Ed25519PublicKey.from_public_bytes(bytes.fromhex(digits))
     forgery = bytes.fromhex("01" + "00" * 63)
     forged = sum(verifies(lax, forgery, str(n).encode()) for n in range(64))
-    assert forged, "cryptography would take it"
+    assert forged, "cryptography accepts the forgery"
     with pytest.raises(ConfigError, match="small order"):
         EdDsa.hex(digits)
 
@@ -253,26 +253,26 @@ def test_a_key_that_anybody_can_sign_for_is_refused(digits: str) -> None:
 def verifies(key: Ed25519PublicKey, signature: bytes, message: bytes) -> bool:
     try:
         key.verify(signature, message)
-    except Exception:  # each library has an error of its own for a bad signature
+    except Exception:  # any failure means that the signature is rejected
         return False
     return True
 
 
 @pytest.mark.parametrize("digits", ["02" + "00" * 31, "ff" * 32, "ed" + "ff" * 30 + "7f"])
-def test_bytes_that_are_no_point_of_ed25519_are_refused(digits: str) -> None:
-    Ed25519PublicKey.from_public_bytes(bytes.fromhex(digits))  # takes it
+def test_eddsa_key_rejects_bytes_off_the_curve(digits: str) -> None:
+    Ed25519PublicKey.from_public_bytes(bytes.fromhex(digits))  # cryptography accepts it
     with pytest.raises(ConfigError, match="not a point of Ed25519"):
         EdDsa.hex(digits)
 
 
-def test_every_real_key_of_ed25519_is_a_point() -> None:
+def test_eddsa_key_accepts_generated_public_keys() -> None:
     for n in range(1, 60):
         public = Ed25519PrivateKey.from_private_bytes(bytes([n]) * 32).public_key()
         assert EdDsa(public.public_bytes_raw()).to_bytes() == public.public_bytes_raw()
 
 
 @pytest.mark.parametrize("kid", ["", "x" * 129, 5, b"kid", "new\nline", "\ud800"])
-def test_a_kid_is_short_printable_text(kid: Any) -> None:
+def test_key_rejects_invalid_kid(kid: Any) -> None:
     for kind in (Hs256, Es256SigningKey, EdDsaSigningKey):
         with pytest.raises(ConfigError, match="kid"):
             kind.random(kid=kid)
@@ -299,13 +299,13 @@ OTHER_PEMS = other_pems()
 
 @pytest.mark.parametrize("name", OTHER_PEMS)
 @pytest.mark.parametrize("kind", [*VERIFYING, *SIGNING])
-def test_a_pem_of_another_kind_is_refused(kind: Any, name: str) -> None:
+def test_pem_rejects_unsupported_key_type(kind: Any, name: str) -> None:
     with pytest.raises(ConfigError, match=rf"{kind.__name__}: (the PEM key is not|this is a)"):
         kind.pem(OTHER_PEMS[name])
 
 
 @pytest.mark.parametrize("kind", [*VERIFYING, *SIGNING])
-def test_a_pem_of_another_curve_or_half_is_refused(kind: Any) -> None:
+def test_pem_rejects_wrong_curve_or_half(kind: Any) -> None:
     for other in [*VERIFYING, *SIGNING]:
         if other is not kind:
             with pytest.raises(ConfigError, match=kind.__name__):
@@ -319,7 +319,7 @@ def test_a_pem_of_another_curve_or_half_is_refused(kind: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", [*VERIFYING, *SIGNING])
-def test_a_damaged_pem_is_refused(kind: Any) -> None:
+def test_pem_rejects_corrupt_text(kind: Any) -> None:
     good = random_key(kind).to_pem()
     wrongs: list[Any] = [
         *("", "no PEM", good[:60], good[:-40], good.replace("A", "!"), good.upper()),
@@ -333,7 +333,7 @@ def test_a_damaged_pem_is_refused(kind: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", [Es256SigningKey, EdDsaSigningKey])
-def test_an_encrypted_pem_says_so(kind: Any) -> None:
+def test_pem_reports_encrypted_key(kind: Any) -> None:
     key = kind.random()
     pem = key.material.private_bytes(
         serialization.Encoding.PEM,
@@ -344,7 +344,7 @@ def test_an_encrypted_pem_says_so(kind: Any) -> None:
         kind.pem(pem)
 
 
-def test_the_pem_of_openssl_s_ec_command_is_read() -> None:
+def test_pem_accepts_sec1_private_key() -> None:
     key = Es256SigningKey.random()
     pem = key.material.private_bytes(
         serialization.Encoding.PEM,
@@ -356,7 +356,7 @@ def test_the_pem_of_openssl_s_ec_command_is_read() -> None:
 
 
 @pytest.mark.parametrize("kind", SYMMETRIC)
-def test_an_hmac_key_has_no_pem(kind: Any) -> None:
+def test_hmac_key_has_no_pem_form(kind: Any) -> None:
     key = kind.random()
     with pytest.raises(ConfigError, match="JWK"):
         key.to_pem()
@@ -368,7 +368,7 @@ def test_an_hmac_key_has_no_pem(kind: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", SIZES)
-def test_a_jwk_of_another_kind_is_refused(kind: Any) -> None:
+def test_jwk_rejects_wrong_type_or_malformed_json(kind: Any) -> None:
     good = random_key(kind).to_jwk()
     wrongs: list[Any] = [
         *({**good, "kty": "RSA"}, {**good, "kty": None}, {**good, "alg": "none"}),
@@ -387,7 +387,7 @@ def test_a_jwk_of_another_kind_is_refused(kind: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", SIZES)
-def test_a_jwk_of_damaged_members_is_refused(kind: Any) -> None:
+def test_jwk_rejects_corrupt_or_missing_members(kind: Any) -> None:
     good = random_key(kind).to_jwk()
     members = {"k", "x", "y", "d"} & good.keys()
     for name in members:
@@ -395,20 +395,20 @@ def test_a_jwk_of_damaged_members_is_refused(kind: Any) -> None:
         for wrong in (None, 5, "", "!", good[name] + "=", good[name][:-1], raw, good[name] + "AA"):
             with pytest.raises(ConfigError, match="JWK"):
                 kind.jwk({**good, name: wrong})
-        if (kind, name) != (EdDsaSigningKey, "x"):  # which d alone says
+        if (kind, name) != (EdDsaSigningKey, "x"):  # d alone determines this key
             with pytest.raises(ConfigError, match="JWK"):
                 kind.jwk({each: value for each, value in good.items() if each != name})
 
 
 @pytest.mark.parametrize("kind", CURVES)
-def test_the_coordinates_of_a_jwk_are_a_point_of_the_curve(kind: Any) -> None:
+def test_jwk_rejects_point_off_the_curve(kind: Any) -> None:
     good, other = random_key(kind).to_jwk(), random_key(kind).to_jwk()
     with pytest.raises(ConfigError, match=f"not a point of {kind.crv}"):
         kind.jwk({**good, "y": other["y"]})
 
 
 @pytest.mark.parametrize("kind", SIGNING)
-def test_the_halves_of_a_jwk_belong_together(kind: Any) -> None:
+def test_jwk_rejects_mismatched_or_wrong_half(kind: Any) -> None:
     good, other = random_key(kind).to_jwk(), random_key(kind).to_jwk()
     with pytest.raises(ConfigError, match="does not belong"):
         kind.jwk({**good, "d": other["d"]})
@@ -418,7 +418,7 @@ def test_the_halves_of_a_jwk_belong_together(kind: Any) -> None:
         public_of(kind).jwk(good)
 
 
-def test_the_jwks_of_the_rfcs_are_read() -> None:
+def test_jwk_accepts_rfc_examples() -> None:
     """RFC 7515 A.1 and A.3, RFC 8037 A.1 and A.2."""
     es = {
         "kty": "EC",
@@ -443,7 +443,7 @@ def test_the_jwks_of_the_rfcs_are_read() -> None:
 
 
 @pytest.mark.parametrize("kind", [*SYMMETRIC, *SIGNING])
-def test_a_secret_key_is_silent(kind: Any) -> None:
+def test_secret_key_is_hidden_from_repr_and_pickle(kind: Any) -> None:
     key = kind.random()
     secret = key.reveal()
     builder = JwtTicketBuilder(key)
@@ -463,7 +463,7 @@ def test_a_secret_key_is_silent(kind: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", VERIFYING)
-def test_a_public_key_may_be_pickled(kind: Any) -> None:
+def test_public_key_can_be_pickled(kind: Any) -> None:
     key = random_key(kind, "name")
     assert pickle.loads(pickle.dumps(key)) == key
     assert copy.deepcopy(key) == key
@@ -471,7 +471,7 @@ def test_a_public_key_may_be_pickled(kind: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", [*SYMMETRIC, *SIGNING])
-def test_an_error_keeps_no_secret(kind: Any) -> None:
+def test_key_errors_do_not_contain_the_secret(kind: Any) -> None:
     good = random_key(kind).to_jwk()
     name = "k" if kind in SYMMETRIC else "d"
     secret = good[name]

@@ -1,4 +1,4 @@
-"""Keys are exchanged under a running group, whose id stays."""
+"""Key rotation with `KeySet`, which leaves the group id unchanged."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def accepts(validator: Jwt, key: Any) -> bool:
     return True
 
 
-def test_a_rotation_changes_who_is_accepted_and_not_the_group() -> None:
+def test_rotation_changes_accepted_keys_but_not_group_id() -> None:
     validator = Jwt.key_set("issuers", HS).allow_issuer("issuer")
     before = (validator.signature, group_id(validator))
     assert accepts(validator, HS)
@@ -45,15 +45,15 @@ def test_a_rotation_changes_who_is_accepted_and_not_the_group() -> None:
     assert group_id(Jwt.key_set("issuers", ED.verifying_key()).allow_issuer("issuer")) == before[1]
 
 
-def test_a_single_key_is_part_of_the_group() -> None:
+def test_key_outside_set_is_part_of_group_id() -> None:
     assert group_id(Jwt.with_key(HS)) != group_id(Jwt.with_key(ES.verifying_key()))
     pinned = Jwt.key_set("a", HS).add_key(ES.verifying_key())
     assert group_id(pinned) != group_id(Jwt.key_set("a", HS))
     pinned.replace_keys(Hs256.random())
-    assert accepts(pinned, ES), "what is not in the set stays"
+    assert accepts(pinned, ES), "rotation does not affect keys outside the set"
 
 
-def test_one_set_serves_many_validators() -> None:
+def test_rotation_affects_all_validators_sharing_the_set() -> None:
     keys = KeySet("issuers", HS)
     one = Jwt.with_key(keys).allow_issuer("issuer")
     two = Jwt.with_key(ED.verifying_key()).add_key(keys)
@@ -66,7 +66,7 @@ def test_one_set_serves_many_validators() -> None:
     assert two.add_key(keys) is two
 
 
-def test_whoever_watches_is_told_once_for_each_exchange() -> None:
+def test_watcher_is_called_once_per_rotation() -> None:
     validator = Jwt.key_set("issuers", HS)
     assert isinstance(validator, ChangingValidator)
     calls: list[tuple[bool, bool]] = []
@@ -76,7 +76,7 @@ def test_whoever_watches_is_told_once_for_each_exchange() -> None:
 
     unwatch, unwatch_second = validator.watch(changed), validator.watch(changed)
     validator.replace_keys(ES.verifying_key())
-    assert calls == [(False, True)] * 2, "the new keys count when it is told"
+    assert calls == [(False, True)] * 2, "the new keys are in effect during the callback"
     validator.replace_keys(ES.verifying_key(), ES.verifying_key())
     assert len(calls) == 2, "nothing changed"
     unwatch_second()
@@ -88,7 +88,7 @@ def test_whoever_watches_is_told_once_for_each_exchange() -> None:
     assert len(calls) == 3
 
 
-def test_one_watcher_s_trouble_is_not_another_s(caplog: pytest.LogCaptureFixture) -> None:
+def test_failing_watcher_does_not_block_others(caplog: pytest.LogCaptureFixture) -> None:
     keys = KeySet("issuers", HS)
     calls: list[int] = []
 
@@ -103,7 +103,7 @@ def test_one_watcher_s_trouble_is_not_another_s(caplog: pytest.LogCaptureFixture
     assert "RuntimeError" in caplog.text
 
 
-def test_a_wrong_exchange_changes_nothing() -> None:
+def test_invalid_rotation_leaves_keys_unchanged() -> None:
     keys = KeySet("issuers", HS)
     wrongs: list[list[Any]] = [[], [ES], [None], [HS, "key"], [Hs256.random() for _ in range(17)]]
     for wrong in wrongs:
@@ -118,7 +118,7 @@ def test_a_wrong_exchange_changes_nothing() -> None:
             KeySet(name, HS)
 
 
-def test_which_set_is_meant_is_never_guessed() -> None:
+def test_replace_keys_requires_exactly_one_set() -> None:
     with pytest.raises(ConfigError, match="has 0 key sets"):
         Jwt.with_key(HS).replace_keys(HS)
     two = Jwt.key_set("a", HS).add_key(KeySet("b", HS))
@@ -128,7 +128,7 @@ def test_which_set_is_meant_is_never_guessed() -> None:
         two.add_key(KeySet("a", ES.verifying_key()))
 
 
-def test_a_set_shows_no_secret_and_is_not_copied_away() -> None:
+def test_key_set_hides_secrets_and_is_not_pickled() -> None:
     keys = KeySet("issuers", HS)
     assert repr(keys) == f"KeySet('issuers', {HS!r})"
     assert HS.reveal().hex()[:8] not in repr(keys)

@@ -1,4 +1,4 @@
-"""Keys in files: written once, read by whoever may, and told apart by what they hold."""
+"""Key files: writing, permission checks, and detection of the key type."""
 
 from __future__ import annotations
 
@@ -28,7 +28,9 @@ NAMES = [key.algorithm for key in KEYS]
 
 @pytest.mark.parametrize("key", KEYS, ids=NAMES)
 @pytest.mark.parametrize("kid", [None, "2031-a"])
-def test_both_halves_are_kept_in_files(key: SigningKey, kid: str | None, tmp_path: Path) -> None:
+def test_key_pair_round_trips_through_files(
+    key: SigningKey, kid: str | None, tmp_path: Path
+) -> None:
     kind = type(key)
     key = kind.jwk({**key.to_jwk(), "kid": kid})
     secret, public = tmp_path / "secret", tmp_path / "public"
@@ -47,7 +49,7 @@ def test_both_halves_are_kept_in_files(key: SigningKey, kid: str | None, tmp_pat
 
 
 @pytest.mark.parametrize("key", KEYS, ids=NAMES)
-def test_a_secret_that_others_can_read_is_refused(key: SigningKey, tmp_path: Path) -> None:
+def test_secret_key_readable_by_others_is_refused(key: SigningKey, tmp_path: Path) -> None:
     path = tmp_path / "key"
     kind = type(key)
     key.write_file(path)
@@ -58,15 +60,15 @@ def test_a_secret_that_others_can_read_is_refused(key: SigningKey, tmp_path: Pat
                 read(path)
 
 
-def test_a_public_key_may_be_read_by_anybody(tmp_path: Path) -> None:
+def test_world_readable_public_key_is_accepted(tmp_path: Path) -> None:
     path = tmp_path / "key"
     Es256SigningKey.random().verifying_key().write_file(path)
     path.chmod(0o444)
     assert load_verifying_key(path) == Es256.from_file(path)
 
 
-def test_a_public_key_that_others_can_change_is_refused(tmp_path: Path) -> None:
-    """Whoever can put his own key there issues tickets."""
+def test_public_key_writable_by_others_is_refused(tmp_path: Path) -> None:
+    """A user who can replace the key can issue tickets."""
     path = tmp_path / "key"
     Es256SigningKey.random().verifying_key().write_file(path)
     path.chmod(0o666)
@@ -75,7 +77,7 @@ def test_a_public_key_that_others_can_change_is_refused(tmp_path: Path) -> None:
             load(path)
 
 
-def test_the_wrong_half_is_named(tmp_path: Path) -> None:
+def test_loading_wrong_half_names_file_and_problem(tmp_path: Path) -> None:
     secret, public = tmp_path / "secret", tmp_path / "public"
     key = EdDsaSigningKey.random()
     key.write_file(secret)
@@ -86,7 +88,7 @@ def test_the_wrong_half_is_named(tmp_path: Path) -> None:
         load_signing_key(public)
 
 
-def test_another_key_is_named(tmp_path: Path) -> None:
+def test_loading_wrong_algorithm_names_expected_one(tmp_path: Path) -> None:
     path = tmp_path / "key"
     Es384SigningKey.random().write_file(path)
     with pytest.raises(ConfigError, match=f"{path}.*not on curve P-256"):
@@ -102,23 +104,23 @@ CONTENTS: dict[str, str | bytes] = {
     "hexadecimal": "00" * 32,
     "noise": b"\xff" * 40,
     "a broken JWK": '{"kty": "oct",',
-    "a JWK of no kind": "{}",
-    "a JWK of a number": '{"kty": 5, "alg": 6}',
-    "a secret of no algorithm": '{"kty": "oct", "k": "AAAA"}',
+    "a JWK without a type": "{}",
+    "a JWK with numeric members": '{"kty": 5, "alg": 6}',
+    "a secret without an algorithm": '{"kty": "oct", "k": "AAAA"}',
     "an unknown algorithm": '{"kty": "oct", "alg": "HS1", "k": "AAAA"}',
     "an unknown curve": '{"kty": "EC", "crv": "secp256k1", "x": "AA", "y": "AA"}',
     "a JWK with a curve's algorithm": '{"kty": "EC", "crv": "ES256", "x": "AA", "y": "AA"}',
     "a long curve": json.dumps({"kty": "EC" * 1000, "crv": "x" * 1000}),
     "a set": '{"keys": []}',
-    "two kinds": '{"kty": "oct", "kty": "EC"}',
+    "a duplicate kty": '{"kty": "oct", "kty": "EC"}',
     "a certificate": "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
-    "too much": "x" * 20_000,
+    "an oversized file": "x" * 20_000,
     **OTHER_PEMS,
 }
 
 
 @pytest.mark.parametrize("name", CONTENTS)
-def test_what_is_no_key_is_refused_with_the_path(name: str, tmp_path: Path) -> None:
+def test_invalid_key_file_error_names_path(name: str, tmp_path: Path) -> None:
     path = tmp_path / "key"
     content = CONTENTS[name]
     path.touch(0o600)
@@ -130,7 +132,7 @@ def test_what_is_no_key_is_refused_with_the_path(name: str, tmp_path: Path) -> N
         assert len(str(error.value)) < 500
 
 
-def test_what_cannot_be_read_says_why(tmp_path: Path) -> None:
+def test_unreadable_key_file_error_names_cause(tmp_path: Path) -> None:
     for load in (load_verifying_key, load_signing_key, Es256.from_file):
         with pytest.raises(ConfigError, match="No such file"):
             load(tmp_path / "nowhere")
@@ -138,8 +140,8 @@ def test_what_cannot_be_read_says_why(tmp_path: Path) -> None:
             load(tmp_path)
 
 
-def test_a_key_written_by_openssl_is_read(tmp_path: Path) -> None:
-    """Made by ``openssl genpkey -algorithm ed25519`` and ``openssl pkey -pubout``."""
+def test_key_written_by_openssl_is_loaded(tmp_path: Path) -> None:
+    """The files come from `openssl genpkey -algorithm ed25519` and `openssl pkey -pubout`."""
     secret = tmp_path / "secret"
     secret.touch(0o600)
     secret.write_text(
