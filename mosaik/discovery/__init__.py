@@ -1,4 +1,9 @@
-"""Who else is there: signed entries of peers, gossiped between nodes of one network."""
+"""Peer discovery: the nodes of a network gossip signed entries that describe them.
+
+An entry lists a node's addresses, groups, tags and tickets. Each node holds the entries of all
+peers in its `Catalog`, and exchanges updates with a few of them, its *neighbours*. `Discovery` is
+the entry point.
+"""
 
 from __future__ import annotations
 

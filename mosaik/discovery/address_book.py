@@ -1,12 +1,12 @@
-"""Where the members of this node's groups were last seen.
+"""The last known addresses of the members of this node's groups.
 
-The catalog holds who is there. It forgets who says goodbye or is silent for some minutes, and a node that
-starts knows nobody but its bootstrap addresses. If those are gone for good, two members that both live would
-never find each other again. So their addresses are kept here, and on the disk if the node has a directory,
-and are dialled for as long as they are not in the catalog.
+The catalog drops a peer that departs or stays silent for a few minutes, and a starting node knows
+only its bootstrap addresses. If the bootstrap nodes are permanently gone, two live members could
+never find each other again. The address book therefore keeps members' addresses, on disk if the
+node has a data directory. The dialler tries them while they are missing from the catalog.
 
-Anybody can say that he is in a group, under any number of keys. So whoever has proven it is never forgotten
-in favour of those who have not.
+Any peer can claim to be in a group, under any number of keys. A member that was verified by a bond
+is therefore never evicted in favour of an unverified one.
 """
 
 from __future__ import annotations
@@ -26,16 +26,15 @@ __all__ = ["MAX_ENTRIES", "AddressBook"]
 
 log = logging.getLogger("mosaik.discovery")
 
-#: Peers that are remembered; whoever was seen longest ago makes room, the proven ones last.
+#: Maximum number of peers. The least recently seen is evicted, unverified peers first.
 MAX_ENTRIES: Final = 64
-#: Whoever was not seen for so many milliseconds, a month, is forgotten: a removed member's old address would
-#: else be dialled for ever.
+#: Peers not seen for 30 days are not dialled. Otherwise a removed member would be dialled forever.
 _MAX_AGE_MS: Final = 30 * 24 * 3600 * 1000
-#: When a peer was seen is written so often at most, once a day; new addresses at once.
+#: A peer's last-seen time is saved at most once a day. New addresses are saved immediately.
 _SEEN_RESOLUTION_MS: Final = 24 * 3600 * 1000
-#: Seconds between two writings of the file.
+#: Minimum seconds between writes of the file.
 _SAVE_INTERVAL: Final = 1.0
-#: Bytes of a file that is read.
+#: Maximum bytes read from the file.
 _MAX_FILE_SIZE: Final = 1 << 20
 
 _Address = Annotated[str, msgspec.Meta(min_length=1, max_length=255)]
@@ -53,10 +52,10 @@ _decode: Final = msgspec.json.Decoder(dict[_Hex, _Record]).decode
 
 
 class AddressBook:
-    """Addresses of peers that are, or were, in a group with this node.
+    """The addresses of peers that share, or once shared, a group with this node.
 
     Args:
-        path: the file that it is kept in; None keeps it in memory.
+        path: The file to persist to, or None to keep the addresses in memory only.
     """
 
     def __init__(self, path: Path | None) -> None:
@@ -65,7 +64,12 @@ class AddressBook:
         self._changed = asyncio.Event()
 
     def record(self, entry: PeerEntry, *, verified: bool = False) -> None:
-        """A peer told where it is and that it is in one of this node's groups, which may be proven."""
+        """Record the addresses of a peer that claims to be in one of this node's groups.
+
+        Args:
+            entry: The peer's entry.
+            verified: Whether a bond has confirmed the membership.
+        """
         before = self._records.pop(entry.peer, None)
         verified = verified or (before is not None and before.verified)
         now = _Record(entry.addresses, entry.version.update_ms, verified)
@@ -75,7 +79,7 @@ class AddressBook:
             or before.verified != now.verified
             or now.seen_ms - before.seen_ms >= _SEEN_RESOLUTION_MS
         )
-        # It was taken out above: the newest is the last.
+        # Reinserting keeps the dict ordered from least to most recently seen.
         self._records[entry.peer] = now if changed or before is None else before
         if changed:
             self._changed.set()
@@ -86,15 +90,15 @@ class AddressBook:
     def absent_peers(
         self, known: Container[PeerId], now_ms: int
     ) -> Iterator[tuple[PeerId, tuple[str, ...]]]:
-        """Who is remembered and not known to be there, and where it was."""
+        """Yield the id and addresses of each recently seen peer that is not in `known`."""
         for peer, record in self._records.items():
             if peer not in known and now_ms - record.seen_ms < _MAX_AGE_MS:
                 yield peer, record.addresses
 
-    # The file. What it lacks costs time, and no more: nothing here has to be durable.
+    # Persistence. Losing the file only delays reconnection, so it is not synced.
 
     async def load(self) -> None:
-        """Takes what an earlier run of this node has written."""
+        """Load the addresses saved by an earlier run. An unreadable file is logged and ignored."""
         if self._path is None:
             return
         try:
@@ -103,20 +107,20 @@ class AddressBook:
         except FileNotFoundError:
             return
         except (OSError, ValueError) as error:  # msgspec's errors are ValueErrors
-            log.warning("%s is left aside: %s", self._path, error)
+            log.warning("ignoring the address book %s: %s", self._path, error)
             return
         newest = sorted(records.items(), key=lambda item: item[1].seen_ms)[-MAX_ENTRIES:]
         self._records = {**dict(newest), **self._records}
 
     async def save_periodically(self) -> None:
-        """Writes what changes, until it is cancelled."""
+        """Save after each change, until cancelled."""
         while self._path is not None:
             await self._changed.wait()
             await self.save()
-            await asyncio.sleep(_SAVE_INTERVAL)  # many that come at once are written once
+            await asyncio.sleep(_SAVE_INTERVAL)  # batch changes into one write
 
     async def save(self) -> None:
-        """Writes what has changed since it was written last."""
+        """Write the file if anything has changed since the last write."""
         if self._path is None or not self._changed.is_set():
             return
         self._changed.clear()
@@ -124,7 +128,7 @@ class AddressBook:
         try:
             await asyncio.to_thread(_write, self._path, raw)
         except OSError as error:
-            log.warning("%s cannot be written: %s", self._path, error)
+            log.warning("cannot write the address book %s: %s", self._path, error)
 
 
 def _read(path: Path) -> bytes:

@@ -1,14 +1,14 @@
-"""Who is there: the signed entries that a node holds, and the rules by which they are taken.
+"""The table of known peers, and the rules for accepting their entries.
 
-A `Catalog` is a snapshot that never changes. `PeerTable` is what it is a snapshot of; it copies its
-table only when somebody holds a snapshot of it.
+`PeerTable` is the mutable table and `Catalog` is an immutable snapshot of it. The table is copied
+on write, and only if a snapshot was taken.
 
-An entry is taken when it is of this network, neither outdated nor dated ahead, newer than what is held,
-and not older than its owner's goodbye. The check for dates ahead matters: an entry of next year
-would be purged next year, and until then not even its owner could replace it.
+An entry is accepted if it belongs to this network, is neither expired nor dated in the future, and
+is newer than both the stored entry and the peer's departure. The check for future dates matters: an
+entry dated next year would not be purged until then, and even its owner could not replace it.
 
-Anybody can make up entries until there is no room. So whoever is there for certain gets the place of somebody
-of whom it is only said, and chance says of whom.
+An attacker can fill the table with made-up peers. A peer that is known to exist, because it is
+directly connected, therefore evicts a random peer that is known only through gossip.
 """
 
 from __future__ import annotations
@@ -27,26 +27,26 @@ __all__ = ["Catalog", "PeerTable", "Tombstone", "UpsertResult"]
 
 
 class UpsertResult(Enum):
-    """What became of an entry, and why."""
+    """The outcome of offering an entry to the table."""
 
-    NEW = "of a peer that was not known"
-    UPDATED = "newer than the one that was held"
-    STALE = "not newer than the one that is held"
+    NEW = "the peer was unknown"
+    UPDATED = "newer than the stored entry"
+    STALE = "not newer than the stored entry"
     EXPIRED = "not renewed for too long"
     FUTURE = "dated in the future"
-    OTHER_NETWORK = "of another network"
-    DEPARTED = "older than its owner's departure"
-    OWN = "of this node itself"
-    FULL = "one more than this node keeps"
+    OTHER_NETWORK = "belongs to another network"
+    DEPARTED = "not newer than the peer's departure"
+    OWN = "describes this node"
+    FULL = "the table is full"
 
     @property
     def is_accepted(self) -> bool:
-        """Whether the entry is in the catalog now."""
+        """True if the entry is accepted into the table."""
         return self in (UpsertResult.NEW, UpsertResult.UPDATED)
 
 
 class Tombstone(NamedTuple):
-    """A peer said goodbye: its entries up to a version are void until it is forgotten anyway."""
+    """A peer's signed departure. It invalidates the peer's entries up to `version` until it expires."""
 
     version: PeerVersion
     raw: bytes
@@ -54,7 +54,7 @@ class Tombstone(NamedTuple):
 
 
 class Catalog:
-    """The peers that a node knew at one moment, itself included."""
+    """An immutable snapshot of the peers that a node knows, including the node itself."""
 
     __slots__ = ("_entries", "_local")
 
@@ -66,44 +66,44 @@ class Catalog:
         return type(self), (self._local, dict(self._entries))
 
     def local(self) -> SignedPeerEntry:
-        """The node's own entry."""
+        """Return this node's signed entry."""
         return self._local
 
     def signed_peers(self) -> Iterator[SignedPeerEntry]:
-        """The other peers' entries as they were signed."""
+        """Iterate over the signed entries of the other peers."""
         return iter(self._entries.values())
 
     def peers(self) -> Iterator[PeerEntry]:
-        """The other peers' entries."""
+        """Iterate over the entries of the other peers."""
         return (signed.entry for signed in self._entries.values())
 
     def iter(self) -> Iterator[SignedPeerEntry]:
-        """All entries, this node's first."""
+        """Iterate over all signed entries, starting with this node's."""
         yield self._local
         yield from self._entries.values()
 
     def get_signed(self, peer: PeerId) -> SignedPeerEntry | None:
-        """A peer's entry as it was signed; also this node's own."""
+        """Return the signed entry of a peer or of this node, or None if the peer is unknown."""
         return self._local if peer == self._local.entry.peer else self._entries.get(peer)
 
     def get(self, peer: PeerId) -> PeerEntry | None:
-        """A peer's entry."""
+        """Return the entry of a peer or of this node, or None if the peer is unknown."""
         signed = self.get_signed(peer)
         return None if signed is None else signed.entry
 
     def members(self, group: Digest) -> list[SignedPeerEntry]:
-        """The other peers that say they are in a group."""
+        """Return the other peers that claim to be in a group. The claim is not verified."""
         return [signed for signed in self._entries.values() if group in signed.entry.groups]
 
     def tagged(self, tag: Digest) -> list[SignedPeerEntry]:
-        """The other peers that carry a tag."""
+        """Return the other peers that have a tag."""
         return [signed for signed in self._entries.values() if tag in signed.entry.tags]
 
     def __contains__(self, peer: object) -> bool:
         return peer == self._local.entry.peer or peer in self._entries
 
     def __len__(self) -> int:
-        """How many peers are known, without this node."""
+        """Return the number of known peers, excluding this node."""
         return len(self._entries)
 
     def __repr__(self) -> str:
@@ -111,11 +111,11 @@ class Catalog:
 
 
 class PeerTable:
-    """The entries that a node holds.
+    """The mutable table of peer entries and tombstones.
 
     Args:
-        local: its own entry.
-        config: the limits.
+        local: This node's entry.
+        config: The size and time limits.
     """
 
     def __init__(self, local: SignedPeerEntry, config: DiscoveryConfig) -> None:
@@ -125,35 +125,38 @@ class PeerTable:
         self._tombstones: dict[PeerId, Tombstone] = {}
         self._bytes = 0
         self._snapshot: Catalog | None = None
-        self._shared = False  # some snapshot still looks at the table
+        self._shared = False  # a snapshot refers to `_entries`
 
     @property
     def local(self) -> SignedPeerEntry:
-        """The node's own entry."""
+        """This node's entry."""
         return self._local
 
     def snapshot(self) -> Catalog:
-        """What is held now."""
+        """Return an immutable view of the current entries."""
         if self._snapshot is None:
             self._snapshot = Catalog(self._local, self._entries)
             self._shared = True
         return self._snapshot
 
     def get(self, peer: PeerId) -> SignedPeerEntry | None:
-        """What is held of a peer."""
+        """Return another peer's entry, or None."""
         return self._entries.get(peer)
 
     def tombstone(self, peer: PeerId) -> Tombstone | None:
-        """A peer's goodbye, while it is remembered."""
+        """Return a peer's tombstone, or None."""
         return self._tombstones.get(peer)
 
     def set_local(self, local: SignedPeerEntry) -> None:
-        """Replaces the node's own entry."""
+        """Replace this node's entry."""
         self._local = local
         self._snapshot = None
 
     def classify(self, entry: PeerEntry, now_ms: int) -> UpsertResult:
-        """What `upsert` would say. Takes nothing, so the entry's signature need not be checked yet."""
+        """Return the result that `upsert` would give, apart from the limit on bytes.
+
+        The entry is not stored, so its signature need not have been verified.
+        """
         if entry.network != self._local.entry.network:
             return UpsertResult.OTHER_NETWORK
         if self._is_future_dated(entry.version, now_ms):
@@ -162,7 +165,8 @@ class PeerTable:
             return UpsertResult.OWN
         if self._deadline(entry) <= now_ms:
             return UpsertResult.EXPIRED
-        # What was taken while this node's clock was ahead would bar its owner until that time has come.
+        # Data accepted while this node's clock was ahead must not block its owner after the
+        # correction.
         tombstone = self._tombstones.get(entry.peer)
         if tombstone is not None and self._is_future_dated(tombstone.version, now_ms):
             del self._tombstones[entry.peer]
@@ -180,7 +184,7 @@ class PeerTable:
         )
 
     def upsert(self, signed: SignedPeerEntry, now_ms: int) -> UpsertResult:
-        """Takes an entry, if the rules allow it."""
+        """Store a verified entry if the rules allow it."""
         result = self.classify(signed.entry, now_ms)
         if not result.is_accepted:
             return result
@@ -192,7 +196,7 @@ class PeerTable:
         return result
 
     def evict_for(self, signed: SignedPeerEntry, keep: Container[PeerId]) -> list[PeerId]:
-        """Forgets others, except some, until an entry has room; returns whom."""
+        """Evict random peers that are not in `keep` until the entry fits. Return the evicted peers."""
         others = [p for p in self._entries if p not in keep and p != signed.entry.peer]
         removed: list[PeerId] = []
         while others and not self._has_room(signed):
@@ -201,7 +205,7 @@ class PeerTable:
         return removed
 
     def depart(self, peer: PeerId, tombstone: Tombstone) -> bool:
-        """Buries a peer; whether an entry of it was held and is gone now."""
+        """Store a tombstone. Return True if this removed the peer's entry."""
         if len(self._tombstones) >= self._config.max_peers:
             del self._tombstones[next(iter(self._tombstones))]
         self._tombstones[peer] = tombstone
@@ -212,9 +216,10 @@ class PeerTable:
         return True
 
     def purge(self, now_ms: int) -> list[PeerId]:
-        """Forgets entries that were not renewed, and goodbyes that nobody needs any more.
+        """Remove expired entries and tombstones, and return the peers whose entries were removed.
 
-        And what was taken while this node's clock was far ahead: nothing newer would be taken until then.
+        Data accepted while this node's clock was far ahead is removed too, because it would block
+        newer entries.
         """
         horizon = now_ms + int(1000 * self._config.purge_after)
         removed = [
@@ -230,11 +235,11 @@ class PeerTable:
         return removed
 
     def next_deadline_ms(self) -> int | None:
-        """When the next entry has to be purged, if none is renewed."""
+        """Return the time at which the next entry expires unless it is renewed, or None."""
         return min((self._deadline(s.entry) for s in self._entries.values()), default=None)
 
     def raws(self, peers: Iterable[PeerId] | None = None) -> list[bytes]:
-        """The signed bytes of some entries, or of all, this node's first."""
+        """Return the encoded entries of this node and of `peers`, or of all peers by default."""
         if peers is None:
             return [self._local.raw, *(s.raw for s in self._entries.values())]
         return [self._local.raw, *(self._entries[p].raw for p in peers if p in self._entries)]

@@ -1,4 +1,4 @@
-"""What discovery can be told."""
+"""Configuration of discovery."""
 
 from __future__ import annotations
 
@@ -10,26 +10,28 @@ __all__ = ["DiscoveryConfig"]
 
 
 class DiscoveryConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Limits and times of discovery. Times are seconds.
+    """The timing and limits of discovery. All durations are in seconds.
 
     Attributes:
-        announce_interval: how often a node renews its entry.
-        announce_jitter: by which fraction, more or less, each interval differs.
-        purge_after: an entry that was not renewed for so long is forgotten. At least twice the
-            longest interval, or living nodes are forgotten.
-        max_time_drift: how far ahead of our clock an entry may be dated.
-        events_backlog: events that wait for a slow reader of ``events()`` before the oldest are lost.
-        neighbours: how many peers a node keeps a discovery link with, if there are as many.
-        max_neighbours: with so many it accepts no link more. What it dials itself comes on top:
-            ``neighbours`` and the bootstrap addresses at most.
-        max_peers: how many peers' entries it keeps.
-        max_bytes: how many bytes of entries it keeps.
-        dial_timeout: for connecting to a neighbour, and for its catalog.
-        initial_backoff: the pause after the first failure to reach an address; it doubles.
-        max_backoff: the longest such pause.
+        announce_interval: The mean time between renewals of this node's entry.
+        announce_jitter: The fraction by which each interval randomly varies, in either direction.
+        purge_after: The time after which an entry that was not renewed is removed. It must be at
+            least twice the longest announce interval, or live nodes would be removed.
+        max_time_drift: How far ahead of this node's clock an entry may be dated.
+        events_backlog: The number of events queued for a reader of `events()` before the oldest are
+            dropped.
+        min_neighbours: The node dials known peers until it has this many gossip links.
+        max_neighbours: The node refuses incoming gossip links once it has this many. Its own dials,
+            up to `min_neighbours` plus the bootstrap addresses, can exceed the limit.
+        max_peers: The maximum number of entries in the catalog.
+        max_bytes: The maximum total size of the entries in the catalog, in bytes.
+        dial_timeout: The timeout for connecting to a peer, and for `sync_with`.
+        initial_backoff: The delay after the first failed dial of an address. It doubles with each
+            failure.
+        max_backoff: The upper limit of that delay.
 
     Raises:
-        ConfigError: a value is out of range.
+        ConfigError: A value is out of range.
     """
 
     announce_interval: float = 45.0
@@ -50,12 +52,12 @@ class DiscoveryConfig(msgspec.Struct, frozen=True, kw_only=True):
             if field.name != "announce_jitter" and not getattr(self, field.name) > 0:
                 raise ConfigError(f"discovery: {field.name} must be above 0")
         if not 0 <= self.announce_jitter < 1:
-            raise ConfigError("discovery: announce_jitter is a fraction from 0 to below 1")
+            raise ConfigError("discovery: announce_jitter must be at least 0 and below 1")
         longest = self.announce_interval * (1 + self.announce_jitter)
         if self.purge_after < 2 * longest:
             raise ConfigError(
-                f"discovery: purge_after={self.purge_after:g} would forget living nodes; it must be "
-                f"at least {2 * longest:g}, twice the longest announce interval"
+                f"discovery: purge_after={self.purge_after:g} would remove live nodes; it "
+                f"must be at least {2 * longest:g}, twice the longest announce interval"
             )
         if self.min_neighbours > self.max_neighbours:
-            raise ConfigError("discovery: neighbours exceeds max_neighbours")
+            raise ConfigError("discovery: min_neighbours must not exceed max_neighbours")

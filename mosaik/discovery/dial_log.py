@@ -1,4 +1,4 @@
-"""Logs failed dials with their cause, at a bounded rate."""
+"""Rate-limited logging of failed dials."""
 
 from __future__ import annotations
 
@@ -10,32 +10,32 @@ from mosaik.errors import DialCause, DialError
 
 __all__ = ["DialLog"]
 
-#: Seconds until a failure that lasts is logged again. The pause doubles from the first to the longest.
+#: Seconds between warnings about a persistent failure. The interval doubles up to the maximum.
 _INITIAL_INTERVAL: Final = 10.0
 _MAX_INTERVAL: Final = 3600.0
-#: Seconds between two warnings about addresses that peers announced: a peer can announce any number.
+#: Minimum seconds between warnings about announced addresses, since a peer can announce any number.
 _ANNOUNCED_INTERVAL: Final = 1.0
-#: Failures that are remembered; the oldest make room.
+#: Maximum failures tracked. The oldest are evicted.
 _MAX_FAILURES: Final = 1024
 
 log = logging.getLogger("mosaik.discovery")
 
 
 class _LastWarning(NamedTuple):
-    """When a failure was last logged, and the pause that follows, in seconds."""
+    """The time of the last warning and the interval until the next, in seconds."""
 
     at: float
     interval: float
 
 
 class DialLog:
-    """Warns of the first failure of each address and cause, and then ever less often.
+    """A log that warns about the first failure of each address and cause, then at growing intervals.
 
     The failures in between are logged at DEBUG.
 
     Args:
-        bootstrap: the configured addresses, whose warnings do not compete with those of others.
-        clock: monotonic time in seconds.
+        bootstrap: The configured addresses, which are exempt from the limit on announced addresses.
+        clock: Returns monotonic time in seconds.
     """
 
     def __init__(self, bootstrap: Collection[str], clock: Callable[[], float]) -> None:
@@ -45,12 +45,12 @@ class DialLog:
         self._next_announced = clock()
 
     def record_failure(self, address: str, error: DialError, *, expected: bool = False) -> None:
-        """Logs a failure; one that is ``expected`` only at DEBUG."""
+        """Log a failed dial. An `expected` failure is logged only at DEBUG."""
         warn = not expected and self._is_due(address, error.cause)
         log.log(logging.WARNING if warn else logging.DEBUG, "%s", error)
 
     def record_success(self, address: str) -> None:
-        """Notes a success: the next failure is logged after the first pause at the latest."""
+        """Reset the warning interval of an address after a successful dial."""
         for cause in DialCause:
             if (last := self._warnings.get((address, cause))) is not None:
                 self._warnings[address, cause] = last._replace(interval=_INITIAL_INTERVAL)

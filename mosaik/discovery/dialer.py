@@ -1,10 +1,16 @@
-"""Whom to connect to: bootstrap addresses always, known peers until there are enough neighbours.
+"""The dialler that keeps a node connected to enough neighbours.
 
-Bootstrap addresses are tried even when there are enough: they are what mends a network whose parts have
-forgotten each other. So are members of this node's groups that the catalog does not hold (`AddressBook`). A
-name may stand for many nodes, of which one has answered; now and then it is asked for one that nobody here
-knows. Whatever fails is tried again after a pause that doubles and is never twice the same, so that a
-thousand nodes do not come back in step.
+Peers from the catalog are dialled until the node has `min_neighbours` links. Three kinds of target
+are dialled regardless of that number, because they reconnect a network whose parts have purged each
+other:
+
+* Bootstrap addresses.
+* Members of this node's groups that are missing from the catalog (see `AddressBook`).
+* Bootstrap host names at which one node has already answered. They may resolve to more nodes, so
+  they are periodically dialled for a peer that is not in the catalog.
+
+Failed dials are retried with exponential backoff and jitter, so that nodes do not retry in
+lockstep.
 """
 
 from __future__ import annotations
@@ -26,10 +32,11 @@ from mosaik.transport.address import HostPort
 
 __all__ = ["BootstrapStatus", "NeighbourDialer"]
 
-#: A link that lasted so many seconds wipes out the failures before it.
+#: A link that lasted this many seconds resets the peer's backoff.
 _STABLE_LINK_AGE: Final = 10.0
-#: After choosing whom to dial for so long, nobody does it for so many times as long: strangers decide how
-#: many there are to look through, and how often a dial fails.
+#: After a scan for targets, the dialler sleeps this many times as long as the scan took. Unverified
+#: peers control the size of the catalog and how often dials fail, so the scan's CPU share must be
+#: bounded.
 _IDLE_FACTOR: Final = 9
 
 log = logging.getLogger("mosaik.discovery")
@@ -39,13 +46,13 @@ Connect = Callable[[str, PeerId | None, Container[PeerId]], Awaitable[PeerId]]
 
 
 class BootstrapStatus(NamedTuple):
-    """How far a node has got with its bootstrap addresses.
+    """A node's progress in reaching its bootstrap addresses.
 
     Attributes:
-        addresses: those that are not known to be the node's own.
-        reached: one of them has answered, and the node holds the catalog of a present neighbour.
-        dialling: the first dial of one of them is under way, or its answer is being read.
-        peers: the neighbours that answered at one of them.
+        addresses: The bootstrap addresses, except those known to be the node's own.
+        is_reached: A bootstrap address has answered, and a current neighbour's catalog has arrived.
+        is_dialling: The first dial of an address is in progress, or its catalog is still arriving.
+        peers: The current neighbours that answered at a bootstrap address.
     """
 
     addresses: tuple[str, ...] = ()
@@ -55,14 +62,15 @@ class BootstrapStatus(NamedTuple):
 
 
 class _Target(NamedTuple):
-    """Somebody to dial.
+    """A peer or address to dial.
 
     Attributes:
-        key: names it, for its pauses.
-        addresses: where; one after the other.
-        expect: who it is, if that is known.
-        wanted: even if there are enough neighbours.
-        others: it is a name, and only peers that are not known are looked for there.
+        key: The key of the target's backoff state.
+        addresses: The addresses to try, in order.
+        expect: The peer's id, if known.
+        is_required: Dial it even if the node has enough neighbours.
+        unknown_only: The address is a host name, and only a peer missing from the catalog is
+            accepted.
     """
 
     key: _Key
@@ -73,16 +81,17 @@ class _Target(NamedTuple):
 
 
 class NeighbourDialer:
-    """Dials until there are enough neighbours.
+    """The background task that dials neighbours.
 
     Args:
-        connect: dials an address, expecting a peer if one is given and avoiding others, and makes whoever
-            answers a neighbour.
-        linked: who is a neighbour now.
-        known: the catalog.
-        absent: members of this node's groups that are not in it, and where they were.
-        own: this node's id and addresses, which are never dialled.
-        bootstrap: addresses to begin with.
+        config: The neighbour count and the backoff limits.
+        connect: Takes an address, an expected peer and peers to avoid. Dials, makes the peer a
+            neighbour and returns its id.
+        neighbours: Returns the current neighbours.
+        catalog: Returns the current catalog.
+        absent_peers: Returns the group members missing from the catalog, with their last addresses.
+        own_addresses: Returns this node's addresses, which are never dialled.
+        bootstrap: The bootstrap addresses.
     """
 
     def __init__(
@@ -104,8 +113,9 @@ class NeighbourDialer:
         self._own_addresses = own_addresses
         self._bootstrap: Final = tuple(dict.fromkeys(bootstrap))
         self._hostnames: Final = {address for address in self._bootstrap if _is_hostname(address)}
-        self._bootstrap_peers: dict[str, PeerId] = {}  # who answered at a bootstrap address
-        #: The bootstrap addresses that have been dialled, and whether this node itself answered last time.
+        self._bootstrap_peers: dict[str, PeerId] = {}  # the last peer at each address
+        #: For each bootstrap address dialled so far, whether this node itself answered the last
+        #: dial.
         self._is_own: dict[str, bool] = {}
         self._failures: dict[_Key, int] = {}
         self._not_before: dict[_Key, float] = {}
@@ -115,19 +125,19 @@ class NeighbourDialer:
         self._quiet = RateLimitedLog(log)
 
     async def run(self) -> None:
-        """Seeks until it is cancelled."""
+        """Dial targets as they become due, until cancelled."""
         try:
             while True:
                 self._wakeup.clear()
                 began = self._loop.time()
                 wait = self._start_due_dials()
-                # The loop belongs to others, too, however often strangers wake this up.
+                # Bound the share of the event loop, however often peers cause a wakeup.
                 await asyncio.sleep(_IDLE_FACTOR * (self._loop.time() - began))
                 try:
                     async with asyncio.timeout(wait):
                         await self._wakeup.wait()
                 except TimeoutError:
-                    pass  # some pause is over
+                    pass  # a backoff has expired
         finally:
             tasks = list(self._dialling.values())
             for task in tasks:
@@ -136,24 +146,24 @@ class NeighbourDialer:
                 await asyncio.wait(tasks)
 
     def status(self, neighbours: Mapping[PeerId, GossipPeer]) -> BootstrapStatus:
-        """How far the node has got, given its present neighbours."""
+        """Return the bootstrap progress, given the current neighbours."""
         own_addresses = self._own_addresses()
         addresses = tuple(
             a for a in self._bootstrap if a not in own_addresses and not self._is_own.get(a)
         )
         peers = frozenset(peer for peer in self._bootstrap_peers.values() if peer in neighbours)
-        # A bootstrap node may have gone since, or have had no room and referred this node to others.
+        # The bootstrap node may have left, or may have been full and referred this node to others.
         synced = any(neighbours[peer].has_synced for peer in peers or neighbours)
         reached = bool(self._bootstrap_peers) and synced
         untried = any(address not in self._is_own for address in addresses)
         return BootstrapStatus(addresses, reached, untried or (bool(peers) and not synced), peers)
 
     def wake(self) -> None:
-        """Something changed: look again."""
+        """Trigger a new scan for targets."""
         self._wakeup.set()
 
     def link_lost(self, neighbour: GossipPeer) -> None:
-        """A link ended. Dialling again at once is right after a long life and wrong after a short one."""
+        """Schedule a redial: soon if the link was stable, with a growing backoff if it was short-lived."""
         if neighbour.age() > _STABLE_LINK_AGE:
             self._failures.pop(neighbour.peer, None)
         self._back_off(neighbour.peer)
@@ -163,18 +173,18 @@ class NeighbourDialer:
         self._wakeup.set()
 
     def reset_backoff(self, peer: PeerId) -> None:
-        """The peer has started anew: earlier failures say nothing."""
+        """Clear the backoff of a peer that is new or has restarted."""
         self._failures.pop(peer, None)
         self._not_before.pop(peer, None)
         self._wakeup.set()
 
     def forget(self, peer: PeerId) -> None:
-        """The peer is gone."""
+        """Drop the state of a peer that has left the catalog."""
         self._failures.pop(peer, None)
         self._not_before.pop(peer, None)
 
     def _start_due_dials(self) -> float | None:
-        """Starts what is due; returns in how many seconds the next attempt is."""
+        """Start the dials that are due. Return the seconds until the next one, or None."""
         now = self._loop.time()
         neighbours = self._neighbours()
         free = self._config.min_neighbours - len(neighbours)
@@ -188,7 +198,9 @@ class NeighbourDialer:
                 next_due = due if next_due is None else min(due, next_due)
                 continue
             free -= not target.is_required
-            task = asyncio.create_task(self._attempt(target), name=f"mosaik seek {target.key}")
+            task = asyncio.create_task(
+                self._attempt(target), name=f"mosaik discovery dial {target.key}"
+            )
             self._dialling[target] = task
         return None if next_due is None else next_due - now
 
@@ -218,7 +230,7 @@ class NeighbourDialer:
             for entry in self._catalog().peers()
             if entry.peer not in neighbours and entry.peer not in busy
         ]
-        random.shuffle(others)  # spreads the load; no secret depends on it
+        random.shuffle(others)  # spread the load over the peers
         for entry in others:
             yield _Target(entry.peer, entry.addresses, entry.peer, is_required=False)
 
@@ -230,10 +242,11 @@ class NeighbourDialer:
                     avoid = self._catalog() if target.unknown_only else ()
                     peer = await self._connect(address, target.expect, avoid)
                 except DialError as error:  # `connect` has logged it
-                    # An own address is dialled again, too: a name may come to stand for other nodes.
+                    # An own address is retried too, because a name may later resolve to other
+                    # nodes.
                     is_own = error.cause is DialCause.SELF
                 except Exception as error:  # noqa: BLE001 - without a pause it would be dialled for ever
-                    self._quiet.warning("dialling %r raised %r; trying on", address, error)
+                    self._quiet.warning("dialling %r raised %r; will retry", address, error)
                 else:
                     if target.expect is None:
                         self._bootstrap_peers[address] = peer
@@ -252,7 +265,7 @@ class NeighbourDialer:
 
     def _back_off(self, key: _Key) -> None:
         if len(self._failures) > 2 * self._config.max_peers:
-            # Strangers that came and went; who is still there is merely dialled a little early.
+            # Bound the memory used by transient peers. Live peers are merely redialled early.
             self._failures.clear()
             self._not_before.clear()
         failures = self._failures.get(key, 0)
@@ -268,11 +281,11 @@ class NeighbourDialer:
 
 
 def _is_hostname(address: str) -> bool:
-    """Whether an address may stand for several nodes."""
+    """Return True if the address has a host name, which may resolve to several nodes."""
     try:
         ip_address(HostPort.parse(address).host)
     except ConfigError:
-        return False  # of another transport than TCP
+        return False  # not a TCP address
     except ValueError:
         return True
     return False

@@ -1,4 +1,4 @@
-"""What a node knows of the others, and what it tells them of itself."""
+"""The discovery service of a node: it publishes the node's entry and tracks those of its peers."""
 
 from __future__ import annotations
 
@@ -39,11 +39,13 @@ from mosaik.transport.contract import CloseReason, Link, Transport
 
 __all__ = ["Discovery"]
 
-#: How often a link of ours may give way to one that crosses it before we give up.
+#: Attempts of `sync_with` when its link keeps being replaced by a simultaneous dial.
 _MAX_SYNC_ATTEMPTS: Final = 3
-#: Seconds between two looks at the calendar: it may be set at any time, and a machine may sleep.
+#: Seconds between checks of the wall clock, which can be stepped at any time or jump after a
+#: suspend.
 _CLOCK_CHECK_INTERVAL: Final = 5.0
-#: It was set if it has moved by more than so many milliseconds against the loop's clock. Others bear more.
+#: The wall clock counts as stepped if it moves by more than this against the monotonic clock. Peers
+#: tolerate a larger drift.
 _CLOCK_STEP_MS: Final = 10_000
 
 log = logging.getLogger("mosaik.discovery")
@@ -54,16 +56,16 @@ def _wall_clock_ms() -> int:
 
 
 class Discovery:
-    """One node's view of its network. Made and started by `mosaik.Network`.
+    """A node's view of its network. `mosaik.Network` creates and starts it.
 
     Args:
-        secret: the node's key.
-        network: the network's id.
-        transport: makes the links; started already.
-        bootstrap: addresses to begin with.
-        address_book: the file that keeps where the members of this node's groups were last seen.
-        config: limits and times.
-        now_ms: the wall clock, in milliseconds since 1970.
+        secret: The node's secret key.
+        network: The network id.
+        transport: The transport, already started.
+        bootstrap: The addresses to dial first.
+        address_book: The file that stores the last known addresses of group members, or None.
+        config: Timing and limits.
+        now_ms: Returns the wall clock, in milliseconds since 1970.
     """
 
     def __init__(
@@ -77,7 +79,8 @@ class Discovery:
         config: DiscoveryConfig | None = None,
         now_ms: Callable[[], int] = _wall_clock_ms,
     ) -> None:
-        #: Returns the validators of the node's running groups, which tell what tickets are still needed.
+        #: Returns the validators of the node's running groups, which determine the tickets still
+        #: needed.
         self.validators: Callable[[], Sequence[TicketValidator]] = tuple
         self._secret = secret
         self._transport = transport
@@ -115,26 +118,26 @@ class Discovery:
         self._supersede_backoff = 0.0
         self._closed = False
 
-    # What is known.
+    # Queries and subscriptions.
 
     def me(self) -> PeerEntry:
-        """The node's own entry, as others get it."""
+        """Return this node's entry, as its peers receive it."""
         return self._table.local.entry
 
     def catalog(self) -> Catalog:
-        """All that is known now; it does not change any more."""
+        """Return an immutable snapshot of all known peers."""
         return self._table.snapshot()
 
     def neighbours(self) -> tuple[PeerId, ...]:
-        """With whom news is exchanged now."""
+        """Return the peers with which this node currently has a gossip link."""
         return tuple(self._gossip.neighbours)
 
     def bootstrap_status(self) -> BootstrapStatus:
-        """Whether this node has reached the nodes at its bootstrap addresses."""
+        """Return the node's progress in reaching its bootstrap addresses."""
         return self._dialer.status(self._gossip.neighbours)
 
     def events(self) -> Events:
-        """News of peers from now on, as an asynchronous iterator."""
+        """Return an asynchronous iterator over the peer events that occur from now on."""
         stream = Events(self._subscribers, self._config.events_backlog)
         if self._closed:
             stream.close()
@@ -142,51 +145,52 @@ class Discovery:
         return stream
 
     def subscribe(self, callback: Callable[[Event], None]) -> Callable[[], None]:
-        """Calls back with each piece of news; returns what ends that."""
+        """Call `callback` with each peer event. Return a function that unsubscribes."""
         return self._subscribers.add(callback)
 
     def watch(self, callback: Callable[[Catalog], None]) -> Callable[[], None]:
-        """Calls back with the catalog after it changed, this node's own entry included.
+        """Call `callback` with the catalog after it changes, including changes to this node's entry.
 
-        At most once in a turn of the loop, however much has changed.
+        Changes are coalesced into at most one call per iteration of the event loop.
 
         Returns:
-            what ends that.
+            A function that unsubscribes.
         """
         return self._watchers.add(callback)
 
-    # What is told.
+    # Changes to this node's entry.
 
     def add_groups(self, *groups: Digest) -> None:
-        """Says that this node is in groups."""
+        """Announce that this node is a member of the groups."""
         self._revise_set("groups", self.me().groups.union(groups))
         for group in groups:
             for signed in self.catalog().members(group):
                 self._address_book.record(signed.entry)
 
     def remove_groups(self, *groups: Digest) -> None:
-        """Says that it is not any more."""
+        """Stop announcing membership of the groups."""
         self._revise_set("groups", self.me().groups.difference(groups))
 
     def add_tags(self, *tags: Digest) -> None:
-        """Adds to what this node is found by."""
+        """Add tags to this node's entry. Peers find it with `Catalog.tagged`."""
         self._revise_set("tags", self.me().tags.union(tags))
 
     def remove_tags(self, *tags: Digest) -> None:
-        """Takes away from what it is found by."""
+        """Remove tags from this node's entry."""
         self._revise_set("tags", self.me().tags.difference(tags))
 
     def add_ticket(self, ticket: Ticket) -> bool:
-        """Adds a ticket to this node's entry, where peers judge it. Call it again to refresh a ticket.
+        """Add a ticket to this node's entry, where peers validate it. Call it again to refresh a
+        ticket.
 
-        Expired JSON Web Tokens are dropped. If the entry is full, tickets that no group needs any more are
-        dropped too; see `mosaik.tickets.refresh`.
+        Expired JSON Web Tokens are dropped. If the entry is full, tickets that no group needs any
+        more are dropped too; see `mosaik.tickets.refresh`.
 
         Returns:
-            False if the entry held the ticket already.
+            False if the entry already contained the ticket.
 
         Raises:
-            CodecError: the entry is full and no ticket can be dropped. The entry is unchanged.
+            CodecError: The entry is full and no ticket can be dropped. The entry is unchanged.
         """
         me = self.me()
         if ticket in me.tickets:
@@ -208,18 +212,21 @@ class Discovery:
                 kept.discard(droppable.pop(0))
 
     def remove_ticket(self, id_: bytes) -> bool:
-        """Shows the ticket of this id no more; whether it was shown."""
+        """Remove the ticket whose `Ticket.id` is `id_`. Return True if it was present."""
         return self._set_tickets(ticket for ticket in self.me().tickets if ticket.id != id_)
 
     def remove_tickets_of(self, class_: bytes) -> bool:
-        """Shows no ticket of this class any more; whether one was shown."""
+        """Remove all tickets of a class. Return True if there were any."""
         return self._set_tickets(ticket for ticket in self.me().tickets if ticket.class_ != class_)
 
     def replace_ticket(self, ticket: Ticket) -> bool:
-        """Shows this ticket in the place of all others of its class, in one step: nobody sees none.
+        """Atomically replace all tickets of the ticket's class, so that peers never see a gap.
+
+        Returns:
+            True if the entry changed.
 
         Raises:
-            CodecError: as in `add_ticket`.
+            CodecError: The ticket does not fit. The entry is unchanged.
         """
         others = {other for other in self.me().tickets if other.class_ != ticket.class_}
         return self._set_tickets({*others, ticket})
@@ -232,7 +239,11 @@ class Discovery:
         return True
 
     def feed(self, signed: SignedPeerEntry) -> bool:
-        """Takes an entry that came over a bond, from a proven member of a group; whether it was news."""
+        """Add an entry that arrived over a bond from a verified group member.
+
+        Returns:
+            True if the catalog changed.
+        """
         is_new = self._gossip.accept_entry(signed).is_accepted
         current = self._table.get(signed.entry.peer)
         if current is not None and not current.entry.groups.isdisjoint(self.me().groups):
@@ -246,7 +257,8 @@ class Discovery:
     def _revise(self, **changes: Any) -> None:
         now, me = self._now_ms(), self.me()
         if max(me.version) > now + 1000 * self._config.max_time_drift:
-            # The clock was ahead, and is set right. Nobody would take what is dated so until then.
+            # The clock was ahead and has been corrected. Peers would reject a version from the
+            # future.
             me = msgspec.structs.replace(me, version=PeerVersion(now, now))
             self._purge(now)
         self._set_own(me.revised(now, **changes))
@@ -262,10 +274,10 @@ class Discovery:
     # Links.
 
     async def dial(self, *addresses: str) -> None:
-        """Makes neighbours of whoever answers at these addresses.
+        """Dial each address and make the node there a neighbour.
 
         Raises:
-            DialError: nobody answered at any of them.
+            DialError: None of the addresses could be reached.
         """
         errors: list[DialError] = []
         for address in addresses:
@@ -277,10 +289,10 @@ class Discovery:
             raise errors[0]
 
     async def sync_with(self, address: str) -> None:
-        """Exchanges catalogs with whoever answers at an address, and waits until its is here.
+        """Exchange catalogs with the node at an address, and wait until its catalog has arrived.
 
         Raises:
-            DialError: nobody answered in time, or the link ended before the catalog did.
+            DialError: The node did not answer within `dial_timeout`, or the link closed first.
         """
         try:
             async with asyncio.timeout(self._config.dial_timeout):
@@ -289,13 +301,13 @@ class Discovery:
             raise DialError(f"{address} did not send its catalog: {error}") from error
 
     async def _pull_from(self, address: str) -> None:
-        # The seeker, or the peer, may dial at the same moment; then another link than ours stays.
+        # The dialler or the peer may dial at the same time, and that link may replace this one.
         for attempt in range(_MAX_SYNC_ATTEMPTS):
             peer = await self._connect(address, None)
             neighbour = self._gossip.neighbours.get(peer)
             try:
                 if neighbour is None:
-                    raise LinkClosed(CloseReason.ALREADY_BONDED, "the link gave way to another")
+                    raise LinkClosed(CloseReason.ALREADY_BONDED, "the link was replaced by another")
                 neighbour.send_pull(self._table.raws())
                 await neighbour.wait_synced()
             except LinkClosed as closed:
@@ -305,7 +317,7 @@ class Discovery:
                 return
 
     def accept(self, link: Link) -> None:
-        """A peer dialled us for discovery."""
+        """Take over an incoming link for the discovery protocol."""
         self._announce_addresses()
         self._gossip.adopt(link)
 
@@ -328,10 +340,10 @@ class Discovery:
         avoid: Container[PeerId] = (),
         timeout: float,
     ) -> Link:
-        """`Transport.dial` for the node's own protocols: a failure is also logged, at a bounded rate.
+        """Call `Transport.dial`, and log a failure at a bounded rate.
 
         Raises:
-            DialError: no link was established.
+            DialError: No link was established.
         """
         try:
             link = await self._transport.dial(
@@ -339,9 +351,9 @@ class Discovery:
             )
         except DialError as error:
             if expect is not None:
-                expected = self._table.tombstone(expect) is not None  # it said goodbye
+                expected = self._table.tombstone(expect) is not None  # the peer departed
             else:
-                # A bootstrap list may name this node, and a name need not stand for an unknown one.
+                # A bootstrap list may include this node, and a host name may have no unknown nodes.
                 expected = error.cause is DialCause.SELF or avoid != ()
             self._dial_log.record_failure(address, error, expected=expected)
             raise
@@ -349,23 +361,23 @@ class Discovery:
         return link
 
     def _announce_addresses(self) -> None:
-        """Revises the node's entry if its addresses changed, as they can with each new link."""
+        """Update this node's entry if its addresses have changed, which any new link can cause."""
         if (addresses := self._transport.addresses) != self.me().addresses:
             self._revise(addresses=addresses)
 
-    # Life.
+    # Lifecycle.
 
     async def start(self) -> None:
-        """Begins to seek neighbours and to renew the node's entry."""
+        """Load the address book, then start dialling neighbours and renewing this node's entry."""
         await self._address_book.load()
         self._tasks = [
             asyncio.create_task(self._address_book.save_periodically(), name="mosaik address book"),
-            asyncio.create_task(self._dialer.run(), name="mosaik seek"),
+            asyncio.create_task(self._dialer.run(), name="mosaik discovery dialler"),
             asyncio.create_task(self._run_maintenance(), name="mosaik announce"),
         ]
 
     async def close(self) -> None:
-        """Says goodbye to the neighbours and ends."""
+        """Send a signed departure to the neighbours and stop. Closing twice has no effect."""
         if self._closed:
             return
         self._closed = True
@@ -381,9 +393,10 @@ class Discovery:
             stream.close()
 
     async def _run_maintenance(self) -> None:
-        """Renews the own entry, forgets others that were not renewed, ends links that fell silent.
+        """Periodically renew this node's entry, purge expired entries and close idle links.
 
-        The own entry at once when the calendar was set: nobody may have taken what was dated by the old one.
+        The entry is renewed immediately after a clock step, because peers may have rejected the
+        entry that was dated by the old clock.
         """
         interval = self._config.announce_interval
         announce_at = clock_offset = 0.0
@@ -403,16 +416,17 @@ class Discovery:
             wait = min(announce_at - now, _CLOCK_CHECK_INTERVAL)
             if deadline is not None:
                 wait = min(wait, (deadline - self._now_ms()) / 1000)
-            await asyncio.sleep(max(wait, 0.01))  # a clock that moves must not make this spin
+            # the minimum prevents a busy loop when the clock moves
+            await asyncio.sleep(max(wait, 0.01))
 
     def _purge(self, now_ms: int) -> None:
         for peer in self._table.purge(now_ms):
             self.peer_departed(peer)
 
-    # What gossip reports.
+    # The `GossipHandler` interface.
 
     def entry_accepted(self, entry: PeerEntry, result: UpsertResult) -> None:
-        """An entry is in the catalog that was not there."""
+        """Handle a new or updated entry in the catalog."""
         new = result is UpsertResult.NEW
         if new or entry.version.update_ms - entry.version.start_ms < 1000:
             self._dialer.reset_backoff(entry.peer)
@@ -422,13 +436,13 @@ class Discovery:
         self._schedule_notify()
 
     def peer_departed(self, peer: PeerId) -> None:
-        """A peer is not in the catalog any more."""
+        """Handle the removal of a peer from the catalog."""
         self._dialer.forget(peer)
         self._subscribers.publish(PeerDeparted(peer))
         self._schedule_notify()
 
     def neighbours_changed(self) -> None:
-        """There is a link more, or one less."""
+        """Handle an added or closed gossip link."""
         now = dict(self._gossip.neighbours)
         for peer, neighbour in self._last_neighbours.items():
             if peer not in now:
@@ -437,10 +451,11 @@ class Discovery:
         self._dialer.wake()
 
     def own_entry_superseded(self, version: PeerVersion) -> None:
-        """Others hold a newer entry of this node than its own: goes beyond that.
+        """Schedule a version bump, because peers hold a newer entry of this node than its current one.
 
-        It is from before a restart, when the clock has gone back since. Or another node
-        uses the same key: then both would go on for ever, hence the pauses.
+        Usually that entry predates a restart during which the clock went back. It can also come
+        from another node with the same key. The two nodes would then outbid each other forever, so
+        the bumps back off.
         """
         first = self._superseded_by is None
         self._superseded_by = max(version, self._superseded_by or version)
@@ -448,7 +463,7 @@ class Discovery:
             return
         if self._supersede_backoff > 1:
             log.error(
-                "another node uses the key of %s; give each node a data directory of its own",
+                "another node uses the key of %s; give each node its own data directory",
                 self.me().peer.short,
             )
         self._loop.call_later(self._supersede_backoff, self._bump_version)

@@ -1,4 +1,4 @@
-"""News of peers, by callback or as an asynchronous iterator."""
+"""Peer events, delivered by callback or through an asynchronous iterator."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ log = logging.getLogger("mosaik.discovery")
 
 
 class PeerDiscovered(msgspec.Struct, frozen=True):
-    """A peer that was not known."""
+    """A peer was added to the catalog."""
 
     entry: PeerEntry
 
@@ -32,7 +32,7 @@ class PeerUpdated(msgspec.Struct, frozen=True):
 
 
 class PeerDeparted(msgspec.Struct, frozen=True):
-    """A peer said goodbye, or was not heard of for too long."""
+    """A peer was removed from the catalog: it departed, its entry expired, or it was evicted."""
 
     peer: PeerId
 
@@ -43,15 +43,15 @@ T = TypeVar("T")
 
 
 class Subscribers(Generic[T]):
-    """Callbacks that get every piece of news, in order of subscription."""
+    """A list of callbacks, which are called in order of subscription."""
 
     def __init__(self) -> None:
         self._callbacks: dict[object, Callable[[T], None]] = {}
-        #: Those who wait for news at this moment, kept alive as long as they do.
+        #: Strong references to the iterators that a reader is waiting on, to keep them alive.
         self.waiting: Final[set[object]] = set()
 
     def add(self, callback: Callable[[T], None]) -> Callable[[], None]:
-        """Subscribes; returns what ends the subscription."""
+        """Subscribe a callback. Return a function that unsubscribes."""
         token = object()
         self._callbacks[token] = callback
 
@@ -61,7 +61,7 @@ class Subscribers(Generic[T]):
         return cancel
 
     def publish(self, event: T) -> None:
-        """Tells everybody. A callback that raises is reported and keeps the news from nobody."""
+        """Call every callback. An exception is reported to the event loop and does not affect the others."""
         for callback in list(self._callbacks.values()):
             try:
                 callback(event)
@@ -72,9 +72,12 @@ class Subscribers(Generic[T]):
 
 
 class Events(AsyncIterator[Event]):
-    """The events since this was made. Ends when discovery closes, or when nobody holds it any more.
+    """An asynchronous iterator over the peer events that occur after its creation.
 
-    A reader that is slower than the news loses the oldest; `lost` says how many.
+    It ends when discovery closes, and unsubscribes when it is garbage-collected.
+
+    Attributes:
+        lost: The number of events dropped because the reader was too slow. The oldest are dropped.
     """
 
     def __init__(self, subscribers: Subscribers[Event], backlog: int) -> None:
@@ -91,7 +94,8 @@ class Events(AsyncIterator[Event]):
             if alive is not None:
                 alive(event)
 
-        # Weakly, and cancelled by its end: a loop that was left by `break` closes no iterator.
+        # The subscription is weak, because leaving an `async for` with `break` does not close the
+        # iterator.
         self._cancel = subscribers.add(publish)
         weakref.finalize(self, self._cancel).atexit = False
 
@@ -99,13 +103,13 @@ class Events(AsyncIterator[Event]):
         if len(self._queue) >= self._backlog:
             self._queue.popleft()
             if not self.lost:
-                log.warning("a reader of discovery events is too slow; events are lost")
+                log.warning("a reader of discovery events is too slow; dropping the oldest events")
             self.lost += 1
         self._queue.append(event)
         self._ready.set()
 
     def close(self) -> None:
-        """Ends the iterator after what is still queued."""
+        """End the iteration after the events that are already queued."""
         self._cancel()
         self._closed = True
         self._ready.set()

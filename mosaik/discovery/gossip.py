@@ -1,17 +1,18 @@
-"""How news of peers gets around.
+"""The gossip protocol, which spreads peer entries and departures.
 
 Theory of operation
 -------------------
-Each node keeps links with a few neighbours. A new link begins with both sides sending all they know;
-from then on each passes on what is *news* to it: an entry that its registry takes, a goodbye that
-beats the one it knows. News is news once, so every flood ends; it goes to everybody except where it came
-from; and it is checked before it is passed on, so whoever passes on a bad signature made it.
+Each node keeps links with a few neighbours. On a new link both sides send their whole catalog.
+After that, a node forwards only updates that are new to it: an entry that its table accepts, or a
+departure newer than the one it knows. An update is new only once, so every flood terminates. It is
+forwarded to all neighbours except its source. Signatures are verified before forwarding, so a
+neighbour that sends a bad signature is itself at fault.
 
-Checking a signature takes 0.1 ms. What arrives is queued and worked off in slices of a millisecond
-between other events, so that a catalog of thousands never holds up a heartbeat. A neighbour that sends
-more than it may, in entries or in bytes, is cut off before the queue can grow, and what it sent and was
-not looked at is dropped. So whoever passes a flood on does it no faster than its own neighbours allow;
-see `pacing`. Nothing here waits for anybody.
+Verifying a signature takes 0.1 ms. Incoming updates are queued and processed in slices of one
+millisecond, so that a catalog of thousands of entries does not delay heartbeats. A neighbour that
+exceeds its rate limit, in entries or bytes, is disconnected before the queue can grow, and its
+queued updates are discarded. Senders therefore pace the updates that they forward; see
+`rate_limit`. Nothing in this module blocks on a peer.
 """
 
 from __future__ import annotations
@@ -47,32 +48,32 @@ from mosaik.transport.contract import CloseReason, Link
 
 __all__ = ["Gossip", "GossipHandler"]
 
-#: Seconds of work on what arrived before other events get their turn.
+#: Seconds spent on queued updates before yielding to the event loop.
 _TIME_SLICE: Final = 0.001
-#: Two links that are made within so many seconds count as crossing each other.
+#: Two links with one peer that are created within this many seconds count as a simultaneous dial.
 _SIMULTANEOUS_DIAL_WINDOW: Final = 5.0
-#: How many entries a node that has no room sends to whoever it turns away.
+#: Number of entries sent to a peer that is refused for lack of room, so that it can dial others.
 _REFERRAL_ENTRIES: Final = 64
 
 log = logging.getLogger("mosaik.discovery")
 
 
 class GossipHandler(Protocol):
-    """Whoever is told what gossip brings."""
+    """The receiver of the changes that gossip causes."""
 
     def entry_accepted(self, entry: PeerEntry, result: UpsertResult) -> None: ...
 
     def peer_departed(self, peer: PeerId) -> None: ...
 
     def own_entry_superseded(self, version: PeerVersion) -> None:
-        """Others hold an entry of this very node that is newer than its own."""
+        """Handle an entry or departure of this node that supersedes its current entry."""
         ...
 
     def neighbours_changed(self) -> None: ...
 
 
 class Gossip:
-    """The discovery links of one node, and what goes over them."""
+    """The gossip links of one node, and the updates exchanged over them."""
 
     def __init__(
         self,
@@ -95,13 +96,13 @@ class Gossip:
     # Links.
 
     def adopt(self, link: Link) -> GossipPeer | None:
-        """Makes a link's peer a neighbour; None when the link was closed instead."""
+        """Make the link's peer a neighbour. Return None if the link was closed instead."""
         existing = self.neighbours.get(link.remote)
         if existing is not None:
             if not self._should_replace(link, existing):
-                link.close(CloseReason.ALREADY_BONDED, "the other link stays")
+                link.close(CloseReason.ALREADY_BONDED, "duplicate link")
                 return None
-            self._drop(existing, CloseReason.ALREADY_BONDED, "another link takes its place")
+            self._drop(existing, CloseReason.ALREADY_BONDED, "replaced by another link")
         elif not link.initiator and len(self.neighbours) >= self._config.max_neighbours:
             self._reject_with_referral(link)
             return None
@@ -115,12 +116,14 @@ class Gossip:
         return neighbour
 
     def _should_replace(self, link: Link, existing: GossipPeer) -> bool:
-        """Of links that cross each other both sides keep the same one, in whatever order they came.
+        """Return True if a new link should replace the existing link with the same peer.
 
-        That is the one that the lower id dialled; of two in one direction that of lower binding.
+        After a simultaneous dial both sides must keep the same link, whatever the order of arrival.
+        They keep the link dialled by the lower id or, if one side dialled both, the link with the
+        lower binding.
         """
         if existing.age() > _SIMULTANEOUS_DIAL_WINDOW:
-            return True  # the peer dials again because it lost its end of the old one
+            return True  # the peer redialled, so it has lost its end of the old link
         lower_is_own = self._table.local.entry.peer < link.remote
 
         def rank(one: Link) -> tuple[bool, bytes]:
@@ -133,7 +136,7 @@ class Gossip:
         sample = random.sample(known, min(_REFERRAL_ENTRIES, len(known)))
         for frame in encode_batches(self._table.raws(sample)):
             link.send(frame)
-        link.close(CloseReason.TOO_MANY, "no room for another neighbour; ask one of these")
+        link.close(CloseReason.TOO_MANY, "too many neighbours; dial one of the peers just sent")
 
     def _drop(self, neighbour: GossipPeer, code: int, reason: str) -> None:
         if self.neighbours.get(neighbour.peer) is neighbour:
@@ -149,17 +152,17 @@ class Gossip:
             self._handler.neighbours_changed()
 
     def _on_violation(self, neighbour: GossipPeer, error: Exception) -> None:
-        self._quiet.warning("%s broke the discovery protocol: %s", neighbour.peer.short, error)
+        self._quiet.warning("%s violated the discovery protocol: %s", neighbour.peer.short, error)
         self._discard_work(neighbour)
         self._drop(neighbour, CloseReason.PROTOCOL_VIOLATION, str(error)[:200])
         self._handler.neighbours_changed()
 
     def _discard_work(self, neighbour: GossipPeer) -> None:
-        """It broke the protocol: what it sent and was not looked at yet is void, and waits no longer."""
+        """Discard the queued updates of a neighbour that violated the protocol."""
         self._work = deque(item for item in self._work if item[0] is not neighbour)
 
     def drop_silent(self, max_idle: float) -> None:
-        """Ends links on which nothing was heard for so many seconds."""
+        """Close the links on which nothing was received for `max_idle` seconds."""
         now = self._loop.time()
         for neighbour in list(self.neighbours.values()):
             if now - neighbour.last_heard > max_idle:
@@ -167,17 +170,17 @@ class Gossip:
                 self._handler.neighbours_changed()
 
     def close(self, departure: SignedDeparture) -> None:
-        """Says goodbye to all neighbours and ends their links."""
+        """Send this node's departure to all neighbours and close their links."""
         frame = codec.encode(DepartureMessage(departure.raw))
         for neighbour in list(self.neighbours.values()):
             neighbour.link.send(frame)
             self._drop(neighbour, CloseReason.GRACEFUL_SHUTDOWN, "the node shut down")
         self._work.clear()
 
-    # News, outwards.
+    # Sending.
 
     def broadcast(self, signed: SignedPeerEntry, source: GossipPeer | None = None) -> None:
-        """Passes an entry on to every neighbour except its source, at the end of this turn."""
+        """Send an entry to every neighbour except its source, in the next loop iteration."""
         self._forward(signed.entry.peer, signed.raw, source)
 
     def _forward(self, peer: PeerId, update: Update, source: GossipPeer | None) -> None:
@@ -193,12 +196,12 @@ class Gossip:
                     neighbour.enqueue(peer, update)
             neighbour.flush()
 
-    # News, inwards.
+    # Receiving.
 
     def _on_frame(self, neighbour: GossipPeer, frame: bytes) -> None:
         try:
             self._enqueue_message(neighbour, codec.decode(frame))
-        except (CodecError, ProtocolViolation):  # on which the link ends
+        except (CodecError, ProtocolViolation):  # the link closes itself on these errors
             self._discard_work(neighbour)
             raise
         if self._work and not self._working:
@@ -250,11 +253,11 @@ class Gossip:
             if entry.is_newer_than(self._table.local.entry):
                 self._handler.own_entry_superseded(SignedPeerEntry.decode(raw).entry.version)
         elif result is UpsertResult.OTHER_NETWORK:
-            raise CodecError(f"an entry of {entry.peer.short}, which is of another network")
+            raise CodecError(f"the entry of {entry.peer.short} belongs to another network")
         elif result is UpsertResult.FUTURE:
             self._quiet.warning(
-                "the entry of %s is dated ahead of this node's clock and was refused; "
-                "set the clocks of both", entry.peer.short,
+                "the entry of %s is dated ahead of this node's clock and was rejected; "
+                    "synchronize the clocks", entry.peer.short,
             )  # fmt: skip
         elif result is UpsertResult.FULL:
             self._quiet.warning("no room for the entry of %s; raise max_peers", entry.peer.short)
@@ -262,7 +265,7 @@ class Gossip:
             self._send_newer_version(neighbour, entry)
 
     def _send_newer_version(self, neighbour: GossipPeer, entry: PeerEntry) -> None:
-        """A living peer shows an entry older than its last: it is told, and will go beyond that."""
+        """Tell a neighbour that its own entry is superseded, so that it bumps its version."""
         tombstone = self._table.tombstone(entry.peer)
         current = self._table.get(entry.peer)
         if tombstone is not None and entry.version <= tombstone.version:
@@ -274,9 +277,10 @@ class Gossip:
     def accept_entry(
         self, signed: SignedPeerEntry, source: GossipPeer | None = None
     ) -> UpsertResult:
-        """Takes an entry whose signature was checked, and passes it on if it is news.
+        """Store a verified entry, and forward it if it is new.
 
-        Others make room for a neighbour's own entry, and for one that did not come by gossip.
+        If the table is full, other peers are evicted for a neighbour's own entry and for an entry
+        that did not arrive by gossip.
         """
         result = self._table.upsert(signed, self._now_ms())
         if result is UpsertResult.FULL and (source is None or source.peer == signed.entry.peer):
@@ -300,7 +304,7 @@ class Gossip:
             max(*departure.version, departure.time_ms) > now + drift
             or departure.time_ms <= now - keep
         ):
-            return  # of no use, and nothing that its sender could know better
+            return  # outside the time window; clocks may differ, so this is not a violation
         if departure.peer == local.peer:
             if departure.version >= local.version:
                 self._handler.own_entry_superseded(departure.version)

@@ -1,4 +1,4 @@
-"""One discovery link, and what the peer on its other side may cost us."""
+"""The state of one gossip link: its rate limits, send queue and catalog synchronization."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ from mosaik.transport.contract import CloseReason, Link
 
 __all__ = ["GossipPeer"]
 
-#: Unsent bytes above which a neighbour counts as too slow. Above two whole catalogs.
+#: Unsent bytes above which a neighbour is disconnected as too slow. It exceeds two full catalogs.
 _MAX_BACKLOG: Final = 40 * 1024 * 1024
-#: News that had to wait leave in bundles, so many seconds apart at least.
+#: Minimum seconds between batches of rate-limited updates.
 _FLUSH_INTERVAL: Final = 0.05
 
 
 class GossipPeer:
-    """A peer with which news is exchanged.
+    """A neighbour: a peer with which this node has a gossip link.
 
     Attributes:
-        link: the link to it.
-        since: when the link was made, in the loop's time.
-        heard: when it last sent something.
-        has_synced: its catalog has arrived in full at least once.
+        link: The link to the peer.
+        created_at: The event loop's time when the link was established.
+        last_heard: The event loop's time of the last received message.
+        has_synced: Whether the peer's full catalog has arrived at least once.
     """
 
     def __init__(self, link: Link, config: DiscoveryConfig) -> None:
@@ -46,31 +46,29 @@ class GossipPeer:
 
     @property
     def peer(self) -> PeerId:
-        """Who it is."""
+        """The peer's id."""
         return self.link.remote
 
     def age(self) -> float:
-        """Seconds since the link was made."""
+        """Return the seconds since the link was established."""
         return self._loop.time() - self.created_at
 
     def charge(self, entries: int, size: int) -> None:
-        """Counts what it sends against what it may.
+        """Charge received entries and their size in bytes to the peer's rate limit.
 
         Raises:
-            ProtocolViolation: it is too much.
+            ProtocolViolation: The peer exceeded the limit.
         """
         self.last_heard = self._loop.time()
         if not self._receive_limit.spend(entries, size, self.last_heard):
-            raise ProtocolViolation(
-                "sends more entries, or larger ones, than any honest node has news"
-            )
+            raise ProtocolViolation("the peer exceeded the gossip rate limit for entries or bytes")
 
     def enqueue(self, peer: PeerId, update: Update) -> None:
-        """Has news of a peer sent with the next bundle."""
+        """Queue an update about a peer for the next `flush`."""
         self._pending.put(peer, update)
 
     def flush(self) -> None:
-        """Sends what it was not told, as fast as it takes it from an honest node."""
+        """Send as many queued updates as the rate limit allows, and schedule the rest."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -90,7 +88,7 @@ class GossipPeer:
             self._timer = self._loop.call_later(wait, self.flush)
 
     def send(self, frames: Iterable[bytes]) -> None:
-        """Sends, unless it has left too much unread; then the link ends."""
+        """Send frames, or close the link if the peer has left too much unread."""
         for frame in frames:
             if self.link.backlog > _MAX_BACKLOG:
                 self.link.close(CloseReason.TOO_MANY, "too slow")
@@ -98,21 +96,25 @@ class GossipPeer:
             self.link.send(frame)
 
     def send_catalog(self, raws: Sequence[bytes]) -> None:
-        """Sends a whole catalog at once, and that it is whole. News wait for the budget to recover."""
+        """Send a whole catalog immediately. Later updates wait until the rate limit has recovered."""
         self._send_limit.spend(len(raws) + 1, sum(map(len, raws)), self._loop.time())
         self.send(encode_batches(raws))
         self.send([codec.encode(CatalogEnd())])
 
     def send_pull(self, raws: Sequence[bytes]) -> None:
-        """Asks for its catalog, which it counts as if it had been sent it; ours is as large as that."""
+        """Request the peer's catalog.
+
+        The peer charges its reply to this node's rate limit. `raws`, this node's catalog, estimates
+        its size.
+        """
         self._send_limit.spend(len(raws), sum(map(len, raws)), self._loop.time())
         self.send([codec.encode(Pull())])
 
     async def wait_synced(self) -> None:
-        """Waits for the end of the next catalog that it sends.
+        """Wait until the peer's next full catalog has arrived.
 
         Raises:
-            LinkClosed: it went away instead.
+            LinkClosed: The link closed first.
         """
         if self._close_info is not None:
             raise LinkClosed(*self._close_info)
@@ -121,18 +123,18 @@ class GossipPeer:
         await asyncio.shield(self._synced)
 
     def catalog_ended(self) -> None:
-        """Its catalog is whole here."""
+        """Record that the peer's full catalog has arrived."""
         self.has_synced = True
         future, self._synced = self._synced, None
         if future is not None and not future.done():
             future.set_result(None)
 
     def link_lost(self, code: int, reason: str) -> None:
-        """The link ended."""
+        """Record that the link has closed, and fail any `wait_synced` call."""
         self._close_info = self._close_info or (code, reason)
         if self._timer is not None:
             self._timer.cancel()
         future, self._synced = self._synced, None
         if future is not None and not future.done():
             future.set_exception(LinkClosed(code, reason))
-            future.exception()  # whoever waits hears of it; that nobody does is no fault
+            future.exception()  # mark it as retrieved, because there may be no waiter

@@ -1,5 +1,7 @@
-"""The tickets that a node's settings name: which it asks for, and which it shows, from files that may be
-exchanged."""
+"""The ticket settings of a configured node: the issuer's keys and the node's own ticket file.
+
+Both can be reloaded while the node runs.
+"""
 
 from __future__ import annotations
 
@@ -21,22 +23,22 @@ __all__ = ["NodeTickets", "build_validator"]
 
 _logger = logging.getLogger("mosaik.node")
 
-#: Enters the group's id in the place of the keys, so that these may be exchanged.
+#: The name of the key set. It enters the group id instead of the keys, so that they can be rotated.
 _KEY_SET_NAME: Final = "issuer"
 
 
 class NodeTickets:
-    """What the settings of a group say of tickets.
+    """The validator and the ticket that a node's `[group]` settings describe.
 
     Args:
-        group: those that the node was started with.
-        allow_group_access: accept key files that their group can access.
+        group: The settings that the node was started with.
+        allow_group_access: Accept key files that their group can access.
 
     Attributes:
-        validator: judges the members' tickets; None where none are asked for.
+        validator: The validator for members' tickets, or None if the group requires none.
 
     Raises:
-        ConfigError: a key's file cannot be used, or there is an issuer or audience and no key.
+        ConfigError: A key file cannot be used, or an issuer or audience is set without keys.
     """
 
     def __init__(self, group: GroupSection, *, allow_group_access: bool = False) -> None:
@@ -45,33 +47,33 @@ class NodeTickets:
         self.validator: Final = build_validator(group, allow_group_access=allow_group_access)
 
     def publish(self, discovery: Discovery) -> None:
-        """Puts the node's ticket into its entry, in the place of the one before.
+        """Read the ticket file and replace the ticket in this node's entry.
 
-        That there is none, or one that this node would not accept itself, is logged: a node has its id only
-        when it has run, and its ticket after that. One that counts does not make room for one that does not.
+        A missing or invalid ticket is only logged, because a node must run once to get the id for
+        which its ticket is issued. An invalid ticket never replaces a valid one.
         """
         path, me = self._group.ticket_file, discovery.me()
         if path is None:
             return
         remedy = (
-            f"write a ticket for {me.peer} to {path}, and have it read: send `mosaik node` SIGHUP, or call "
-            "renew_tickets()"
+            f"write a ticket for {me.peer} to {path} and reload it: send `mosaik node` "
+            "SIGHUP, or call renew_tickets()"
         )
         try:
             token = KeyFile(path, "ticket", limit=MAX_TOKEN + 2).content.strip()
         except ConfigError as error:
-            _logger.warning("no new ticket to show: %s; %s", error, remedy)
+            _logger.warning("cannot load a new ticket: %s; %s", error, remedy)
             return
         if reason := self._rejection_reason(token, me):
             published = [ticket.data for ticket in me.tickets if ticket.class_ == Jwt.class_]
             if any(not self._rejection_reason(each, me) for each in published):
-                _logger.warning("this node goes on with its old ticket: %s; %s", reason, remedy)
+                _logger.warning("this node keeps its old ticket: %s; %s", reason, remedy)
                 return
-            _logger.warning("others will refuse this node's ticket: %s; %s", reason, remedy)
+            _logger.warning("peers will reject this node's ticket: %s; %s", reason, remedy)
         discovery.replace_ticket(Ticket(Jwt.class_, token))
 
     def _rejection_reason(self, token: bytes, me: PeerEntry) -> str:
-        """What is wrong with a ticket of this node, as far as it can tell."""
+        """Return the reason why this node's ticket is invalid, or an empty string if it looks valid."""
         try:
             if self.validator is not None:
                 self.validator.validate(token, me, time.time())
@@ -84,30 +86,31 @@ class NodeTickets:
     def reload(
         self, discovery: Discovery, read_settings: Callable[[], GroupSection] | None = None
     ) -> None:
-        """Reads the files again that the settings name. Keys that cannot be read change nothing.
+        """Reload the issuer's keys and the ticket file. If the keys cannot be read, the old ones stay.
 
         Args:
-            reread: gives what the settings are by now; raises `ConfigError` when they cannot be read.
+            discovery: The discovery service that publishes the ticket.
+            read_settings: Returns the current settings, or raises `ConfigError`.
         """
         try:
             self._reload_keys(self._group if read_settings is None else read_settings())
         except ConfigError as error:
-            _logger.error("the issuer's keys stay what they were: %s", error)  # noqa: TRY400 - no bug
+            _logger.error("keeping the previous issuer keys: %s", error)  # noqa: TRY400 - no bug
         self.publish(discovery)
 
     def _reload_keys(self, group: GroupSection) -> None:
         if self.validator is not None:
             if not group.issuer_keys:
                 raise ConfigError(
-                    "[group] issuer_keys names none any more, and without tickets it is another group; stop "
-                    "the node to join that"
+                    "[group] issuer_keys is now empty, and a group without tickets has a "
+                    "different id; restart the node to join that group"
                 )
             self.validator.replace_keys(*_load_issuer_keys(group, self._allow_group_access))
             _logger.info(
-                "tickets count by the keys in %s from now on", ", ".join(group.issuer_keys)
+                "tickets are now verified with the keys in %s", ", ".join(group.issuer_keys)
             )
         if (group.issuer, group.audience) != (self._group.issuer, self._group.audience):
-            _logger.warning("[group] issuer and audience count from the next start on")
+            _logger.warning("changes to [group] issuer and audience take effect at the next start")
         self._group = group
 
 
@@ -119,16 +122,16 @@ def _load_issuer_keys(group: GroupSection, allow_group_access: bool) -> list[Ver
 
 
 def build_validator(group: GroupSection, *, allow_group_access: bool = False) -> Jwt | None:
-    """Who judges the tickets of the group that is configured; None where none are asked for.
+    """Return the validator for the configured group, or None if it requires no tickets.
 
     Raises:
-        ConfigError: a key's file cannot be used, or there is an issuer or audience and no key.
+        ConfigError: A key file cannot be used, or an issuer or audience is set without keys.
     """
     if not group.issuer_keys:
         if group.issuer is not None or group.audience is not None:
             raise ConfigError(
-                "[group] issuer and audience say which tickets count, and there is no key to verify them "
-                "with; set [group] issuer_keys"
+                "[group] issuer or audience is set, but there is no key to verify "
+                "tickets with; set [group] issuer_keys"
             )
         return None
     validator = Jwt.key_set(_KEY_SET_NAME, *_load_issuer_keys(group, allow_group_access))

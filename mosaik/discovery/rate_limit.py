@@ -1,8 +1,9 @@
-"""How much news may pass on a discovery link, and what waits until it may.
+"""Rate limiting of gossip links.
 
-A node that passes news on is not their author: others may make more of them than any link takes. So both
-ends keep the same account. The receiver cuts off whoever exceeds it; the sender keeps well within it, and of
-what has to wait keeps the newest news of each peer, which is all that the other side needs.
+A node forwards updates that other nodes create, and together they can create more than any link
+allows. Both ends of a link therefore keep the same token bucket. The receiver disconnects a sender
+that exceeds it. The sender stays well below it, and queues only the newest update about each peer,
+which is all that the receiver needs.
 """
 
 from __future__ import annotations
@@ -15,24 +16,26 @@ from mosaik.primitives.ids import PeerId
 
 __all__ = ["SENDER_SHARE", "TokenBucket", "Update", "UpdateQueue", "update_size"]
 
-#: News of one peer: its signed entry, or its goodbye.
+#: An update about one peer: its encoded signed entry, or its departure.
 Update = bytes | DepartureMessage
 
-#: Entries and bytes a second that may pass in the long run, or more where catalogs are larger.
+#: Minimum sustained rates. They are higher if the configured catalog size requires it.
 _ENTRIES_PER_SECOND: Final = 200.0
 _BYTES_PER_SECOND: Final = 1024.0 * 1024
-#: Of what the receiver allows a sender uses so much. The rest is for a network that holds messages up and
-#: then brings them together: some ten seconds' worth.
+#: The fraction of the receiver's limit that a sender uses. The rest, about ten seconds' worth,
+#: absorbs messages that the network delays and then delivers in a burst.
 SENDER_SHARE: Final = 0.75
 
 
 class TokenBucket:
-    """What one side of a link may send: two catalogs at once, and two in each announce interval.
+    """A limit on the entries and bytes sent in one direction of a link.
+
+    It allows a burst of two full catalogs, and at least two more in each announce interval.
 
     Args:
-        config: how large a catalog is, and how often its entries are renewed.
-        now: the loop's time.
-        share: the part of it that is used.
+        config: The catalog size and the announce interval.
+        now: The event loop's time.
+        share: The fraction of the limit to allow.
     """
 
     def __init__(self, config: DiscoveryConfig, now: float, share: float = 1.0) -> None:
@@ -46,13 +49,13 @@ class TokenBucket:
         self._refilled_at = now
 
     def spend(self, entries: int, size: int, now: float) -> bool:
-        """Counts entries and their bytes; whether there was enough left for them."""
+        """Deduct entries and bytes, even into debt. Return True if there were enough tokens."""
         self._refill(now)
         self._tokens = (self._tokens[0] - entries, self._tokens[1] - size)
         return min(self._tokens) >= 0
 
     def delay(self, now: float) -> float:
-        """Seconds until something may be sent: 0 when it may."""
+        """Return the seconds until sending is allowed, or 0 if it is allowed now."""
         self._refill(now)
         return max(
             0.0 if tokens > 0 else (1 - tokens) / rate
@@ -69,7 +72,7 @@ class TokenBucket:
 
 
 class UpdateQueue:
-    """News that wait for their turn: of each peer the newest, and of all no more than a catalog."""
+    """A FIFO queue that holds the newest update about each peer, up to the size of one catalog."""
 
     def __init__(self, config: DiscoveryConfig) -> None:
         self._config = config
@@ -80,21 +83,21 @@ class UpdateQueue:
         return len(self._updates)
 
     def put(self, peer: PeerId, update: Update) -> None:
-        """Adds news of a peer, in the place of older ones of it."""
+        """Queue an update. It replaces an older update about the same peer and takes its position."""
         before = self._updates.get(peer, b"")
         self._updates[peer] = update
         self._size += update_size(update) - update_size(before)
         max_count, max_size = self._config.max_peers, self._config.max_bytes
         while len(self._updates) > 1 and (len(self._updates) > max_count or self._size > max_size):
-            self.pop()  # the oldest: its peer announces itself again before the others do
+            self.pop()  # drop the oldest, whose peer will be the first to announce again
 
     def pop(self) -> Update:
-        """The news that waited for longest."""
+        """Remove and return the update at the front of the queue."""
         update = self._updates.pop(next(iter(self._updates)))
         self._size -= update_size(update)
         return update
 
 
 def update_size(update: Update) -> int:
-    """The bytes that news take of a budget."""
+    """Return the bytes that an update is charged."""
     return len(update.raw if isinstance(update, DepartureMessage) else update)

@@ -1,4 +1,4 @@
-"""What discovery links carry."""
+"""The messages of the discovery protocol."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ __all__ = [
 
 PROTOCOL: Final = "mosaik/discovery/1"
 
-#: Bytes of entries in one message.
+#: Maximum bytes of entries in one message.
 _BATCH: Final = 256 * 1024
 _MAX_ENTRIES: Final = 4096
 _CONTEXT: Final = b"mosaik departure 1\0"
@@ -45,21 +45,21 @@ _Millis = Annotated[int, Meta(ge=0, le=2**53)]
 
 
 class Entries(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Signed entries: a part of a catalog, or news."""
+    """Encoded signed entries: part of a catalog, or updates."""
 
     raws: Annotated[tuple[_Raw, ...], Meta(max_length=_MAX_ENTRIES)]
 
 
 class CatalogEnd(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The whole catalog was sent."""
+    """The marker that follows the last entry of a full catalog."""
 
 
 class Pull(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Send me your catalog again."""
+    """A request for the receiver's full catalog."""
 
 
 class DepartureMessage(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """A signed goodbye."""
+    """An encoded `SignedDeparture`."""
 
     raw: Annotated[bytes, Meta(max_length=256)]
 
@@ -69,7 +69,7 @@ codec: Final[Codec[Message]] = Codec(Message, limit=_BATCH + 2 * MAX_ENTRY_SIZE)
 
 
 def encode_batches(raws: Iterable[bytes]) -> Iterator[bytes]:
-    """Entries as messages of bounded size."""
+    """Encode entries as a sequence of `Entries` messages of bounded size."""
     batch: list[bytes] = []
     size = 0
     for raw in raws:
@@ -91,6 +91,7 @@ class _Signed(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     signature: _Signature
 
     def signed_bytes(self) -> bytes:
+        """Return the bytes that the signature covers."""
         numbers = (self.start_ms, self.update_ms, self.time_ms)
         return b"".join(
             [_CONTEXT, self.network, self.peer, *(number.to_bytes(8, "big") for number in numbers)]
@@ -101,14 +102,14 @@ _signed: Codec[_Signed] = Codec(_Signed, limit=256)
 
 
 class SignedDeparture(msgspec.Struct, frozen=True):
-    """A goodbye whose signature is good.
+    """A peer's announcement that it is leaving the network, with a verified signature.
 
     Attributes:
-        network: whose network the peer left.
-        peer: who left.
-        version: its last entry's; entries up to it are void.
-        time_ms: when.
-        raw: the goodbye as it travels.
+        network: The network that the peer left.
+        peer: The peer's id.
+        version: The version of the peer's last entry. Entries up to it are invalid.
+        time_ms: The time of departure, in milliseconds since 1970.
+        raw: The encoded form.
     """
 
     network: Digest
@@ -121,7 +122,7 @@ class SignedDeparture(msgspec.Struct, frozen=True):
     def sign(
         cls, secret: SecretKey, network: Digest, version: PeerVersion, time_ms: int
     ) -> SignedDeparture:
-        """This node's goodbye."""
+        """Create and sign this node's departure."""
         unsigned = _Signed(network, secret.peer, *version, time_ms, bytes(SIGNATURE_SIZE))
         signature = secret.sign(unsigned.signed_bytes())
         raw = _signed.encode(msgspec.structs.replace(unsigned, signature=signature))
@@ -129,10 +130,10 @@ class SignedDeparture(msgspec.Struct, frozen=True):
 
     @classmethod
     def decode(cls, raw: bytes) -> SignedDeparture:
-        """Somebody's goodbye.
+        """Decode a departure and verify its signature.
 
         Raises:
-            CodecError: it is none, or not signed by who leaves.
+            CodecError: The data is malformed, or was not signed by the departing peer.
         """
         signed = _signed.decode(raw)
         peer = PeerId.from_bytes(signed.peer)

@@ -1,4 +1,8 @@
-"""How nodes reach each other: identities, links, and the transports that make them."""
+"""Authenticated, framed connections between nodes.
+
+A `Transport` dials and accepts `Link`s. `TlsTransport` is the default, and `MemoryTransport`
+connects nodes within one process for tests. `Identity` holds the key that authenticates a node.
+"""
 
 from __future__ import annotations
 

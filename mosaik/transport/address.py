@@ -1,4 +1,4 @@
-"""Addresses: ``host:port``, with IPv6 hosts in brackets."""
+"""Network addresses in the form `host:port`, with IPv6 hosts in brackets."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ from mosaik.errors import BindError, ConfigError
 
 __all__ = ["HostPort", "check_local_address", "source_key"]
 
-#: Characters of a name in the domain name system.
+#: Maximum length of a DNS name, in characters.
 _MAX_NAME: Final = 253
 
 
 class HostPort(NamedTuple):
-    """A host, by name or number, and a TCP port."""
+    """A host name or IP address, and a TCP port."""
 
     host: str
     port: int
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """The address that a person wrote.
+        """Parse `host:port` or `[ipv6]:port`.
 
         Raises:
-            ConfigError: it is not ``host:port``.
+            ConfigError: The text is not a valid address.
         """
         host, colon, port = text.rpartition(":")
         bracketed = host.startswith("[") and host.endswith("]")
@@ -44,30 +44,35 @@ class HostPort(NamedTuple):
 
 
 def _is_resolvable(host: str) -> bool:
-    """Whether the system's resolver takes it at all: it raises for some of what is no name."""
+    """Return True if `getaddrinfo` accepts the host as input. For some it raises other errors than
+    `OSError`.
+    """
     if not 0 < len(host) <= _MAX_NAME or not host.isprintable():
         return False
     try:
-        host.encode("idna")  # as `getaddrinfo` does; refuses empty labels and those above 63 bytes
+        host.encode("idna")  # as in `getaddrinfo`; rejects empty labels and those above 63 bytes
     except UnicodeError:
         return False
     return True
 
 
 def source_key(host: str) -> bytes:
-    """Names whoever can send from a numeric address: of IPv6 that is a network, for he has all of it."""
+    """Return the key by which connections from an IP address are counted.
+
+    For IPv6 this is the /64 prefix, because one host usually controls all of it.
+    """
     address = ip_address(host)
     if isinstance(address, IPv4Address):
         return address.packed
-    # Where IPv4 comes in by a socket for both, it is written as IPv6.
+    # A dual-stack socket reports IPv4 clients as IPv4-mapped IPv6 addresses.
     return address.ipv4_mapped.packed if address.ipv4_mapped else address.packed[:8]
 
 
 def check_local_address(host: str) -> None:
-    """Finds out now whether this machine can dial from a numeric address.
+    """Check that this machine can dial from an IP address.
 
     Raises:
-        BindError: it cannot.
+        BindError: The address cannot be bound.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
@@ -75,5 +80,5 @@ def check_local_address(host: str) -> None:
             probe.bind((host, 0))
     except OSError as error:
         raise BindError(
-            f"cannot dial from {host}: {error.strerror}; source= has to be an address of this machine"
+            f"cannot dial from {host}: {error.strerror}; source= must be an address of this machine"
         ) from error

@@ -1,19 +1,20 @@
-"""Which addresses a node announces when it listens on all interfaces.
+"""Selection of the addresses that a node announces when it listens on all interfaces.
 
 Theory of operation
 -------------------
-A host may have several interfaces, and its peers may be behind any of them, with or without a default route.
-The node therefore announces the addresses that are known to lead to peers:
+A host may have several interfaces, and its peers may be behind any of them, with or without a
+default route. The node therefore announces the addresses that are known to lead to peers:
 
-1. the local address of each link that was established with another host, dialled or accepted. This covers
-   bootstrap peers that are given by name, and the first node, which has no bootstrap addresses;
-2. the address that the kernel would send from to each numeric bootstrap address.
+1. The local address of each link that was established with another host, dialled or accepted. This
+   covers bootstrap peers that are given by name, and the first node, which has no bootstrap
+   addresses.
+2. The address that the kernel would send from to each numeric bootstrap address.
 
-Until there is such an address it announces that of the default route, followed by those of the other
-interfaces, and the loopback address if there is no other. It stops announcing these guesses as soon as it
-can, because a peer pays a timeout for each address that drops its packets.
+Until there is such an address, the node announces the address of the default route, followed by
+those of the other interfaces, or the loopback address if there is no other. It stops announcing
+these guesses as soon as it can, because each address that drops packets costs a peer one timeout.
 
-Nothing here sends a packet or looks up a name.
+This module sends no packets and resolves no names.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ __all__ = ["AnnouncedAddresses"]
 
 _Ip = IPv4Address | IPv6Address
 
-#: Addresses that are announced at most; a peer entry holds 16.
+#: Maximum number of announced addresses. A peer entry can hold 16.
 _MAX_ADDRESSES: Final = 8
 #: Documentation addresses (RFC 5737, RFC 3849), to which only a default route leads.
 _DEFAULT_ROUTE_PROBES: Final = (IPv4Address("192.0.2.1"), IPv6Address("2001:db8::1"))
@@ -45,12 +46,12 @@ _IFREQ: Final = struct.Struct("16s24x")
 
 
 class AnnouncedAddresses:
-    """The addresses of a socket that listens on ``0.0.0.0`` or ``[::]``.
+    """The addresses to announce for a socket that listens on `0.0.0.0` or `[::]`.
 
     Args:
-        listening: the socket.
-        bootstrap: the node's bootstrap addresses.
-        source: the IP address that the node dials from, if one is configured.
+        listening: The listening socket.
+        bootstrap: The node's bootstrap addresses.
+        source: The IP address that the node dials from, if one is configured.
     """
 
     def __init__(
@@ -66,7 +67,7 @@ class AnnouncedAddresses:
         self._source = source
         self._bootstrap: list[_Ip] = []
         for address in bootstrap:
-            with suppress(ValueError):  # a name
+            with suppress(ValueError):  # a host name
                 self._bootstrap.append(_ip(address.host))
         self._link_hosts: list[_Ip] = []
         loopback = "127.0.0.1" if self._versions == (4,) else "::1"
@@ -74,14 +75,14 @@ class AnnouncedAddresses:
         self._cached = [self._loopback]
 
     def record_link(self, local: str, remote: str) -> None:
-        """Notes the two numeric hosts of a link that was established."""
+        """Record the local and remote IP addresses of an established link."""
         host = _ip(local)
         if host != _ip(remote) and host not in self._link_hosts and self._filter_usable([host]):
             self._link_hosts = [*self._link_hosts, host][-_MAX_ADDRESSES:]
 
     def current(self) -> tuple[str, ...]:
-        """What to announce now, best first."""
-        with suppress(OSError):  # no free descriptor to ask with; the last answer stands
+        """Return the addresses to announce, best first."""
+        with suppress(OSError):  # out of file descriptors: keep the previous result
             self._cached = self._hosts()[:_MAX_ADDRESSES]
         return tuple(str(HostPort(str(host), self._port)) for host in self._cached)
 
@@ -94,7 +95,7 @@ class AnnouncedAddresses:
             return self._filter_usable([*default, *_interfaces(probe)]) or [self._loopback]
 
     def _routes(self, targets: Iterable[_Ip]) -> Iterator[_Ip]:
-        """The local address of the route to each target that has one."""
+        """Yield the local address of the route to each target that has a route."""
         for target in targets:
             with suppress(OSError), _datagram_socket(target) as probe:
                 if self._source is not None:
@@ -103,19 +104,20 @@ class AnnouncedAddresses:
                 yield _ip(probe.getsockname()[0])
 
     def _filter_usable(self, hosts: Iterable[_Ip]) -> list[_Ip]:
-        """Those that the socket accepts connections on and that another host can dial, once each."""
+        """Return the distinct addresses that the socket listens on and that another host can dial."""
         return [
             host
             for host in dict.fromkeys(hosts)
             if host.version in self._versions
             and not host.is_loopback
-            and not (host.version == 6 and host.is_link_local)  # it needs the dialler's zone
+            # unusable without the dialler's zone id
+            and not (host.version == 6 and host.is_link_local)
         ]
 
 
 def _ip(host: str) -> _Ip:
     address = ip_address(host)
-    # A socket for both versions writes IPv4 addresses as IPv6.
+    # A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6 addresses.
     return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
 
 
@@ -125,7 +127,7 @@ def _datagram_socket(host: _Ip) -> socket.socket:
 
 
 def _is_assigned(host: _Ip) -> bool:
-    """Whether this machine has the address now."""
+    """Return True if the address is currently assigned to this machine."""
     with suppress(OSError), _datagram_socket(host) as probe:
         probe.bind((str(host), 0))
         return True
@@ -133,11 +135,11 @@ def _is_assigned(host: _Ip) -> bool:
 
 
 def _interfaces(probe: socket.socket) -> Iterator[_Ip]:
-    """The primary IPv4 address and the IPv6 addresses of each interface that is running."""
+    """Yield the primary IPv4 address and the IPv6 addresses of each running interface."""
     running: set[str] = set()
     for _, name in socket.if_nameindex():
         request = _IFREQ.pack(name.encode())
-        with suppress(OSError):  # it is gone, or has no IPv4 address
+        with suppress(OSError):  # the interface was removed, or has no IPv4 address
             (flags,) = struct.unpack_from("H", fcntl.ioctl(probe, _SIOCGIFFLAGS, request), 16)
             if flags & _IFF_RUNNING:
                 running.add(name)

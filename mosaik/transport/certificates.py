@@ -1,13 +1,16 @@
-"""Certificates that say nothing but "this is my key".
+"""TLS contexts and the certificates that carry a node's public key.
 
 Theory of operation
 -------------------
-A peer's id is its Ed25519 public key, and TLS 1.3 proves that whoever shows a certificate holds its
-key. So the certificate only has to carry the key. But Python's `ssl` gives a server its client's
-certificate only when it verified it against a certificate authority, and has no hook to do otherwise.
-Hence this authority: its secret key is the constant below, known to everybody. Anyone can sign a
-certificate with it, and that is the point: **its signature proves nothing** and nothing trusts it.
-What is trusted is the key in the leaf, compared with the peer id that was expected.
+A peer's id is its Ed25519 public key, and TLS 1.3 proves that a peer holds the private key of the
+certificate that it presents. The certificate therefore only has to carry the key. However, Python's
+`ssl` gives a server the client's certificate only after verifying it against a certificate
+authority, and offers no hook to change that.
+
+This module therefore defines an authority whose private key is a public constant. Any program can
+sign a certificate with it, so **the authority's signature proves nothing**, and mosaik does not
+rely on it. Authentication relies only on the key in the leaf certificate, which is compared with
+the expected peer id.
 """
 
 from __future__ import annotations
@@ -30,10 +33,10 @@ from mosaik.primitives.peer import SecretKey
 
 __all__ = ["client_context", "read_peer_id", "server_context"]
 
-#: The public "secret" of the authority that proves nothing. See the theory of operation.
+#: The authority's private key, which is public on purpose. See the theory of operation.
 _AUTHORITY_SECRET: Final = b"mosaik: everyone knows this key."
 
-# A clock that is wrong must not keep a node out, so the certificates are valid at all times.
+# Certificates are valid at all times, so that a wrong clock cannot lock a node out.
 _NOT_BEFORE: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _NOT_AFTER: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 
@@ -101,24 +104,24 @@ def _leaf(secret: SecretKey) -> x509.Certificate:
 
 
 def server_context(secret: SecretKey) -> ssl.SSLContext:
-    """How this node answers: TLS 1.3 only, and never without the client's certificate."""
+    """Return the context for accepting connections: TLS 1.3 only, client certificate required."""
     return _context(ssl.PROTOCOL_TLS_SERVER, secret)
 
 
 def client_context(secret: SecretKey) -> ssl.SSLContext:
-    """How this node dials: TLS 1.3 only, showing its own certificate."""
+    """Return the context for dialling: TLS 1.3 only, presenting this node's certificate."""
     return _context(ssl.PROTOCOL_TLS_CLIENT, secret)
 
 
 def _context(role: int, secret: SecretKey) -> ssl.SSLContext:
     context = ssl.SSLContext(role)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # a peer's name is its key, wherever it may be reached
+    context.check_hostname = False  # a peer is identified by its key, not by its address
     context.verify_mode = ssl.CERT_REQUIRED
     authority = _authority()[1].public_bytes(serialization.Encoding.DER)
     context.load_verify_locations(cadata=authority)
     if role == ssl.PROTOCOL_TLS_SERVER:
-        context.num_tickets = 0  # sessions are not resumed: each link proves both keys anew
+        context.num_tickets = 0  # no session resumption: every link authenticates both keys
     _load_certificate(context, secret)
     return context
 
@@ -139,25 +142,25 @@ def _load_certificate(context: ssl.SSLContext, secret: SecretKey) -> None:
 
 
 def _file_in_memory() -> IO[bytes]:
-    """A file that has no name and touches no disk: `load_cert_chain` wants one."""
+    """Return an anonymous in-memory file, because `load_cert_chain` accepts only paths."""
     if hasattr(os, "memfd_create"):
         return os.fdopen(os.memfd_create("mosaik-certificate"), "wb", buffering=0)
-    # Pythons that are built to run on any Linux, as conda-forge's are, know a C library older than the call.
+    # Portable Python builds, such as conda-forge's, target a C library without `memfd_create`.
     return TemporaryFile(buffering=0, dir="/dev/shm")
 
 
 def read_peer_id(connection: ssl.SSLObject) -> PeerId:
-    """Who is on the other side of a connection whose handshake is done.
+    """Return the id of the remote peer after the TLS handshake.
 
     Raises:
-        ProtocolViolation: its certificate does not carry an Ed25519 key.
+        ProtocolViolation: The peer's certificate is missing, unreadable, or has no Ed25519 key.
     """
     encoded = connection.getpeercert(binary_form=True)
     if not encoded:
-        raise ProtocolViolation("the peer showed no certificate")
+        raise ProtocolViolation("the peer presented no certificate")
     try:
         key = x509.load_der_x509_certificate(encoded).public_key()
-    except Exception as error:  # of many kinds: OpenSSL took it, this parser does not
+    except Exception as error:  # this parser is stricter than OpenSSL and raises many types
         raise ProtocolViolation(f"the peer's certificate cannot be read: {error}") from error
     if not isinstance(key, Ed25519PublicKey):
         raise ProtocolViolation(f"the peer's key is {type(key).__name__}, not Ed25519")

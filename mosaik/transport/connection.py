@@ -1,15 +1,16 @@
-"""Frames over one TLS connection: the tight loop under every link.
+"""Framing over one TLS connection. This is the hot path of every link.
 
 Theory of operation
 -------------------
-*Reading.* The event loop hands over bytes as they were decrypted. Whole frames in them are cut out (one
-copy, since a frame must be `bytes` of its own) and delivered at once; a frame that spans many reads is
-gathered in a list and joined once. The length is checked before anything is gathered.
+*Reading.* The event loop delivers decrypted bytes. Each complete frame is sliced out, which is its
+only copy, and delivered immediately. A frame that spans several reads is buffered in a list and
+joined once. Its length is checked against the limit before anything is buffered.
 
-*Writing.* Frames of one turn of the loop go out in one write. More than `CHUNK` is written over several
-turns, so that encrypting a large transfer never holds up heartbeats; and while the kernel takes no more,
-frames wait here, where they are counted. A peer that leaves more than `MAX_BACKLOG` unread is cut off:
-memory is finite, and it can come back.
+*Writing.* The frames queued in one iteration of the event loop are sent in one write. More than
+`CHUNK` bytes are spread over several iterations, so that encrypting a large transfer does not delay
+heartbeats. While the kernel's buffer is full, frames wait in this module's queue, where they are
+counted. To bound memory, a peer that leaves more than `MAX_BACKLOG` bytes unread is disconnected.
+It may reconnect.
 """
 
 from __future__ import annotations
@@ -33,43 +34,43 @@ from mosaik.transport.frames import (
 
 __all__ = ["CHUNK", "LINGER", "MAX_BACKLOG", "Connection", "Receiver"]
 
-#: Bytes that are encrypted and written in one turn of the loop.
+#: Maximum bytes encrypted and written in one iteration of the event loop.
 CHUNK: Final = 256 * 1024
 
-#: Unsent bytes above which a peer counts as too slow.
+#: Unsent bytes above which a peer is disconnected as too slow.
 MAX_BACKLOG: Final = 64 * 1024 * 1024
 
-#: Seconds that a closed connection may take to send what was queued before the close.
+#: Seconds that a closed connection may spend sending the frames queued before the close.
 LINGER: Final = 2.0
 
 _HEADER_SIZE: Final = HEADER.size
 
 
 class Receiver(Protocol):
-    """Who gets what arrives, once the hello is done."""
+    """The consumer of a connection's frames after the hello."""
 
     def frame_received(self, frame: bytes) -> None: ...
 
     def frame_failed(self, error: Exception) -> None:
-        """`frame_received` raised."""
+        """Handle a protocol violation, or an exception raised by `frame_received`."""
         ...
 
     def connection_closed(self, code: int, reason: str, died: bool) -> None: ...
 
 
 class Connection(asyncio.Protocol):
-    """One TLS connection, from its handshake to its end.
+    """One TLS connection, from the handshake until the socket is closed.
 
     Args:
-        hello: called once with the body of the other side's hello. It makes the receiver, or raises
-            `LinkClosed` with what to tell the other side.
-        peername: the other side's address, for logs. Who stalls in the handshake never gets to be connected,
-            so it is given and not asked for.
+        hello: Called once with the body of the peer's hello. It returns the receiver, or raises
+            `LinkClosed` with the code and reason to send to the peer.
+        peername: The peer's address, for logs. It is passed in because a peer that stalls in the
+            handshake never gets a transport to ask.
 
     Attributes:
-        receiver: who gets the frames; None until the hello.
-        established: done when the hello is; its exception says why there was none.
-        lost: done when the socket is closed.
+        receiver: The consumer of frames. None before the hello and after the close.
+        established: Resolves after the hello, or fails with the reason why there was none.
+        lost: Resolves when the socket is closed.
     """
 
     def __init__(self, hello: Callable[[Connection, bytes], Receiver], peername: str) -> None:
@@ -84,19 +85,19 @@ class Connection(asyncio.Protocol):
         self._limit = HELLO_LIMIT
         self._limit_after_hello = MAX_FRAME
         self._limit_after_next: int | None = None
-        self._parts: list[bytes] = []  # of a frame that is not whole yet
-        self._kind: int | None = None  # that frame's; None while its header is not whole
-        self._missing = 0  # bytes to go
+        self._parts: list[bytes] = []  # pieces of the incomplete frame
+        self._kind: int | None = None  # its kind; None while its header is incomplete
+        self._missing = 0  # bytes still to arrive
         self._out: deque[bytes | memoryview] = deque()
         self._out_size = 0
         self._scheduled = False
         self._paused = False
-        self._closing = False  # by this side: nothing more is read, and what is queued is sent
+        self._closing = False  # once set, input is ignored and queued output is still sent
         self._linger: asyncio.TimerHandle | None = None
 
     @property
     def backlog(self) -> int:
-        """Bytes that were written and that the kernel has not taken."""
+        """Bytes queued for sending that the kernel has not yet accepted."""
         transport = self._transport
         if transport is None or self.lost.done():
             return 0
@@ -104,24 +105,24 @@ class Connection(asyncio.Protocol):
 
     @property
     def missing_bytes(self) -> int:
-        """Bytes still to come of a frame, or of its header, that has begun to arrive."""
+        """Bytes still missing from a partly received frame or header; 0 between frames."""
         return self._missing if self._parts else 0
 
     @property
     def connected(self) -> bool:
-        """Whether the TLS handshake was done, so that the socket is the event loop's to close."""
+        """True once the TLS handshake is done. From then on the event loop closes the socket."""
         return self._transport is not None
 
     @property
     def transport(self) -> asyncio.Transport:
-        """What carries the bytes; only once connected."""
+        """The asyncio transport. Available only once `connected` is true."""
         assert self._transport is not None
         return self._transport
 
     def limit_frames(self, size: int, *, once: bool = False) -> None:
-        """Refuses frames of more bytes than this, once the hello is done, one under way included.
+        """Limit frames after the hello to `size` bytes, including one that is partly received.
 
-        With ``once`` only the next one.
+        With `once`, the limit applies only to the next frame.
         """
         self._limit_after_next = MAX_FRAME if once else None
         self._limit_after_hello = size
@@ -133,12 +134,12 @@ class Connection(asyncio.Protocol):
     # Reading.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Called by the event loop once TLS is up."""
-        # uvloop's transports do what asyncio's do and are no subclasses of theirs.
+        """Store the transport. The event loop calls this after the TLS handshake."""
+        # uvloop's transports have asyncio's interface but are not subclasses.
         self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
-        """Called by the event loop with decrypted bytes."""
+        """Parse decrypted bytes and deliver each complete frame."""
         if self._closing:
             return
         try:
@@ -149,12 +150,12 @@ class Connection(asyncio.Protocol):
             self._on_violation(error)
 
     def _gather(self, data: bytes) -> bytes:
-        """Adds to the frame that is not whole; returns what is to be parsed now."""
+        """Add data to the incomplete frame, and return the bytes that remain to be parsed."""
         self._parts.append(data)
         self._missing -= len(data)
         if self._missing > 0:
             return b""
-        if self._kind is None:  # not even its header is whole
+        if self._kind is None:  # only the header was incomplete
             data = b"".join(self._parts)
             self._parts.clear()
             return data
@@ -215,7 +216,7 @@ class Connection(asyncio.Protocol):
             if not self.established.done():
                 self.established.set_result(None)
         else:
-            raise ProtocolViolation(f"a frame of kind {kind} where none belongs")
+            raise ProtocolViolation(f"a frame of kind {kind} is not expected here")
 
     def _on_violation(self, error: ProtocolViolation) -> None:
         if self.receiver is not None:
@@ -225,7 +226,7 @@ class Connection(asyncio.Protocol):
             self._finish(CloseReason.PROTOCOL_VIOLATION, str(error), died=False)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Called by the event loop when the socket is closed, by whoever it was."""
+        """Report the close and release the buffers. The event loop calls this when the socket closes."""
         if self._linger is not None:
             self._linger.cancel()
         reason = f"the connection was lost: {exc}" if exc else "the connection was lost"
@@ -242,12 +243,12 @@ class Connection(asyncio.Protocol):
             receiver.connection_closed(code, reason, died)
         elif not self.established.done():
             self.established.set_exception(LinkClosed(code, reason))
-            self.established.exception()  # whoever waited hears of it; that nobody did is no fault
+            self.established.exception()  # mark it as retrieved, because there may be no waiter
 
     # Writing.
 
     def send(self, kind: int, frame: bytes) -> bool:
-        """Queues a frame; false when the peer is too slow and was cut off."""
+        """Queue a frame. Return False if the peer is too slow and was disconnected."""
         if self._closing or self.lost.done():
             return True
         self._out.append(HEADER.pack(len(frame), kind))
@@ -260,13 +261,13 @@ class Connection(asyncio.Protocol):
         return True
 
     def write(self, whole_frame: bytes) -> None:
-        """Queues a frame that brings its header."""
+        """Queue a frame that already includes its header."""
         self._out.append(whole_frame)
         self._out_size += len(whole_frame)
         self._schedule()
 
     def close(self, code: int, reason: str) -> None:
-        """Sends what is queued, then why, and closes."""
+        """Send the queued frames and a close frame, then close the socket."""
         if self._closing or self.lost.done():
             return
         self.write(close_frame(code, reason))
@@ -274,7 +275,7 @@ class Connection(asyncio.Protocol):
         self._linger = self._loop.call_later(LINGER, self.abort)
 
     def abort(self) -> None:
-        """Closes the socket at once."""
+        """Close the socket immediately."""
         self._closing = True
         if self._transport is not None:
             self._transport.abort()
@@ -298,7 +299,8 @@ class Connection(asyncio.Protocol):
         if self._out:
             self._schedule()
         elif self._closing and not self.transport.is_closing():
-            self.transport.close()  # once: after a second time asyncio's cannot say what waits in it
+            # only once: a second close breaks asyncio's get_write_buffer_size()
+            self.transport.close()
 
     def _take(self, size: int) -> list[bytes | memoryview]:
         taken: list[bytes | memoryview] = []
@@ -313,11 +315,11 @@ class Connection(asyncio.Protocol):
         return taken
 
     def pause_writing(self) -> None:
-        """Called by the event loop when its own buffer is full."""
+        """Stop flushing. The event loop calls this when its write buffer is full."""
         self._paused = True
 
     def resume_writing(self) -> None:
-        """Called by the event loop when it takes more."""
+        """Resume flushing. The event loop calls this when its write buffer has drained."""
         self._paused = False
         if self._out:
             self._schedule()

@@ -1,4 +1,4 @@
-"""How two nodes speak: a `Transport` makes `Link`s, a link carries frames between two known peers."""
+"""The transport interface: a `Transport` creates links, and a `Link` carries frames between two peers."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ __all__ = [
     "Transport",
 ]
 
-#: The longest frame on any link, in bytes.
+#: Maximum frame size on any link, in bytes.
 MAX_FRAME: Final = 20 * 1024 * 1024
-#: Bytes of one on a link that arrived, until somebody here listens to it: nobody has proven yet that he
-#: may ask more of this node's memory.
+#: Maximum frame size on an accepted link until `on_frame` is set, in bytes. It bounds the memory
+#: that a peer can use before it has been authorized.
 MAX_FIRST_FRAME: Final = 256 * 1024
 
 
 class CloseReason(IntEnum):
-    """Why a link ended. Numbers are part of the protocol."""
+    """The reason why a link was closed. The numbers are part of the wire protocol."""
 
     INVALID_PROTOCOL = 100
     DIFFERENT_NETWORK = 101
@@ -46,48 +46,51 @@ class CloseReason(IntEnum):
 class Link(Protocol):
     """An authenticated, ordered, framed connection with one peer, for one protocol.
 
-    Frames are delivered by callback on the event loop, so that a frame costs no task switch:
-    set `on_frame` and `on_close` before the first ``await`` after the link was handed over.
+    Frames are delivered by callback on the event loop, which avoids a task switch per frame. Set
+    `on_frame` and `on_close` before the first `await` after receiving the link.
     """
 
     @property
     def remote(self) -> PeerId:
-        """Who is on the other side, proven by its key."""
+        """The authenticated id of the remote peer."""
         ...
 
     @property
     def protocol(self) -> str:
-        """What this link is for, as the dialling side named it."""
+        """The name of the protocol that the dialling side requested."""
         ...
 
     @property
     def initiator(self) -> bool:
-        """Whether this side dialled."""
+        """True if this side dialled."""
         ...
 
     @property
     def binding(self) -> bytes:
-        """32 bytes that are equal on both sides and on no other link, for proofs to bind to."""
+        """The channel binding: 32 bytes that are equal on both sides and unique to this link.
+
+        A proof that includes it cannot be replayed on another link.
+        """
         ...
 
     @property
     def backlog(self) -> int:
-        """Bytes handed to `send` and not yet to the kernel."""
+        """Bytes passed to `send` that the kernel has not yet accepted."""
         ...
 
     @property
     def missing_bytes(self) -> int:
-        """Bytes still to come of a frame that has begun to arrive; 0 between frames."""
+        """Bytes still missing from a partly received frame; 0 between frames."""
         ...
 
     @property
     def closed(self) -> bool:
-        """Whether the link has ended."""
+        """True once either side has closed the link."""
         ...
 
     @property
     def on_frame(self) -> Callable[[bytes], None]:
-        """Called with each frame that arrives; frames that came before it was set come first."""
+        """The callback for each received frame. Frames that arrived before it was set are delivered first."""
         ...
 
     @on_frame.setter
@@ -95,10 +98,11 @@ class Link(Protocol):
 
     @property
     def on_close(self) -> Callable[[int, str, bool], None]:
-        """Called once, however the link ends, on a later turn of the loop and after all its frames.
+        """The callback for the close of the link.
 
-        Its arguments are the code, the reason, and ``died``: whether the other side's socket closed
-        without a word, as it does when its process is killed.
+        It is called exactly once, in a later iteration of the event loop and after all frames. Its
+        arguments are the close code, the reason, and `died`, which is true if the peer's socket
+        closed without a close frame, as it does when the peer's process is killed.
         """
         ...
 
@@ -106,50 +110,59 @@ class Link(Protocol):
     def on_close(self, handler: Callable[[int, str, bool], None]) -> None: ...
 
     def limit_frames(self, size: int, *, once: bool = False) -> None:
-        """Ends the link when a longer frame arrives, before it is kept: what a protocol needs, no more.
+        """Close the link if a larger frame arrives, without buffering that frame.
 
-        With ``once`` that holds for the next frame only: what follows may come with it, before anybody here
-        could allow more.
+        The default limit is `MAX_FRAME`, or `MAX_FIRST_FRAME` on an accepted link until `on_frame`
+        is set.
 
-        Until this is called the limit is `MAX_FRAME`, and `MAX_FIRST_FRAME` on a link that arrived and
-        that nobody listens to yet.
+        Args:
+            size: The maximum frame size, in bytes.
+            once: Apply the limit only to the next frame. Larger frames may follow it in the same
+                read, before the caller could raise the limit.
         """
         ...
 
     def send(self, frame: bytes) -> None:
-        """Queues a frame. Does nothing on a closed link.
+        """Queue a frame for sending. Do nothing if the link is closed.
 
         Raises:
-            FrameTooLarge: it exceeds `MAX_FRAME`.
+            FrameTooLarge: The frame exceeds `MAX_FRAME`.
         """
         ...
 
     async def receive(self, timeout: float) -> bytes:
-        """The next frame, for handshakes; only while no ``on_frame`` was set.
+        """Return the next frame. Intended for handshakes, and valid only until `on_frame` is set.
+
+        Args:
+            timeout: Seconds to wait.
 
         Raises:
-            LinkClosed: the link ended. TimeoutError: nothing came in time.
+            LinkClosed: The link was closed.
+            TimeoutError: No frame arrived in time.
         """
         ...
 
     def close(self, code: int = CloseReason.SUCCESS, reason: str = "") -> None:
-        """Tells the other side why, and ends the link. Closing twice does nothing."""
+        """Close the link and send the code and reason to the peer. Closing twice has no effect."""
         ...
 
 
 class Transport(Protocol):
-    """Dials and accepts links."""
+    """An endpoint that dials and accepts links."""
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Where this node can be dialled, after `start`. Another time it may be elsewhere."""
+        """The addresses at which this node can be dialled. Valid after `start`; they may change."""
         ...
 
     async def start(self, accept: Callable[[Link], None]) -> None:
-        """Listens; ``accept`` is called with every authenticated link that arrives.
+        """Start listening.
+
+        Args:
+            accept: Called with every authenticated incoming link.
 
         Raises:
-            BindError: the address cannot be listened on.
+            BindError: The address cannot be bound.
         """
         ...
 
@@ -162,21 +175,21 @@ class Transport(Protocol):
         avoid: Container[PeerId] = (),
         timeout: float = 5.0,
     ) -> Link:
-        """Connects to whoever listens at an address.
+        """Connect to the node at an address and return the link.
 
         Args:
-            address: as the other side's `addresses` give it. A name may stand for several nodes; chance says
-                which of them are tried, and in what order.
-            protocol: what the link is for.
-            expect: the peer that must answer.
-            avoid: peers that must not, and are passed over.
-            timeout: seconds, for all nodes that are tried together.
+            address: An address as given by the remote transport's `addresses`. If a host name
+                resolves to several nodes, a random subset is tried in random order.
+            protocol: The name of the link's protocol.
+            expect: The id that the remote peer must have, or None to accept any peer.
+            avoid: Ids of peers to skip.
+            timeout: Total seconds for all attempts.
 
         Raises:
-            DialError: nobody, or somebody else, answered in time.
+            DialError: No acceptable peer answered in time.
         """
         ...
 
     async def close(self) -> None:
-        """Ends every link and stops listening."""
+        """Close every link and stop listening."""
         ...

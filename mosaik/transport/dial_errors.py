@@ -1,4 +1,4 @@
-"""Turns what went wrong in a dial into a `DialError` that names the cause."""
+"""Conversion of low-level dial failures to a `DialError` that names the cause."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _UNREACHABLE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, er
 
 
 def lookup_error(error: Exception) -> DialError:
-    """The error for an address that could not be parsed or resolved."""
+    """Return the error for an address that could not be parsed or resolved."""
     if isinstance(error, TimeoutError):
         return DialError("the DNS lookup timed out", DialCause.DNS)
     if isinstance(error, socket.gaierror):
@@ -27,7 +27,7 @@ def lookup_error(error: Exception) -> DialError:
 
 
 def connect_error(error: OSError) -> DialError:
-    """The error for a TCP connection that was not established."""
+    """Return the error for a TCP connection that was not established."""
     if isinstance(error, TimeoutError):
         return DialError(
             "no answer in time (the connection timed out; the host is down, or a firewall drops packets)",
@@ -35,7 +35,7 @@ def connect_error(error: OSError) -> DialError:
         )
     if isinstance(error, ConnectionRefusedError):
         return DialError("connection refused (nothing listens on that port)", DialCause.REFUSED)
-    # The event loop's own text is "Connect call failed", whatever the reason was.
+    # The event loop's message is always "Connect call failed", so use the errno's text.
     reason = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
     if error.errno in _UNREACHABLE:
         return DialError(f"unreachable ({reason})", DialCause.UNREACHABLE)
@@ -43,19 +43,19 @@ def connect_error(error: OSError) -> DialError:
 
 
 def handshake_error(error: Exception) -> DialError:
-    """The error for a connection that was established and did not become a link."""
+    """Return the error for a TCP connection whose TLS handshake or hello failed."""
     if isinstance(error, DialError):
         return error
     if isinstance(
         error, TimeoutError | ConnectionAbortedError
-    ):  # the latter is the loop's own timeout
+    ):  # asyncio reports its own handshake timeout as the latter
         return DialError(
             "no answer in time (the handshake timed out; the process is stalled, or is not a mosaik node)",
             DialCause.TIMEOUT,
         )
     if isinstance(error, LinkClosed) and error.code == CloseReason.DIFFERENT_NETWORK:
         return DialError(
-            "the node there is of another network (compare the network names)",
+            "the remote node belongs to another network (compare the network names)",
             DialCause.OTHER_NETWORK,
         )
     if isinstance(error, ssl.SSLError | ConnectionError | ProtocolViolation):
@@ -67,9 +67,9 @@ def handshake_error(error: Exception) -> DialError:
 
 
 def _is_only_self(failures: Mapping[str, DialError]) -> bool:
-    """Whether this node itself answered at every IPv4 host, or at every IPv6 host.
+    """Return True if this node itself answered at every IPv4 host, or at every IPv6 host.
 
-    A name such as ``localhost`` has a host in each family, and a node listens in one of them.
+    A name such as `localhost` has a host in each family, and a node listens in only one of them.
     """
     return any(
         {error.cause for host, error in failures.items() if host.startswith("[") is v6}
@@ -79,7 +79,10 @@ def _is_only_self(failures: Mapping[str, DialError]) -> bool:
 
 
 def combine_errors(address: str, protocol: str, failures: Mapping[str, DialError]) -> DialError:
-    """One error for all hosts of an address. Its cause is `DialCause.SELF` only if no other node is meant."""
+    """Combine the errors for all hosts of an address into one.
+
+    The cause is `DialCause.SELF` only if the address refers to no other node.
+    """
     details = "; ".join(
         str(error) if host == address else f"{host}: {error}" for host, error in failures.items()
     )

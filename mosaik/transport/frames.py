@@ -1,8 +1,8 @@
-"""What goes over a connection: frames, and the hello that each side says first.
+"""The wire format of a connection: frames, the hello and the close frame.
 
-A frame is a 4-byte big-endian length, one byte that says what it is, and that many bytes. The length is
-checked against a limit before anything is kept. The hello has one size only, so that a stranger gets
-to send a few hundred bytes at most before he has said who he is and what he wants.
+A frame is a 4-byte big-endian length, a 1-byte kind, and the body. The length is checked against a
+limit before the body is buffered. The hello has a fixed size, so a peer can send only a few hundred
+bytes before it has named its network and protocol.
 """
 
 from __future__ import annotations
@@ -41,12 +41,12 @@ _HELLO: Final = struct.Struct(f">4sH{DIGEST_SIZE}s{NONCE_SIZE}sB{_PROTOCOL_SIZE}
 _CODE: Final = struct.Struct(">I")
 _REASON_SIZE: Final = 256
 
-#: The longest frame before the hello is done: a hello, or a refusal.
+#: Maximum frame size before the hello is complete: a hello or a close frame.
 HELLO_LIMIT: Final = max(_HELLO.size, _CODE.size + _REASON_SIZE)
 
 
 class Hello(NamedTuple):
-    """What each side says first. The acceptor repeats network and protocol with its own nonce."""
+    """The first frame from each side. The acceptor echoes the network and protocol with its own nonce."""
 
     network: bytes
     nonce: bytes
@@ -54,51 +54,55 @@ class Hello(NamedTuple):
 
     @classmethod
     def fresh(cls, network: bytes, protocol: str) -> Hello:
-        """A hello with a nonce that was never used.
+        """Return a hello with a new random nonce.
 
         Raises:
-            ConfigError: the protocol's name is empty, too long, or not ASCII.
+            ConfigError: The protocol name is empty, too long, or not ASCII.
         """
         if not protocol.isascii() or not 0 < len(protocol) <= _PROTOCOL_SIZE:
             raise ConfigError(
-                f"{protocol!r} cannot name a protocol: 1 to {_PROTOCOL_SIZE} ASCII characters"
+                f"{protocol!r} is not a valid protocol name; use 1 to {_PROTOCOL_SIZE} "
+                "ASCII characters"
             )
         return cls(network, os.urandom(NONCE_SIZE), protocol)
 
     def frame(self) -> bytes:
-        """The hello as a whole frame."""
+        """Encode the hello as a frame, including the header."""
         name = self.protocol.encode("ascii")
         body = _HELLO.pack(_MAGIC, _VERSION, self.network, self.nonce, len(name), name)
         return HEADER.pack(len(body), HELLO) + body
 
     @classmethod
     def parse(cls, body: bytes) -> Hello:
-        """The hello in a frame's body.
+        """Parse the body of a hello frame.
 
         Raises:
-            ProtocolViolation: it is not one, or of another version.
+            ProtocolViolation: The body is not a hello, or has a different version.
         """
         if len(body) != _HELLO.size or not body.startswith(_MAGIC):
-            raise ProtocolViolation("the first frame is no hello of mosaik")
+            raise ProtocolViolation("the first frame is not a mosaik hello")
         _, version, network, nonce, length, name = _HELLO.unpack(body)
         if version != _VERSION:
-            raise ProtocolViolation(f"the peer speaks version {version}, this node {_VERSION}")
+            raise ProtocolViolation(
+                f"the peer uses protocol version {version}; this node uses {_VERSION}"
+            )
         if not 0 < length <= _PROTOCOL_SIZE or any(name[length:]) or not name.isascii():
-            raise ProtocolViolation("the hello names no protocol")
+            raise ProtocolViolation("the hello has an invalid protocol name")
         return cls(network, nonce, name[:length].decode("ascii"))
 
 
 def compute_binding(initiator: PeerId, acceptor: PeerId, request: Hello, response: Hello) -> Digest:
-    """32 bytes that only the two ends of one link know to be theirs.
+    """Return the channel binding of a link: 32 bytes that both ends compute independently.
 
-    Python's `ssl` has no exporter. Both nonces are fresh and travel inside TLS, each end of which has
-    proven its key, so nobody can stand in the middle and make two links of equal binding.
+    Python's `ssl` has no keying material exporter, so the binding is a hash of both hellos and both
+    peer ids. The nonces are random and travel inside mutually authenticated TLS, so a man in the
+    middle cannot create two links with the same binding.
 
     Args:
-        initiator: who dialled.
-        acceptor: who answered.
-        ours: the initiator's hello.
-        theirs: the acceptor's.
+        initiator: The peer that dialled.
+        acceptor: The peer that accepted.
+        request: The initiator's hello.
+        response: The acceptor's hello.
     """
     name = request.protocol.encode("ascii")
     return Digest.hash(
@@ -114,20 +118,20 @@ def compute_binding(initiator: PeerId, acceptor: PeerId, request: Hello, respons
 
 
 def close_frame(code: int, reason: str) -> bytes:
-    """A whole frame that says why the link ends."""
+    """Encode a close frame, including the header."""
     text = reason.encode("utf-8", "replace")[:_REASON_SIZE]
     return HEADER.pack(_CODE.size + len(text), CLOSE) + _CODE.pack(code) + text
 
 
 def parse_close(body: bytes) -> tuple[int, str]:
-    """Code and reason in a close frame.
+    """Return the code and reason in the body of a close frame.
 
     Raises:
-        ProtocolViolation: it is not one.
+        ProtocolViolation: The body has the wrong size.
     """
     if not _CODE.size <= len(body) <= _CODE.size + _REASON_SIZE:
         raise ProtocolViolation("a close frame of the wrong size")
     (code,) = _CODE.unpack_from(body)
     text = body[_CODE.size :].decode("utf-8", "replace")
-    # It ends in logs: keep a stranger's text on one line and free of terminal control.
+    # The reason is untrusted and gets logged, so replace newlines and control characters.
     return code, "".join(c if c.isprintable() else "?" for c in text)

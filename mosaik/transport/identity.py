@@ -1,8 +1,9 @@
-"""A node's key and its data directory.
+"""A node's secret key and data directory.
 
-The secret key outlives the process, because a durable store belongs to a peer: it lies in the node's
-data directory, readable by its owner alone, beside the lock that keeps a second process out. The lock
-is the kernel's: it goes when the process dies, however it dies, and children do not inherit it.
+A durable store belongs to one peer id, so the key must survive restarts. It is kept in the data
+directory, readable only by its owner, next to a lock file that excludes a second process. The
+kernel releases the lock when the process exits for any reason, and child processes do not inherit
+it.
 """
 
 from __future__ import annotations
@@ -27,14 +28,15 @@ LOCK_NAME: Final = "lock"
 
 
 class Identity:
-    """Who this node is, and where it keeps what outlives it.
+    """A node's secret key and, optionally, its locked data directory.
 
-    Made by `ephemeral`, `from_secret`, `from_key_file` or `in_directory`; close it when the node ends.
+    Create one with `ephemeral`, `from_secret`, `from_key_file` or `in_directory`. Call `close` when
+    the node stops.
 
     Attributes:
-        secret: the node's key.
-        data_dir: where the node keeps its files; None when it keeps none.
-        durable: whether the same identity can return after the process has ended.
+        secret: The node's secret key.
+        data_dir: The directory for the node's files, or None.
+        durable: Whether the node can have the same identity after a restart.
     """
 
     def __init__(
@@ -57,15 +59,15 @@ class Identity:
 
     @classmethod
     def ephemeral(cls) -> Self:
-        """A new identity that ends with the process."""
+        """Generate an identity that is lost when the process exits."""
         return cls(SecretKey.generate())
 
     @classmethod
     def from_secret(cls, secret: SecretKey | bytes) -> Self:
-        """An identity whose key is managed elsewhere, by somebody who gives the same one again.
+        """Create an identity from a key that the caller stores and supplies again after a restart.
 
         Raises:
-            IdentityError: not 32 bytes.
+            IdentityError: The key does not have 32 bytes.
         """
         key = secret if isinstance(secret, SecretKey) else SecretKey.from_bytes(secret)
         return cls(key, durable=True)
@@ -74,15 +76,16 @@ class Identity:
     def from_key_file(
         cls, path: str | os.PathLike[str], *, allow_group_access: bool | None = None
     ) -> Self:
-        """The identity in a key file, which must exist. Blocks.
+        """Read the identity from an existing key file. This call blocks.
 
         Args:
-            path: the file.
-            allow_group_access: accept a file that its group can access. None takes the value from
-                ``MOSAIK_NETWORK__ALLOW_GROUP_ACCESS``.
+            path: The key file.
+            allow_group_access: Accept a file that its group can access. None takes the value from
+                `MOSAIK_NETWORK__ALLOW_GROUP_ACCESS`.
 
         Raises:
-            IdentityError: missing, readable by others, owned by somebody else, or not a key.
+            IdentityError: The file is missing, readable by other users, owned by another user, or
+                not a key.
         """
         return cls(read_key_file(Path(path), allow_group_access=allow_group_access), durable=True)
 
@@ -94,16 +97,16 @@ class Identity:
         secret: SecretKey | None = None,
         allow_group_access: bool | None = None,
     ) -> Self:
-        """The identity that lives in a data directory; makes both if they are not there. Blocks.
+        """Lock a data directory and read its key, creating both if needed. This call blocks.
 
         Args:
-            path: the directory.
-            secret: a key that is kept elsewhere; then the directory holds none.
-            allow_group_access: as in `from_key_file`.
+            path: The data directory.
+            secret: A key that is stored elsewhere. If given, no key file is read or written.
+            allow_group_access: See `from_key_file`.
 
         Raises:
-            IdentityError: the directory is in use by another process, cannot be used, or holds a key
-                that is readable by others or damaged.
+            IdentityError: The directory is in use or cannot be created, or its key file is corrupt
+                or readable by other users.
         """
         directory = Path(path).absolute()
         try:
@@ -116,20 +119,20 @@ class Identity:
                     "create that directory"
                 ) from error
             raise IdentityError(
-                f"the data directory {directory} cannot be made: {error.strerror}; "
+                f"the data directory {directory} cannot be created: {error.strerror}; "
                 "choose another data_dir or change the permissions"
             ) from error
         lock = DirectoryLock(directory / LOCK_NAME)
         try:
             if secret is None:
                 secret = _load_or_create_key(directory / KEY_NAME, allow_group_access)
-        except BaseException:  # whatever it was, the directory is free again
+        except BaseException:  # release the lock on any failure
             lock.release()
             raise
         return cls(secret, data_dir=directory, durable=True, lock=lock)
 
     def close(self) -> None:
-        """Releases the data directory."""
+        """Release the lock on the data directory."""
         if self._lock is not None:
             self._lock.release()
             self._lock = None
@@ -141,9 +144,7 @@ class Identity:
 def _load_or_create_key(path: Path, allow_group_access: bool | None) -> SecretKey:
     if path.exists() or path.is_symlink():
         return read_key_file(path, allow_group_access=allow_group_access)
-    for leftover in path.parent.glob(
-        f".{path.name}.*"
-    ):  # by a start that was killed; we hold the lock
+    for leftover in path.parent.glob(f".{path.name}.*"):  # from a killed start; safe under the lock
         leftover.unlink(missing_ok=True)
     secret = SecretKey.generate()
     write_key_file(path, secret)
@@ -151,10 +152,11 @@ def _load_or_create_key(path: Path, allow_group_access: bool | None) -> SecretKe
 
 
 def read_key_file(path: Path, *, allow_group_access: bool | None = None) -> SecretKey:
-    """The secret key in a file: 64 hexadecimal digits.
+    """Read a secret key from a file of 64 hexadecimal digits.
 
     Raises:
-        IdentityError: missing, readable by others, owned by somebody else, or not a key.
+        IdentityError: The file is missing, readable by other users, owned by another user, or not a
+            key.
     """
     try:
         with path.open("rb") as file:
@@ -174,12 +176,13 @@ def read_key_file(path: Path, *, allow_group_access: bool | None = None) -> Secr
 
 
 def write_key_file(path: Path, secret: SecretKey) -> None:
-    """Writes a key file of mode 0600; it is there wholly or not at all, and never readable by others.
+    """Atomically create a key file. It has mode 0600 from the start.
 
     Raises:
-        IdentityError: there is one already, or it cannot be written.
+        IdentityError: The file exists, or cannot be written.
     """
-    # Of a random name: a process that was killed here has left its own, and its number may be ours now.
+    # The name is random because a killed process with the same pid may have left its temporary
+    # file.
     temporary = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(8)}")
     try:
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -188,7 +191,7 @@ def write_key_file(path: Path, secret: SecretKey) -> None:
             os.fsync(descriptor)
         finally:
             os.close(descriptor)
-        os.link(temporary, path)  # unlike a rename it fails where a key exists
+        os.link(temporary, path)  # unlike rename, link fails if the key exists
         sync_directory(path.parent)
     except FileExistsError as error:
         raise IdentityError(f"{path} exists; a key is never overwritten") from error
@@ -199,10 +202,10 @@ def write_key_file(path: Path, secret: SecretKey) -> None:
 
 
 class DirectoryLock(FileLock):
-    """Keeps a second process, and a second node in this process, out of a data directory.
+    """A lock that excludes other processes, and other nodes in this process, from a data directory.
 
     Raises:
-        IdentityError: somebody holds it; the message names the process. Or it cannot be locked.
+        IdentityError: The lock is held (the message names the process), or cannot be created.
     """
 
     def __init__(self, path: Path) -> None:

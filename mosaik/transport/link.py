@@ -1,9 +1,9 @@
-"""What every link does on its receiving side, whatever carries its bytes.
+"""The receiving side of a link, shared by all transports.
 
-Frames go to a callback on the loop, so a frame costs no task switch. Until a callback is set they wait
-in a queue, from which `receive` takes them during handshakes; a callback that is set later gets what is
-still in the queue first, in order. An end is always reported once, on a later turn of the loop, and
-after every frame that arrived before it.
+Frames are delivered to a callback on the event loop, which avoids a task switch per frame. Until
+the callback is set they wait in a queue, from which `receive` reads during handshakes. A callback
+that is set later first gets the queued frames, in order. The close is reported exactly once, in a
+later iteration of the event loop and after every frame that preceded it.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ _quiet: Final = RateLimitedLog(log)
 
 
 class BaseLink(ABC):
-    """The receiving half of a link. What carries the bytes is the subclass's business.
+    """Frame delivery and close reporting for a `Link`. Subclasses implement sending.
 
     Attributes:
-        remote: who is on the other side, proven by its key.
-        protocol: what the link is for, as the dialling side named it.
-        initiator: whether this side dialled.
-        binding: 32 bytes, equal on both sides and on no other link.
+        remote: The authenticated id of the remote peer.
+        protocol: The name of the protocol that the dialling side requested.
+        initiator: True if this side dialled.
+        binding: 32 bytes that are equal on both sides and unique to this link.
     """
 
     def __init__(self, remote: PeerId, protocol: str, initiator: bool, binding: bytes) -> None:
@@ -48,21 +48,21 @@ class BaseLink(ABC):
         self._handler: Callable[[bytes], None] | None = None
         self._close_handler: Callable[[int, str, bool], None] | None = None
         self._end: tuple[int, str, bool] | None = None
-        self._stopped = False  # closed by this side: nothing more is delivered
+        self._stopped = False  # closed by this side, so queued frames are not delivered
 
     @property
     def missing_bytes(self) -> int:
-        """Bytes still to come of a frame that has begun to arrive; none where frames arrive whole."""
+        """Bytes still missing from a partly received frame. Always 0 if frames arrive in one piece."""
         return 0
 
     @property
     def closed(self) -> bool:
-        """Whether the link has ended, on whatever side."""
+        """True once either side has closed the link."""
         return self._end is not None
 
     @property
     def on_frame(self) -> Callable[[bytes], None]:
-        """Called with each frame that arrives."""
+        """The callback for each received frame."""
         return self._handler or self._enqueue
 
     @on_frame.setter
@@ -76,7 +76,7 @@ class BaseLink(ABC):
 
     @property
     def on_close(self) -> Callable[[int, str, bool], None]:
-        """Called once, however the link ends: code, reason, and whether the peer's socket closed."""
+        """The callback for the close of the link. See `Link.on_close`."""
         return self._close_handler or _ignore_close
 
     @on_close.setter
@@ -87,13 +87,14 @@ class BaseLink(ABC):
             self._loop.call_soon(self._report_close)
 
     async def receive(self, timeout: float) -> bytes:
-        """The next frame, for handshakes; only while no ``on_frame`` was set.
+        """Return the next frame. Intended for handshakes, and valid only until `on_frame` is set.
 
         Args:
-            timeout: seconds.
+            timeout: Seconds to wait.
 
         Raises:
-            LinkClosed: the link ended. TimeoutError: nothing came in time.
+            LinkClosed: The link was closed.
+            TimeoutError: No frame arrived in time.
         """
         async with asyncio.timeout(timeout):
             while not self._queue:
@@ -107,13 +108,13 @@ class BaseLink(ABC):
 
     @abstractmethod
     def close(self, code: int = CloseReason.SUCCESS, reason: str = "") -> None:
-        """Tells the other side why, and ends the link."""
+        """Close the link and send the code and reason to the peer."""
 
     def limit_frames(self, size: int, *, once: bool = False) -> None:
-        """Ends the link when a longer frame arrives; of use where frames are gathered from parts."""
+        """Limit the size of incoming frames. Only links that buffer partial frames need to override this."""
 
     def check_size(self, frame: bytes) -> None:
-        """Refuses to send what the other side would refuse to read."""
+        """Raise `FrameTooLarge` for a frame that the peer would refuse to read."""
         if len(frame) > MAX_FRAME:
             raise FrameTooLarge(
                 f"a frame of {len(frame)} bytes for {self.remote.short} ({self.protocol}); "
@@ -126,13 +127,13 @@ class BaseLink(ABC):
         self._wake()
 
     def _on_handler_set(self) -> None:
-        """Somebody listens from now on: frames may be large."""
+        """Hook called when `on_frame` is set, after which large frames are allowed."""
 
     def _on_enqueue(self, size: int) -> None:
-        """A frame waits for a reader; a subclass may hold the sender back."""
+        """Hook called when a frame is queued. A subclass may apply backpressure."""
 
     def _on_dequeue(self, size: int) -> None:
-        """A waiting frame was read."""
+        """Hook called when a queued frame is consumed."""
 
     def _drain(self) -> None:
         handler = self._handler
@@ -152,10 +153,10 @@ class BaseLink(ABC):
             waiter.set_result(None)
 
     def _handler_failed(self, error: Exception) -> None:
-        """A peer's bad frame ends its link; a bug of ours does too, and is reported as one."""
+        """Close the link after a handler raised. Log a peer's bad frame; report anything else as a bug."""
         if isinstance(error, ProtocolViolation | CodecError):
             _quiet.warning(
-                "%s (%s) broke the protocol: %s", self.remote.short, self.protocol, error
+                "%s (%s) violated the protocol: %s", self.remote.short, self.protocol, error
             )
             self.close(CloseReason.PROTOCOL_VIOLATION, str(error)[:200])
             return
@@ -180,7 +181,7 @@ class BaseLink(ABC):
         try:
             self._close_handler(*self._end)
         finally:
-            # The handlers usually hold the link's owner, which holds the link: cut the circle.
+            # Break the reference cycle: the handlers usually refer to the link's owner.
             self._close_handler = _ignore_close
             self._handler = self._deliver = _ignore_frame
 
@@ -191,8 +192,8 @@ class BaseLink(ABC):
 
 
 def _ignore_close(code: int, reason: str, died: bool) -> None:
-    """Nobody asked how this link ended."""
+    """Ignore the close. This is the default `on_close`."""
 
 
 def _ignore_frame(frame: bytes) -> None:
-    """The link has ended."""
+    """Ignore a frame that arrives after the close."""

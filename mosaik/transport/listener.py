@@ -1,8 +1,8 @@
-"""Accepts connections, and loses none of them when it is told to stop.
+"""An accept loop that does not leak sockets when it is stopped.
 
-``loop.sock_accept`` in a task does: when the task is cancelled in the same turn of the loop in which a
-connection arrives, the accepted socket is dropped without being closed. A reader callback has no such
-moment: a socket is either still the kernel's, or handed over.
+`loop.sock_accept` in a task can leak: if the task is cancelled in the iteration in which a
+connection arrives, the accepted socket is dropped without being closed. With a reader callback,
+each socket is either still in the kernel's queue or already passed to its owner.
 """
 
 from __future__ import annotations
@@ -16,22 +16,21 @@ from mosaik._util.descriptors import track_loop, track_socket, tracking
 
 __all__ = ["Listener"]
 
-#: After a failure, such as no free descriptor, accepting rests for so many seconds: no event tells
-#: when there is one again.
+#: Seconds to wait after a failed accept, for example when out of file descriptors. No event signals
+#: that one is available again.
 _RETRY_DELAY: Final = 0.1
-#: Connections accepted in one turn of the event loop.
+#: Maximum connections accepted in one iteration of the event loop.
 _ACCEPT_BATCH: Final = 16
 
 
 class Listener:
-    """Calls ``on_accept`` with each connection's socket, which is non-blocking and the callee's to close.
-
-    Forked children do not keep these sockets.
+    """An accept loop on a listening socket. Forked children do not keep the accepted sockets.
 
     Args:
-        listening: a socket that listens; closed with this.
-        accepted: takes the sockets.
-        failed: is told when a connection could not be accepted.
+        listening: The listening socket. `close` closes it.
+        on_accept: Called with each accepted socket, which is non-blocking. The callee must close
+            it.
+        on_error: Called when a connection could not be accepted.
     """
 
     def __init__(
@@ -69,7 +68,7 @@ class Listener:
             self._on_accept(accepted_socket)
 
     def close(self) -> None:
-        """Accepts no more. Closing twice does nothing."""
+        """Stop accepting and close the listening socket. Closing twice has no effect."""
         if self._retry_timer is not None:
             self._retry_timer.cancel()
             self._retry_timer = None

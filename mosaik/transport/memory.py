@@ -1,8 +1,8 @@
-"""Links inside one process, with partitions: for tests and simulations.
+"""An in-process transport with partitions and crashes, for tests and simulations.
 
-A `MemoryHub` stands for the wire. Given an event loop that is deterministic, so is everything here: no
-thread, no clock, no randomness. A partition behaves as a real one: what was sent is held back and
-arrives when it heals, a dial waits for its time limit, and nobody is told that anything ended.
+A `MemoryHub` represents the network. This module uses no threads, clocks or randomness, so it is as
+deterministic as the event loop. A partition behaves like a real one: frames are delayed until it
+heals, a dial waits for its timeout, and neither side sees a close.
 """
 
 from __future__ import annotations
@@ -29,38 +29,38 @@ class _Close(NamedTuple):
 
 
 class MemoryHub:
-    """Everything that can reach everything, until it is partitioned."""
+    """An in-process network in which all transports can reach each other unless partitioned."""
 
     def __init__(self) -> None:
         self.listening: dict[str, MemoryTransport] = {}
         self._separated: set[frozenset[PeerId]] = set()
-        self.links: dict[MemoryLink, None] = {}  # a dict for its order: sets of objects are random
+        self.links: dict[MemoryLink, None] = {}  # an ordered set, for determinism
         self._healed = asyncio.Event()
         self.serial = itertools.count()
 
     def bind(self, secret: SecretKey, network: Digest) -> MemoryTransport:
-        """A transport on this hub: what ``Network(transport=hub.bind)`` asks for."""
+        """Create a transport on this hub. Pass this method as `Network(transport=hub.bind)`."""
         return MemoryTransport(self, secret.peer, network)
 
     def separate(self, one: PeerId, other: PeerId) -> None:
-        """Holds back everything between two peers, in both directions."""
+        """Block traffic between two peers, in both directions, until `heal`."""
         self._separated.add(frozenset((one, other)))
 
     def partition(self, *sides: Iterable[PeerId]) -> None:
-        """Separates every two peers that stand on different sides. Others reach everybody."""
+        """Separate every pair of peers on different sides. Peers that are not listed are unaffected."""
         listed = [list(side) for side in sides]
         for left, right in itertools.combinations(listed, 2):
             for one, other in itertools.product(left, right):
                 self.separate(one, other)
 
     def isolate(self, peer: PeerId) -> None:
-        """Separates a peer from every other one that listens now."""
+        """Separate a peer from every other peer that is currently listening."""
         for other in self.listening.values():
             if other.peer != peer:
                 self.separate(peer, other.peer)
 
     def heal(self) -> None:
-        """Ends every partition; what was held back arrives."""
+        """Remove all partitions and deliver the delayed frames."""
         self._separated.clear()
         self._healed.set()
         self._healed = asyncio.Event()
@@ -68,27 +68,32 @@ class MemoryHub:
             link.schedule()
 
     def connected(self, one: PeerId, other: PeerId) -> bool:
-        """Whether frames pass between two peers."""
+        """Return True if two peers are not separated."""
         return not self._separated or frozenset((one, other)) not in self._separated
 
     def crash(self, peer: PeerId) -> None:
-        """Kills a peer's transport: its links die without a word, nothing listens any more."""
+        """Abort a peer's transport: it stops listening, and its links end without a close frame."""
         for transport in list(self.listening.values()):
             if transport.peer == peer:
                 transport.abort()
 
     async def reach(self, dialler: MemoryTransport, address: str) -> MemoryTransport:
+        """Return the transport at an address, waiting while it is separated from the dialler.
+
+        Raises:
+            DialError: Nothing listens at the address.
+        """
         while True:
             target = self.listening.get(address)
             if target is None:
-                raise DialError(f"nobody listens at {address}", DialCause.REFUSED)
+                raise DialError(f"nothing listens at {address}", DialCause.REFUSED)
             if self.connected(dialler.peer, target.peer):
                 return target
             await self._healed.wait()
 
 
 class MemoryLink(BaseLink):
-    """One end of a pair. Made by `MemoryTransport.dial`."""
+    """One end of an in-process link. Created by `MemoryTransport.dial`."""
 
     def __init__(
         self, owner: MemoryTransport, remote: PeerId, protocol: str, initiator: bool, binding: bytes
@@ -102,18 +107,18 @@ class MemoryLink(BaseLink):
         self._scheduled = False
 
     def join(self, other: MemoryLink) -> None:
-        """Makes this the other end of that one."""
+        """Connect this end to the other end."""
         self._other = other
         self._hub.links[self] = None
         self._owner.links[self] = None
 
     @property
     def backlog(self) -> int:
-        """Bytes handed to `send` that the other side has not got."""
+        """Bytes passed to `send` that the other end has not yet received."""
         return self._backlog
 
     def send(self, frame: bytes) -> None:
-        """Queues a frame. Does nothing on a closed link."""
+        """Queue a frame for sending. Do nothing if the link is closed."""
         if self._end is not None:
             return
         self.check_size(frame)
@@ -122,23 +127,24 @@ class MemoryLink(BaseLink):
         self.schedule()
 
     def close(self, code: int = CloseReason.SUCCESS, reason: str = "") -> None:
-        """Tells the other side why, and ends the link."""
+        """Close the link and send the code and reason to the peer."""
         self._finish(_Close(code, reason, died=False))
 
     def abort(self) -> None:
-        """Ends the link as the death of a process does: without a word."""
+        """End the link without a close frame, as if the process had been killed."""
         self._finish(_Close(CloseReason.UNEXPECTED_CLOSE, "the connection was lost", died=True))
 
     def _finish(self, close: _Close) -> None:
         if self._end is not None:
             return
         self._stopped = True
-        self._outbox.append(close)  # first: a link with something to deliver is not forgotten
+        # first, because a link with an empty outbox is removed from the hub
+        self._outbox.append(close)
         self._mark_closed(close.code, close.reason, died=False)
         self.schedule()
 
     def schedule(self) -> None:
-        """Delivers on the next turn of the loop what is queued, if nothing separates the two."""
+        """Deliver the queued frames in the next loop iteration, unless the peers are separated."""
         if self._outbox and not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._flush)
@@ -161,7 +167,7 @@ class MemoryLink(BaseLink):
             self._owner.links.pop(self, None)
 
     def frame_received(self, frame: bytes) -> None:
-        """Takes a frame from the other end."""
+        """Deliver a frame from the other end."""
         if self._end is not None:
             return
         try:
@@ -170,7 +176,7 @@ class MemoryLink(BaseLink):
             self._handler_failed(error)
 
     def peer_closed(self, close: _Close) -> None:
-        """Takes the other end's last word."""
+        """Handle the close of the other end."""
         self._mark_closed(*close)
 
     def _mark_closed(self, code: int, reason: str, died: bool) -> None:
@@ -185,7 +191,7 @@ def _refuse(link: Link) -> None:
 
 
 class MemoryTransport:
-    """A `Transport` on a `MemoryHub`. Its address is ``memory:`` and the peer's id."""
+    """A `Transport` on a `MemoryHub`. Its address is `memory:` followed by the peer's id."""
 
     def __init__(self, hub: MemoryHub, peer: PeerId, network: Digest) -> None:
         self.hub = hub
@@ -197,14 +203,14 @@ class MemoryTransport:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Where this node can be dialled."""
+        """The single address of this transport."""
         return (self.address,)
 
     async def start(self, accept: Callable[[Link], None]) -> None:
-        """Listens.
+        """Start listening.
 
         Raises:
-            BindError: this peer already listens on the hub.
+            BindError: This peer already listens on the hub.
         """
         if self.address in self.hub.listening:
             raise BindError(f"{self.address} is in use on this hub; close the other one first")
@@ -220,10 +226,10 @@ class MemoryTransport:
         avoid: Container[PeerId] = (),
         timeout: float = 5.0,
     ) -> Link:
-        """Connects to whoever listens at an address.
+        """Connect to the node at an address. See `Transport.dial`.
 
         Raises:
-            DialError: nobody, or somebody else, answered in time.
+            DialError: No acceptable peer answered in time.
         """
         try:
             async with asyncio.timeout(timeout):
@@ -241,7 +247,8 @@ class MemoryTransport:
             )
         if target.peer in avoid:
             raise DialError(
-                f"{target.peer.short} answered at {address}, and is known", DialCause.WRONG_PEER
+                f"{target.peer.short} answered at {address}, but is already known",
+                DialCause.WRONG_PEER,
             )
         serial = next(self.hub.serial).to_bytes(8, "big")
         binding = Digest.hash(b"memory link", serial, self.peer, target.peer, protocol.encode())
@@ -253,14 +260,14 @@ class MemoryTransport:
         return ours
 
     def abort(self) -> None:
-        """Stops as a killed process does."""
+        """Stop listening and abort every link, as if the process had been killed."""
         self.hub.listening.pop(self.address, None)
         for link in list(self.links):
             link.abort()
 
     async def close(self) -> None:
-        """Ends every link and stops listening."""
+        """Close every link and stop listening."""
         self.hub.listening.pop(self.address, None)
         for link in list(self.links):
             link.close(CloseReason.GRACEFUL_SHUTDOWN, "the node shut down")
-        await asyncio.sleep(0)  # one turn, so that the other side hears of it
+        await asyncio.sleep(0)  # let the peers receive the close

@@ -1,10 +1,11 @@
-"""Host names of other nodes become addresses, in threads of our own.
+"""Resolution of peers' host names, in a dedicated thread pool.
 
-A name may stand for several nodes, and this one may be among them. Chance says which are tried first: the
-system's own order begins with what is near, so that all nodes would go to the same one, or to themselves.
+A name may resolve to several nodes, including this one. The results are shuffled, because the
+system sorts nearby hosts first, which would send all nodes to the same peer or to themselves.
 
-A lookup cannot be cancelled, and whoever names a host decides how long its name server takes to answer. On
-the event loop's own threads such lookups would keep those waiting that open stores, and the application's.
+A lookup cannot be cancelled, and a peer that announces a name controls how long its name server
+takes. In the event loop's default executor, slow lookups would block store operations and the
+application.
 """
 
 from __future__ import annotations
@@ -20,14 +21,14 @@ from mosaik.transport.address import HostPort
 
 __all__ = ["Resolver"]
 
-#: Names that are looked up at the same time; others wait.
+#: Number of lookup threads. Further lookups wait.
 _MAX_CONCURRENT_LOOKUPS: Final = 16
-#: Addresses of one name that are tried in one dial.
+#: Maximum addresses of one name that are tried in one dial.
 _MAX_HOSTS: Final = 8
 
 
 class Resolver:
-    """Looks up names; its threads begin with the first."""
+    """A host name resolver. Its threads start with the first lookup."""
 
     def __init__(self) -> None:
         self._threads = ThreadPoolExecutor(
@@ -35,10 +36,10 @@ class Resolver:
         )
 
     async def resolve(self, address: HostPort) -> list[str]:
-        """The numeric hosts that an address names, or some of them, in the order in which to try them.
+        """Return up to `_MAX_HOSTS` IP addresses of a host, in the order in which to try them.
 
         Raises:
-            OSError: the name is not known.
+            OSError: The name cannot be resolved.
         """
         try:
             ip_address(address.host)
@@ -52,7 +53,7 @@ class Resolver:
         return random.sample(hosts, min(len(hosts), _MAX_HOSTS))
 
     def close(self) -> None:
-        """Looks nothing up any more. Closing twice does nothing."""
+        """Cancel pending lookups and stop the threads. Closing twice has no effect."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
 

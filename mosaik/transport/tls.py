@@ -1,19 +1,22 @@
-"""The default transport: TLS 1.3 over TCP, each side proven by its Ed25519 key.
+"""The default transport: TLS 1.3 over TCP, with both sides authenticated by Ed25519 keys.
 
 Theory of operation
 -------------------
-TLS proves the keys (see `certificates`). Then the dialling side says hello: network, protocol, a fresh
-nonce. The answering side closes with 101 when the network is another one, without naming its own, and
-otherwise answers with its own nonce. From both nonces follows the link's `binding`.
+TLS authenticates both keys (see `certificates`). The dialler then sends a hello with its network,
+the protocol and a random nonce. If the network differs, the acceptor closes with
+`DIFFERENT_NETWORK` without revealing its own. Otherwise it replies with its own nonce. The link's
+`binding` is derived from both nonces.
 
-In TLS 1.3 a client is done before the server has looked at the client's certificate, so it is the
-answered hello, not the end of the handshake, that makes a link.
+In TLS 1.3 the client finishes the handshake before the server has checked the client's certificate.
+A link is therefore established by the acceptor's hello, not by the end of the handshake.
 
-Strangers are cheap, so what they can hold is bounded: a time limit for handshake and hello together,
-and `MAX_HALF_OPEN` of them at a time. When there are more, one goes of the source that has the most of
-them, and chance says which. So who comes from elsewhere keeps his, however many others open; and of one
-source nobody is sure to lose his, as the oldest would be, whose packets may merely have a long way.
-Known peers are bounded too, in total and each.
+Anyone can open connections, so unverified peers get bounded resources: one timeout for the
+handshake and hello together, and `MAX_HALF_OPEN` connections at a time. Above that limit, a random
+connection of the source address with the most connections is evicted. A flood therefore cannot
+evict a peer at another address. The choice is random because always evicting the oldest would lock
+out a peer with high latency.
+
+Established links are limited too, in total and per peer.
 """
 
 from __future__ import annotations
@@ -58,19 +61,18 @@ from mosaik.transport.resolver import Resolver
 
 __all__ = ["TlsLink", "TlsTransport"]
 
-#: Connections that have not said hello yet.
+#: Maximum accepted connections that have not yet sent their hello.
 MAX_HALF_OPEN: Final = 256
-#: Seconds for TLS handshake and hello together.
+#: Seconds allowed for the TLS handshake and the hello together.
 HANDSHAKE_TIMEOUT: Final = 5.0
-#: Links in total, and with one peer.
+#: Maximum links in total, and per peer.
 MAX_LINKS: Final = 4096
 MAX_LINKS_PER_PEER: Final = 256
-#: Seconds that TLS may take to say goodbye; the peer's close frame has said it already.
+#: Seconds allowed for the TLS shutdown. It can be short, because the close frame was already sent.
 SHUTDOWN_TIMEOUT: Final = 1.0
-#: Received bytes that may wait for a reader before the sender is held back.
+#: Received bytes that may wait for a reader before the link stops reading from the socket.
 MAX_UNREAD: Final = 1024 * 1024
-#: What a frame that waits takes besides its content: an object and its place in the queue. Without it, empty
-#: frames would count for nothing.
+#: Memory overhead of a queued frame, in bytes. Without it, empty frames could queue without limit.
 _FRAME_COST: Final = 64
 
 log = logging.getLogger("mosaik.transport")
@@ -78,7 +80,7 @@ _quiet: Final = RateLimitedLog(log)
 
 
 class TlsLink(BaseLink):
-    """A link over one TLS connection. Made by `TlsTransport`."""
+    """A link over one TLS connection. Created by `TlsTransport`."""
 
     def __init__(
         self,
@@ -91,43 +93,45 @@ class TlsLink(BaseLink):
         super().__init__(remote, protocol, initiator, binding)
         self._connection = connection
         self._unread = 0
-        self._has_protocol_limit = False  # by the protocol that the link is for
+        self._has_protocol_limit = False  # set by `limit_frames`
         if not initiator:
             connection.limit_frames(MAX_FIRST_FRAME)
 
     @property
     def backlog(self) -> int:
-        """Bytes handed to `send` and not yet to the kernel."""
+        """Bytes passed to `send` that the kernel has not yet accepted."""
         return self._connection.backlog
 
     @property
     def missing_bytes(self) -> int:
-        """Bytes still to come of a frame that has begun to arrive; 0 between frames."""
+        """Bytes still missing from a partly received frame; 0 between frames."""
         return self._connection.missing_bytes
 
     def send(self, frame: bytes) -> None:
-        """Queues a frame. Does nothing on a closed link.
+        """Queue a frame for sending. Do nothing if the link is closed.
 
         Raises:
-            FrameTooLarge: it exceeds `MAX_FRAME`.
+            FrameTooLarge: The frame exceeds `MAX_FRAME`.
         """
         if self._end is not None:
             return
         self.check_size(frame)
         if not self._connection.send(DATA, frame):
-            _quiet.warning("%s (%s) is too slow and was cut off", self.remote.short, self.protocol)
+            _quiet.warning(
+                "%s (%s) is too slow and was disconnected", self.remote.short, self.protocol
+            )
             self._stopped = True
             self._mark_closed(CloseReason.TOO_MANY, "the peer is too slow", died=False)
 
     def close(self, code: int = CloseReason.SUCCESS, reason: str = "") -> None:
-        """Sends what is queued, then why, and ends the link."""
+        """Send the queued frames, then the code and reason, and close the link."""
         if self._end is None:
             self._stopped = True
             self._connection.close(code, reason)
             self._mark_closed(code, reason, died=False)
 
     def limit_frames(self, size: int, *, once: bool = False) -> None:
-        """Ends the link when a longer frame arrives, by its header, before it is kept."""
+        """Close the link if a frame header announces more than `size` bytes. See `Link.limit_frames`."""
         self._has_protocol_limit = True
         if self._end is None:
             self._connection.limit_frames(size, once=once)
@@ -136,21 +140,21 @@ class TlsLink(BaseLink):
         if not self._has_protocol_limit:
             self._connection.limit_frames(MAX_FRAME)
 
-    # What the connection calls.
+    # The `Receiver` interface, called by the connection.
 
     def frame_received(self, frame: bytes) -> None:
-        """A frame came."""
+        """Deliver a received frame."""
         self._deliver(frame)
 
     def frame_failed(self, error: Exception) -> None:
-        """A frame could not be handled."""
+        """Close the link because a frame could not be handled."""
         self._handler_failed(error)
 
     def connection_closed(self, code: int, reason: str, died: bool) -> None:
-        """The other side closed, or its socket did."""
+        """Record that the peer closed the link or that the socket was lost."""
         self._mark_closed(code, reason, died)
 
-    # A reader that does not read holds the sender back.
+    # Backpressure: stop reading from the socket while too many frames are unread.
 
     def _on_enqueue(self, size: int) -> None:
         before, self._unread = self._unread, self._unread + size + _FRAME_COST
@@ -168,24 +172,24 @@ def _ip(source: str) -> str:
         return str(ip_address(source))
     except ValueError as error:
         raise ConfigError(
-            f"{source!r} cannot be dialled from: write an IP address of this machine, without a port"
+            f"{source!r} is not a valid source; write an IP address of this machine, without a port"
         ) from error
 
 
 class TlsTransport:
-    """Dials and accepts links over TLS 1.3.
+    """A `Transport` over TCP and TLS 1.3.
 
     Args:
-        secret: this node's key.
-        network: the network's id; nobody of another one gets past the hello.
-        listen: ``host:port``; port 0 takes a free one.
-        advertise: what others shall dial, where that is not the address listened on.
-        source: the IP address to dial from; the system chooses when not given.
-        bootstrap: the node's bootstrap addresses. When listening on all interfaces, the routes to them show
-            which addresses to announce.
+        secret: This node's secret key.
+        network: The network id. Peers of other networks are rejected at the hello.
+        listen: The `host:port` to listen on. Port 0 selects a free port.
+        advertise: The addresses that peers should dial, if they differ from `listen`.
+        source: The IP address to dial from. By default the system chooses.
+        bootstrap: The node's bootstrap addresses. When listening on all interfaces, the routes to
+            them determine which addresses to announce.
 
     Raises:
-        ConfigError: an address is none.
+        ConfigError: An address is invalid.
     """
 
     def __init__(
@@ -211,25 +215,29 @@ class TlsTransport:
         self._quiet = RateLimitedLog(log)
         self._accept: Callable[[Link], None] = _refuse
         self._listener: Listener | None = None
-        self._half_open: dict[asyncio.Task[None], bytes] = {}  # and the source of each
+        self._half_open: dict[asyncio.Task[None], bytes] = {}  # handshake task -> source key
         self._resolver = Resolver()
         self._connections: dict[Connection, PeerId] = {}
         self._links_per_peer: Counter[PeerId] = Counter()
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Where this node can be dialled, after `start`. They can change if it listens on all interfaces."""
+        """The addresses at which this node can be dialled. Valid after `start`.
+
+        They can change if the node listens on all interfaces.
+        """
         return self._addresses if self._announced is None else self._announced.current()
 
     async def start(self, accept: Callable[[Link], None]) -> None:
-        """Listens; ``accept`` is called with every authenticated link that arrives.
+        """Start listening, and call `accept` with every authenticated incoming link.
 
         Raises:
-            BindError: the address is in use, or not this machine's; or ``source`` is not.
+            BindError: The listen address is in use, or it or `source` does not belong to this
+                machine.
         """
         self._accept = accept
         if self._source is not None:
-            # Now: later every dial would fail, and the node would merely stay alone.
+            # Fail early. Otherwise every dial would fail and the node would stay isolated.
             check_local_address(self._source[0])
         listener = await _listening_socket(self._listen)
         bound, port = listener.getsockname()[:2]
@@ -243,7 +251,7 @@ class TlsTransport:
         self._listener = Listener(listener, self._start_handshake, self._on_accept_error)
 
     async def close(self) -> None:
-        """Ends every link and stops listening."""
+        """Close every link and stop listening."""
         self._resolver.close()
         if self._listener is not None:
             self._listener.close()
@@ -259,7 +267,7 @@ class TlsTransport:
                 )
             connection.close(CloseReason.GRACEFUL_SHUTDOWN, "the node shut down")
         lost = [connection.lost for connection in self._connections]
-        if lost:  # a connection aborts itself after its linger, and TLS after its own
+        if lost:  # bounded by `LINGER` and `SHUTDOWN_TIMEOUT`
             await asyncio.wait(lost)
 
     # Accepting.
@@ -270,7 +278,7 @@ class TlsTransport:
     def _start_handshake(self, sock: socket.socket) -> None:
         try:
             host, port = sock.getpeername()[:2]
-        except OSError:  # it is gone already
+        except OSError:  # the peer has already disconnected
             sock.close()
             return
         self._evict_half_open()
@@ -280,7 +288,7 @@ class TlsTransport:
 
         def done(_: asyncio.Task[None]) -> None:
             self._half_open.pop(task, None)
-            if not connection.connected:  # else the socket is the event loop's to close
+            if not connection.connected:  # otherwise the event loop closes the socket
                 sock.close()
 
         task.add_done_callback(done)
@@ -312,25 +320,25 @@ class TlsTransport:
             connection.abort()
         except LinkClosed as error:
             if error.code == CloseReason.UNEXPECTED_CLOSE:
-                # It saw who we are, and was not looking for us.
-                log.debug("%s left without a word", connection.peername)
+                # Normal when the dialler saw this node's id and expected a different peer.
+                log.debug("%s disconnected during the handshake", connection.peername)
             else:
                 self._quiet.warning("%s was not admitted: %s", connection.peername, error)
         except ConnectionResetError:
-            log.debug("%s left without a word", connection.peername)  # as above
-        except OSError as error:  # ssl.SSLError is one
+            log.debug("%s disconnected during the handshake", connection.peername)  # as above
+        except OSError as error:  # includes ssl.SSLError
             self._quiet.warning("%s was not admitted: %s", connection.peername, error)
         except asyncio.CancelledError:
             connection.abort()
             raise
 
     def _on_initiator_hello(self, connection: Connection, body: bytes) -> TlsLink:
-        """Someone dialled and said hello: answers, and hands the link to the node."""
+        """Check the dialler's hello, reply to it, and pass the new link to the node."""
         theirs, remote = _parse(connection, body)
         if theirs.network != self._network:
-            raise LinkClosed(CloseReason.DIFFERENT_NETWORK, "this node is of another network")
+            raise LinkClosed(CloseReason.DIFFERENT_NETWORK, "this node belongs to another network")
         if remote == self.peer:
-            raise LinkClosed(CloseReason.NOT_ALLOWED, "a node does not speak to itself")
+            raise LinkClosed(CloseReason.NOT_ALLOWED, "a node cannot connect to itself")
         if (
             len(self._connections) >= MAX_LINKS
             or self._links_per_peer[remote] >= MAX_LINKS_PER_PEER
@@ -355,10 +363,10 @@ class TlsTransport:
         avoid: Container[PeerId] = (),
         timeout: float = 5.0,
     ) -> Link:
-        """Connects to whoever listens at an address; see `Transport.dial`.
+        """Connect to the node at an address. See `Transport.dial`.
 
         Raises:
-            DialError: nobody, or somebody else, answered in time.
+            DialError: No acceptable peer answered in time.
         """
         deadline = asyncio.get_running_loop().time() + timeout
         failures: dict[str, DialError] = {}
@@ -374,8 +382,9 @@ class TlsTransport:
         for tried, host in enumerate(hosts, 1):
             remaining = deadline - asyncio.get_running_loop().time()
             if remaining <= 0:
-                break  # another time chance begins with others
-            # Who is frozen does not take all of the time; who is far away needs a good deal of it.
+                break  # the next dial tries the hosts in a new random order
+            # Half of the timeout: a stalled host cannot use all of it, and a distant host has
+            # enough.
             host_timeout = remaining if tried == len(hosts) else min(remaining, timeout / 2)
             try:
                 return await self._dial_host(host, protocol, expect, avoid, host_timeout)
@@ -403,7 +412,7 @@ class TlsTransport:
         try:
             async with asyncio.timeout_at(deadline):
                 connected = await _connected_socket(host, self._source)
-        except OSError as error:  # TimeoutError is one
+        except OSError as error:  # includes TimeoutError
             raise connect_error(error) from error
         connection = Connection(on_hello, str(host))
         try:
@@ -412,32 +421,35 @@ class TlsTransport:
                     lambda: connection,
                     sock=connected,
                     ssl=self._client_context,
-                    server_hostname="",  # names prove nothing here, so none is sent
+                    server_hostname="",  # no SNI, because peers are identified by key
                     ssl_handshake_timeout=timeout,
                     ssl_shutdown_timeout=SHUTDOWN_TIMEOUT,
                 )
                 self._check_peer(_remote(connection), expect, avoid)
                 connection.write(ours.frame())
                 await connection.established
-        except BaseException:  # a cancelled dial, too, leaves no connection
+        except BaseException:  # includes cancellation
             connection.abort()
             raise
         return links[0]
 
     def _check_peer(self, remote: PeerId, expect: PeerId | None, avoid: Container[PeerId]) -> None:
         if remote == self.peer:
-            raise DialError("that is this node itself", DialCause.SELF)
+            raise DialError("the address is this node itself", DialCause.SELF)
         if expect is not None and remote != expect:
             raise DialError(
                 f"{remote.short} answered, not {expect.short} (wrong peer)", DialCause.WRONG_PEER
             )
         if remote in avoid:
-            raise DialError(f"{remote.short} answered, and is known", DialCause.WRONG_PEER)
+            raise DialError(f"{remote.short} answered, but is already known", DialCause.WRONG_PEER)
 
     def _on_acceptor_hello(self, connection: Connection, body: bytes, ours: Hello) -> TlsLink:
         theirs, remote = _parse(connection, body)
         if theirs.network != ours.network or theirs.protocol != ours.protocol:
-            raise LinkClosed(CloseReason.PROTOCOL_VIOLATION, "the hello answers another one")
+            raise LinkClosed(
+                CloseReason.PROTOCOL_VIOLATION,
+                "the peer's hello has a different network or protocol",
+            )
         binding = compute_binding(self.peer, remote, ours, theirs)
         self._register(connection, remote)
         return TlsLink(connection, remote, ours.protocol, True, binding)
@@ -475,14 +487,14 @@ def _parse(connection: Connection, body: bytes) -> tuple[Hello, PeerId]:
 
 
 async def _connected_socket(host: HostPort, source: tuple[str, int] | None) -> socket.socket:
-    """Connects to a numeric address. The socket is made here so that a forked child can give it up."""
+    """Connect to an IP address, with a tracked socket that forked children close."""
     family = socket.AF_INET6 if ":" in host.host else socket.AF_INET
     sock = new_socket(family, protocol=socket.IPPROTO_TCP)
     try:
         if source is not None:
             sock.bind(source)
         await asyncio.get_running_loop().sock_connect(sock, tuple(host))
-    except BaseException:  # a cancelled dial, too, leaves no socket
+    except BaseException:  # includes cancellation
         sock.close()
         raise
     return sock
@@ -505,7 +517,8 @@ async def _listening_socket(address: HostPort) -> socket.socket:
             with contextlib.suppress(OSError):
                 listener.close()
         raise BindError(
-            f"cannot listen on {address}: {error.strerror}; stop whoever uses it, choose another "
-            "address with listen='HOST:PORT', or let the system choose a port with port 0"
+            f"cannot listen on {address}: {error.strerror}; stop the process that uses "
+            "it, choose another address with listen='HOST:PORT', or let the system "
+            "choose a port with port 0"
         ) from error
     return listener
