@@ -1,4 +1,4 @@
-"""Nodes that discover each other over memory, with a clock that tests may turn."""
+"""Discovery fixtures: nodes on a memory hub, with a clock that tests can set."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Clock:
 
 
 class Node:
-    """One node; ``discovery`` is None until it is started."""
+    """A node with a memory transport. `discovery` is set by `start`."""
 
     def __init__(
         self, net: Net, secret: SecretKey, address_book: Path | None, **settings: Any
@@ -68,13 +68,13 @@ class Node:
         await self.transport.close()
 
     async def crash(self) -> None:
-        """Ends without a goodbye."""
+        """Stop without sending a departure."""
         self.net.hub.crash(self.peer)
         await self.discovery.close()
 
 
 class Attacker:
-    """A peer that says anything. Everything that it is sent is in ``received``."""
+    """A peer that can send arbitrary messages. It collects incoming messages in `received`."""
 
     def __init__(self, net: Net, secret: SecretKey | None = None) -> None:
         self.net = net
@@ -114,7 +114,7 @@ class Attacker:
 
 
 class Net:
-    """A network in memory."""
+    """An in-memory network of nodes that share a clock."""
 
     def __init__(self) -> None:
         self.hub = MemoryHub()
@@ -137,7 +137,7 @@ class Net:
         return node
 
     async def full(self, count: int, **settings: Any) -> list[Node]:
-        """Nodes that all know each other."""
+        """Start `count` nodes and wait until they all know each other."""
         first = await self.node(**settings)
         nodes = [first, *[await self.node([first], **settings) for _ in range(count - 1)]]
         peers = [node.peer for node in nodes]
@@ -150,7 +150,7 @@ class Net:
 
 
 async def settle() -> None:
-    """Lets everybody work until nothing is under way any more, in a network without timers to come."""
+    """Run the event loop until all in-flight messages are handled. It does not wait for timers."""
     await turns(200)
 
 

@@ -1,4 +1,4 @@
-"""Which entries are taken, and which are not."""
+"""The rules by which the peer table accepts, evicts and purges entries."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def entry(
     network: Digest = NETWORK,
     groups: frozenset[Digest] = frozenset(),
 ) -> SignedPeerEntry:
-    """An entry whose version is given relative to now."""
+    """Return a signed entry whose version is relative to `NOW`."""
     version = PeerVersion(NOW + start, NOW + update)
     return PeerEntry(network=network, version=version, peer=secret.peer, groups=groups).sign(secret)
 
@@ -32,7 +32,7 @@ def make_table(**settings: int) -> PeerTable:
     return PeerTable(entry(secret=OWN), DiscoveryConfig(**settings))
 
 
-def test_new_then_updated_then_old() -> None:
+def test_upsert_accepts_only_newer_versions() -> None:
     table = make_table()
     assert table.upsert(entry(0, 0), NOW) is UpsertResult.NEW
     assert table.upsert(entry(0, 1), NOW) is UpsertResult.UPDATED
@@ -54,14 +54,16 @@ def test_new_then_updated_then_old() -> None:
         (entry(5, 5, secret=OWN), UpsertResult.OWN),
     ],
 )
-def test_the_rules(signed: SignedPeerEntry, result: UpsertResult) -> None:
+def test_upsert_checks_network_dates_and_owner(
+    signed: SignedPeerEntry, result: UpsertResult
+) -> None:
     table = make_table()
     assert table.classify(signed.entry, NOW) is result
     assert table.upsert(signed, NOW) is result
     assert (table.get(PEER.peer) is not None) == result.is_accepted
 
 
-def test_an_entry_from_the_future_does_not_lock_its_owner_out() -> None:
+def test_future_entry_does_not_lock_out_its_owner() -> None:
     table = make_table()
     year = 365 * 24 * 3600 * 1000
     table.upsert(entry(0, year), NOW)
@@ -69,20 +71,20 @@ def test_an_entry_from_the_future_does_not_lock_its_owner_out() -> None:
 
 
 class NoDriftCheck(PeerTable):
-    """The planted bug: dates ahead are believed."""
+    """Planted bug: entries dated in the future are accepted."""
 
     def _is_future_dated(self, version: PeerVersion, now_ms: int) -> bool:
         return False
 
 
-def test_without_the_check_it_would() -> None:
+def test_future_entry_locks_out_owner_without_drift_check() -> None:
     table = NoDriftCheck(entry(secret=OWN), DiscoveryConfig())
     year = 365 * 24 * 3600 * 1000
     table.upsert(entry(0, year), NOW)
     assert table.upsert(entry(0, 1), NOW) is UpsertResult.STALE
 
 
-def test_what_was_taken_by_a_wrong_clock_is_forgotten_by_the_right_one() -> None:
+def test_purge_removes_future_data_after_clock_correction() -> None:
     table = make_table()
     hour = 3600 * 1000
     table.upsert(entry(0, hour), NOW + hour)
@@ -92,22 +94,24 @@ def test_what_was_taken_by_a_wrong_clock_is_forgotten_by_the_right_one() -> None
     assert table.tombstone(PeerId("gone")) is None
 
 
-def test_nor_is_it_in_the_way_of_its_owner_until_then() -> None:
+def test_future_entry_is_replaced_after_clock_correction() -> None:
     table = make_table()
     minute = 60 * 1000
     table.upsert(entry(0, minute), NOW + minute)
     assert table.upsert(entry(0, 1), NOW) is UpsertResult.UPDATED
 
 
-def test_nor_is_its_goodbye() -> None:
+def test_future_tombstone_is_dropped_after_clock_correction() -> None:
     table = make_table()
     minute = 60 * 1000
     table.depart(PEER.peer, Tombstone(PeerVersion(NOW, NOW + minute), b"", NOW + 6 * minute))
     assert table.upsert(entry(0, 1), NOW) is UpsertResult.NEW
-    assert table.upsert(entry(0, minute), NOW + minute) is UpsertResult.UPDATED, "nor later on"
+    assert table.upsert(entry(0, minute), NOW + minute) is UpsertResult.UPDATED, (
+        "the tombstone does not apply later either"
+    )
 
 
-def test_a_departed_peer_comes_back_only_with_a_newer_entry() -> None:
+def test_departed_peer_returns_only_with_newer_entry() -> None:
     table = make_table()
     table.upsert(entry(0, 5), NOW)
     assert table.depart(PEER.peer, Tombstone(PeerVersion(NOW, NOW + 7), b"", NOW + 300_000))
@@ -117,7 +121,7 @@ def test_a_departed_peer_comes_back_only_with_a_newer_entry() -> None:
     assert table.get(PEER.peer) is not None
 
 
-def test_goodbyes_are_forgotten_in_time() -> None:
+def test_tombstones_are_bounded_and_expire() -> None:
     table = make_table(max_peers=2)
     for n in range(3):
         table.depart(PeerId(str(n)), Tombstone(PeerVersion(NOW, NOW), b"", NOW + 1000 * n))
@@ -127,7 +131,7 @@ def test_goodbyes_are_forgotten_in_time() -> None:
     assert table.tombstone(PeerId("2")) is not None
 
 
-def test_what_is_not_renewed_is_purged() -> None:
+def test_purge_removes_entry_at_its_deadline() -> None:
     table = make_table()
     table.upsert(entry(0, 100), NOW)
     assert table.next_deadline_ms() == NOW + 300_100
@@ -136,14 +140,14 @@ def test_what_is_not_renewed_is_purged() -> None:
     assert table.next_deadline_ms() is None
 
 
-def test_the_number_of_peers_is_bounded() -> None:
+def test_table_limits_number_of_peers() -> None:
     table = make_table(max_peers=3)
     results = [table.upsert(entry(secret=SecretKey.generate()), NOW) for _ in range(4)]
     assert results == [UpsertResult.NEW] * 3 + [UpsertResult.FULL]
     assert table.upsert(entry(secret=OWN), NOW) is UpsertResult.OWN
 
 
-def test_the_bytes_of_all_entries_are_bounded() -> None:
+def test_table_limits_total_bytes() -> None:
     size = len(entry().raw)
     table = make_table(max_bytes=2 * size + 20)
     assert table.upsert(entry(), NOW) is UpsertResult.NEW
@@ -151,12 +155,10 @@ def test_the_bytes_of_all_entries_are_bounded() -> None:
     assert table.upsert(entry(secret=SecretKey.generate()), NOW) is UpsertResult.FULL
     assert table.upsert(entry(0, 1), NOW) is UpsertResult.UPDATED
     bigger = entry(0, 2, groups=frozenset({Digest("g")}))
-    assert table.upsert(bigger, NOW) is UpsertResult.FULL, (
-        "an update must not pass by the bound either"
-    )
+    assert table.upsert(bigger, NOW) is UpsertResult.FULL, "the limit also applies to updates"
 
 
-def test_others_make_room_but_not_all() -> None:
+def test_eviction_spares_kept_peers() -> None:
     table = make_table(max_peers=3)
     keys = [SecretKey.generate() for _ in range(3)]
     for key in keys:
@@ -168,7 +170,7 @@ def test_others_make_room_but_not_all() -> None:
     assert table.evict_for(entry(secret=OWN), {*kept, PEER.peer}) == []
 
 
-def test_a_snapshot_does_not_change() -> None:
+def test_snapshot_is_unaffected_by_later_changes() -> None:
     table = make_table()
     empty = table.snapshot()
     table.upsert(entry(), NOW)
@@ -181,7 +183,7 @@ def test_a_snapshot_does_not_change() -> None:
     assert table.snapshot() is table.snapshot()
 
 
-def test_a_catalog_answers() -> None:
+def test_catalog_queries_return_matching_entries() -> None:
     table = make_table()
     group = Digest("g")
     table.upsert(entry(groups=frozenset({group})), NOW)
@@ -190,10 +192,10 @@ def test_a_catalog_answers() -> None:
     assert catalog.members(Digest("h")) == []
     assert PEER.peer in catalog
     assert OWN.peer in catalog
-    assert PeerId("nobody") not in catalog
+    assert PeerId("unknown") not in catalog
     assert [signed.entry.peer for signed in catalog.iter()] == [OWN.peer, PEER.peer]
     assert [peer.peer for peer in catalog.peers()] == [PEER.peer]
-    assert catalog.get(PeerId("nobody")) is None
+    assert catalog.get(PeerId("unknown")) is None
     assert "1 peers" in repr(catalog)
 
 
@@ -207,6 +209,6 @@ def test_a_catalog_answers() -> None:
         {"max_peers": 0},
     ],
 )
-def test_settings_out_of_range(settings: dict[str, float]) -> None:
+def test_config_rejects_out_of_range_values(settings: dict[str, float]) -> None:
     with pytest.raises(ConfigError, match="discovery: "):
         DiscoveryConfig(**settings)  # type: ignore[arg-type]  # wrong on purpose

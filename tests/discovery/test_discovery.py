@@ -1,4 +1,4 @@
-"""How nodes find each other, hear of changes, part, and come back."""
+"""Discovery between well-behaved nodes: joining, updates, departures and restarts."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def tickets_seen(by: Discovery, of: Discovery) -> list[bytes]:
     return [] if entry is None else [ticket.data for ticket in entry.tickets]
 
 
-async def test_tickets_are_shown_to_all_replaced_and_shown_no_more(net: Net) -> None:
+async def test_ticket_changes_reach_other_nodes(net: Net) -> None:
     one, _, other = await net.full(3)
     owner = one.discovery
     mine, yours = Digest("mine"), Digest("yours")
@@ -51,9 +51,9 @@ async def test_tickets_are_shown_to_all_replaced_and_shown_no_more(net: Net) -> 
     assert owner.add_ticket(Ticket(mine, b"2"))
     assert owner.add_ticket(Ticket(yours, b"3"))
     version = owner.me().version
-    assert not owner.add_ticket(Ticket(mine, b"1")), "it is shown once"
+    assert not owner.add_ticket(Ticket(mine, b"1")), "a duplicate is not added"
     assert not owner.remove_ticket(Ticket(mine, b"9").id)
-    assert owner.me().version == version, "nothing has changed, so nothing is told"
+    assert owner.me().version == version, "a no-op does not bump the version"
     await until(lambda: sorted(tickets_seen(other.discovery, owner)) == [b"1", b"2", b"3"])
     assert owner.remove_ticket(Ticket(mine, b"1").id)
     assert owner.replace_ticket(Ticket(mine, b"4"))
@@ -63,7 +63,7 @@ async def test_tickets_are_shown_to_all_replaced_and_shown_no_more(net: Net) -> 
     await until(lambda: tickets_seen(other.discovery, owner) == [b"3"])
 
 
-async def test_an_entry_that_is_full_stays_as_it_is(net: Net) -> None:
+async def test_add_ticket_to_full_entry_leaves_it_unchanged(net: Net) -> None:
     one = await net.node()
     for number in range(MAX_TICKETS_OF_CLASS):
         one.discovery.add_ticket(Ticket(Digest("c"), b"%d" % number))
@@ -71,24 +71,24 @@ async def test_an_entry_that_is_full_stays_as_it_is(net: Net) -> None:
     with pytest.raises(CodecError):
         one.discovery.add_ticket(Ticket(Digest("c"), b"one more"))
     assert one.discovery.me() == before
-    assert one.discovery.replace_ticket(Ticket(Digest("c"), b"one")), "that makes room"
+    assert one.discovery.replace_ticket(Ticket(Digest("c"), b"one")), "replacing frees the room"
 
 
-async def test_all_find_all_by_one_bootstrap_address(net: Net) -> None:
+async def test_nodes_form_full_mesh_from_one_bootstrap_address(net: Net) -> None:
     nodes = await net.full(6)
     await until(lambda: all(len(node.discovery.neighbours()) == 5 for node in nodes))
 
 
-async def test_a_chain_of_introductions_is_enough(net: Net) -> None:
+async def test_chain_of_bootstrap_addresses_connects_all_nodes(net: Net) -> None:
     nodes = [await net.node()]
     for _ in range(5):
         nodes.append(await net.node([nodes[-1]]))
     await until(lambda: all(len(node.discovery.catalog()) == 5 for node in nodes))
 
 
-async def test_many_nodes_keep_few_neighbours_and_know_all(net: Net) -> None:
+async def test_large_network_has_bounded_neighbours_and_full_catalogs(net: Net) -> None:
     nodes = await net.full(24, min_neighbours=3, max_neighbours=6)
-    # Six accepted at most, besides the three and the bootstrap address that are dialled.
+    # At most six accepted links, plus three dialled ones and the bootstrap address.
     assert all(len(node.discovery.neighbours()) <= 6 + 3 + 1 for node in nodes)
     group = Digest("g")
     nodes[7].discovery.add_groups(group)
@@ -97,7 +97,7 @@ async def test_many_nodes_keep_few_neighbours_and_know_all(net: Net) -> None:
     )
 
 
-async def test_changes_of_an_entry_get_around(net: Net) -> None:
+async def test_group_and_tag_changes_reach_other_nodes(net: Net) -> None:
     one, two, three = await net.full(3)
     group, tag = Digest("g"), Digest("t")
     one.discovery.add_groups(group)
@@ -111,7 +111,7 @@ async def test_changes_of_an_entry_get_around(net: Net) -> None:
     await until(lambda: not three.discovery.catalog().tagged(tag))
 
 
-async def test_only_a_change_makes_a_new_version(net: Net) -> None:
+async def test_version_increases_only_on_change(net: Net) -> None:
     node = await net.node()
     await turns()
     versions = [node.discovery.me().version]
@@ -129,7 +129,7 @@ async def test_only_a_change_makes_a_new_version(net: Net) -> None:
     assert versions == sorted(set(versions))
 
 
-async def test_a_goodbye_reaches_everybody_and_stays(net: Net) -> None:
+async def test_departure_removes_peer_everywhere(net: Net) -> None:
     nodes = await net.full(5)
     departing = nodes[2]
     await departing.close()
@@ -140,7 +140,7 @@ async def test_a_goodbye_reaches_everybody_and_stays(net: Net) -> None:
     assert departing.peer not in newcomer.discovery.catalog()
 
 
-async def test_who_crashes_is_known_until_it_is_purged(net: Net) -> None:
+async def test_crashed_peer_stays_in_catalog_until_purged(net: Net) -> None:
     one, two = await net.full(2)
     await two.crash()
     await until(lambda: one.discovery.neighbours() == ())
@@ -149,8 +149,8 @@ async def test_who_crashes_is_known_until_it_is_purged(net: Net) -> None:
     assert two.peer in one.discovery.catalog()
 
 
-async def test_the_purge_is_told(net: Net) -> None:
-    # Renewed every 0.1 s by those who live, forgotten after 0.6 s of a clock that runs.
+async def test_purge_emits_peer_departed(net: Net) -> None:
+    # With a running clock, live nodes renew every 0.1 s and entries expire after 0.6 s.
     def running() -> int:
         return int(asyncio.get_running_loop().time() * 1000) + 1_700_000_000_000
 
@@ -167,7 +167,7 @@ async def test_the_purge_is_told(net: Net) -> None:
     assert PeerDeparted(three.peer) not in seen
 
 
-async def test_a_peer_that_returns_is_found_again(net: Net) -> None:
+async def test_restarted_peer_is_rediscovered(net: Net) -> None:
     one = await net.node()
     secret = SecretKey.generate()
     two = await net.node([one], secret=secret)
@@ -183,9 +183,7 @@ async def test_a_peer_that_returns_is_found_again(net: Net) -> None:
 
 
 @pytest.mark.parametrize("departed", [True, False])
-async def test_a_peer_whose_clock_went_back_overtakes_its_former_self(
-    net: Net, departed: bool
-) -> None:
+async def test_restart_with_earlier_clock_supersedes_old_entry(net: Net, departed: bool) -> None:
     one = await net.node()
     secret = SecretKey.generate()
     two = await net.node([one], secret=secret)
@@ -197,14 +195,14 @@ async def test_a_peer_whose_clock_went_back_overtakes_its_former_self(
     await until(lambda: groups_seen(one.discovery, restarted_node.discovery) == {group})
 
 
-async def test_two_nodes_with_one_key_are_reported_and_do_not_storm(
+async def test_duplicate_key_does_not_cause_update_storm(
     net: Net, caplog: pytest.LogCaptureFixture
 ) -> None:
     one = await net.node()
     secret = SecretKey.generate()
     two = await net.node([one], secret=secret)
     await until(lambda: one.knows(two.peer))
-    net.hub.listening.pop(two.address)  # as if it were another machine
+    net.hub.listening.pop(two.address)  # free the address, as if the clone ran on another machine
     net.clock.ms += 1000
     updates: list[Event] = []
     one.discovery.subscribe(updates.append)
@@ -215,7 +213,7 @@ async def test_two_nodes_with_one_key_are_reported_and_do_not_storm(
     assert clone.peer == two.peer
 
 
-async def test_a_partition_heals(net: Net) -> None:
+async def test_updates_cross_healed_partition(net: Net) -> None:
     nodes = await net.full(4)
     left, right = nodes[:2], nodes[2:]
     net.hub.partition([n.peer for n in left], [n.peer for n in right])
@@ -228,10 +226,10 @@ async def test_a_partition_heals(net: Net) -> None:
     await until(lambda: groups_seen(left[1].discovery, right[0].discovery) == {Digest("right")})
 
 
-async def test_what_cannot_even_be_dialled_is_left_for_a_while(
+async def test_unexpected_dial_exception_backs_off(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whatever a dial raises is a failure with a pause after it, or it would be tried for ever."""
+    """Any exception must cause a backoff, or the dial would be retried in a busy loop."""
     dials: list[str] = []
     node = await net.node(["a typo"])
 
@@ -244,7 +242,7 @@ async def test_what_cannot_even_be_dialled_is_left_for_a_while(
     assert 2 < len(dials) < 30
 
 
-async def test_a_bootstrap_node_that_comes_later_is_found(net: Net) -> None:
+async def test_late_bootstrap_node_is_reached(net: Net) -> None:
     late = SecretKey.generate()
     address = net.hub.bind(
         late, net.nodes[0].transport.network if net.nodes else Digest("x")
@@ -256,7 +254,7 @@ async def test_a_bootstrap_node_that_comes_later_is_found(net: Net) -> None:
     await until(lambda: early.knows(node.peer))
 
 
-async def test_events_tell_the_story(net: Net) -> None:
+async def test_events_report_discovery_update_and_departure(net: Net) -> None:
     one = await net.node()
     events = one.discovery.events()
     two = await net.node([one])
@@ -276,7 +274,7 @@ async def test_events_tell_the_story(net: Net) -> None:
         await anext(events)
 
 
-async def test_a_slow_reader_loses_the_oldest_events(net: Net) -> None:
+async def test_slow_reader_loses_oldest_events(net: Net) -> None:
     one = await net.node(events_backlog=3)
     events = one.discovery.events()
     for _ in range(5):
@@ -286,8 +284,8 @@ async def test_a_slow_reader_loses_the_oldest_events(net: Net) -> None:
     assert isinstance(await anext(events), PeerDiscovered | PeerUpdated)
 
 
-async def test_a_reader_that_went_away_is_forgotten(net: Net) -> None:
-    """A loop over events that is left closes nothing, and its backlog must not stay for ever."""
+async def test_abandoned_event_iterator_is_unsubscribed(net: Net) -> None:
+    """Leaving an `async for` does not close the iterator, so its backlog must be garbage-collected."""
     one, _ = await net.full(2)
     streams = [one.discovery.events() for _ in range(5)]
     streams[0].close()
@@ -298,8 +296,8 @@ async def test_a_reader_that_went_away_is_forgotten(net: Net) -> None:
     assert not len(one.discovery._streams)
 
 
-async def test_a_reader_that_waits_is_kept(net: Net) -> None:
-    """Even by a task that nobody else holds."""
+async def test_awaited_event_iterator_is_not_collected(net: Net) -> None:
+    """This holds even if nothing else refers to the waiting task."""
     (one,) = await net.full(1)
     received: list[Event] = []
 
@@ -316,7 +314,7 @@ async def test_a_reader_that_waits_is_kept(net: Net) -> None:
     assert received[0].entry.peer == two.peer
 
 
-async def test_a_watcher_is_called_once_a_turn(net: Net) -> None:
+async def test_watcher_is_called_once_per_loop_iteration(net: Net) -> None:
     node = await net.node()
     await leave_time(0.01)
     calls: list[int] = []
@@ -331,7 +329,7 @@ async def test_a_watcher_is_called_once_a_turn(net: Net) -> None:
     assert calls == [50]
 
 
-async def test_a_subscriber_that_raises_is_reported_and_others_are_told(net: Net) -> None:
+async def test_failing_subscriber_is_reported_and_does_not_block_others(net: Net) -> None:
     reported: list[object] = []
     asyncio.get_running_loop().set_exception_handler(
         lambda loop, context: reported.append(context["exception"])
@@ -351,22 +349,22 @@ async def test_a_subscriber_that_raises_is_reported_and_others_are_told(net: Net
     assert set(reported) == {bug}
 
 
-async def test_dial_and_sync(net: Net) -> None:
+async def test_dial_and_sync_with_fetch_catalog_or_raise(net: Net) -> None:
     one, two = await net.full(2)
     three = await net.node()
     await three.discovery.sync_with(one.address)
     assert three.knows(one.peer, two.peer)
     await three.discovery.sync_with(one.address)
     four = await net.node()
-    await four.discovery.dial("memory:nobody", two.address)
+    await four.discovery.dial("memory:unused", two.address)
     await until(lambda: four.knows(one.peer, two.peer, three.peer))
-    with pytest.raises(DialError, match="nobody listens"):
-        await four.discovery.dial("memory:nobody", "memory:none")
+    with pytest.raises(DialError, match="nothing listens"):
+        await four.discovery.dial("memory:unused", "memory:none")
     with pytest.raises(DialError):
-        await four.discovery.sync_with("memory:nobody")
+        await four.discovery.sync_with("memory:unused")
 
 
-async def test_who_dials_at_once_from_both_sides_ends_with_one_link(net: Net) -> None:
+async def test_simultaneous_dial_leaves_one_link(net: Net) -> None:
     for _ in range(5):
         one, two = await net.node(), await net.node()
         await asyncio.gather(one.discovery.dial(two.address), two.discovery.dial(one.address))
@@ -379,19 +377,19 @@ async def test_who_dials_at_once_from_both_sides_ends_with_one_link(net: Net) ->
 
 
 class NewestWins(Gossip):
-    """The planted bug: each side keeps the link that it saw last, and they see them in another order."""
+    """Planted bug: each side keeps the link that it saw last, and the sides see different orders."""
 
     def _should_replace(self, link: Link, existing: GossipPeer) -> bool:
         return True
 
 
 @pytest.mark.parametrize("kind", [Gossip, NewestWins])
-async def test_two_links_in_one_direction_leave_one(
+async def test_two_links_in_same_direction_leave_one(
     net: Net, monkeypatch: pytest.MonkeyPatch, kind: type[Gossip]
 ) -> None:
     monkeypatch.setattr(discovery, "Gossip", kind)
     one, two = await net.node(), await net.node()
-    # The other side adopts each as it is dialled; this side in the opposite order.
+    # The remote side adopts the links in dial order, and this side in reverse order.
     links = [await one.transport.dial(two.address, PROTOCOL) for _ in range(2)]
     for link in reversed(links):
         one.discovery._gossip.adopt(link)
@@ -399,15 +397,15 @@ async def test_two_links_in_one_direction_leave_one(
     assert [link.closed for link in links].count(False) == (1 if kind is Gossip else 0)
 
 
-async def test_feed_takes_what_came_by_another_way(net: Net) -> None:
+async def test_feed_adds_entry_and_dials_peer(net: Net) -> None:
     one, two = await net.node(), await net.node()
     assert one.discovery.feed(two.discovery.catalog().local())
     assert not one.discovery.feed(two.discovery.catalog().local())
     assert one.knows(two.peer)
-    await until(lambda: two.knows(one.peer))  # it is dialled, too
+    await until(lambda: two.knows(one.peer))  # the fed peer is dialled
 
 
-async def test_closing_twice_is_closing_once(net: Net) -> None:
+async def test_close_is_idempotent(net: Net) -> None:
     node = await net.node()
     await node.close()
     await node.close()

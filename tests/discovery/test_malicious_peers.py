@@ -1,4 +1,4 @@
-"""What a member of the network that means ill can and cannot do to discovery."""
+"""Discovery under attack by a peer of the same network: forgeries, floods and stalls."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ NETWORK = Digest("tests")
 
 
 def forged(victim: PeerEntry, forger: SecretKey, **changes: object) -> bytes:
-    """A newer entry of somebody else, signed with the wrong key."""
+    """Return a newer version of the victim's entry, signed with the forger's key."""
     entry = victim.revised(victim.version.update_ms + 1, **changes)
     encoded = entry._encode()
     signature = forger.sign(peers._ENTRY_CONTEXT + encoded)
@@ -45,7 +45,7 @@ async def attacker(net: Net) -> Attacker:
     return Attacker(net)
 
 
-async def test_nobody_speaks_for_another(net: Net, attacker: Attacker) -> None:
+async def test_forged_entry_is_rejected_and_closes_link(net: Net, attacker: Attacker) -> None:
     one, two = await net.full(2)
     await attacker.dial(one)
     attacker.send(
@@ -59,10 +59,10 @@ async def test_nobody_speaks_for_another(net: Net, attacker: Attacker) -> None:
     assert entry.groups == frozenset()
 
 
-async def test_without_the_check_a_forgery_would_be_believed(
+async def test_forged_entry_is_accepted_without_signature_check(
     net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The planted bug: entries are taken as `peek` shows them."""
+    """Planted bug: entries are decoded without verifying the signature."""
 
     def decode_unverified(raw: bytes) -> SignedPeerEntry:
         return SignedPeerEntry(SignedPeerEntry.peek(raw), raw)
@@ -75,11 +75,11 @@ async def test_without_the_check_a_forgery_would_be_believed(
     attacker.send(
         Entries((forged(two.discovery.me(), attacker.secret, groups=frozenset({NETWORK})),))
     )
-    # Not for long: its owner hears of an entry newer than its own, and goes beyond it.
+    # Check the events, because the victim soon supersedes the forged entry.
     await until(lambda: any(isinstance(e, PeerUpdated) and e.entry.groups for e in events))
 
 
-async def test_what_came_after_a_forgery_is_void(net: Net, attacker: Attacker) -> None:
+async def test_entries_after_forgery_are_discarded(net: Net, attacker: Attacker) -> None:
     one, two = await net.full(2)
     other = SecretKey.generate()
     version = PeerVersion(net.clock.ms, net.clock.ms)
@@ -94,7 +94,7 @@ async def test_what_came_after_a_forgery_is_void(net: Net, attacker: Attacker) -
 @pytest.mark.parametrize(
     "junk", [b"", b"\xc1", b"\x93\x09\x01\x02", b"\x92\x01\x91\xc4\x01x", bytes(999)]
 )
-async def test_junk_ends_the_link_and_nothing_else(
+async def test_malformed_message_closes_only_that_link(
     net: Net, attacker: Attacker, junk: bytes
 ) -> None:
     one, two = await net.full(2)
@@ -105,7 +105,7 @@ async def test_junk_ends_the_link_and_nothing_else(
     await until(lambda: one.discovery.catalog().members(NETWORK))
 
 
-async def test_a_message_has_a_longest_size(net: Net, attacker: Attacker) -> None:
+async def test_oversized_message_closes_link(net: Net, attacker: Attacker) -> None:
     (one,) = await net.full(1)
     await attacker.dial(one)
     attacker.link.send(bytes(wire.codec.limit + 1))
@@ -114,10 +114,10 @@ async def test_a_message_has_a_longest_size(net: Net, attacker: Attacker) -> Non
     assert "at most" in reason
 
 
-async def test_a_link_is_told_how_long_a_message_may_be(
+async def test_gossip_sets_frame_limit_on_link(
     net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Unfinished messages of strangers wait in memory: no link may gather more than one message."""
+    """Partial messages use memory, so a link must not buffer more than one message of maximum size."""
     limits: list[int] = []
 
     def limit(link: MemoryLink, size: int) -> None:
@@ -129,7 +129,7 @@ async def test_a_link_is_told_how_long_a_message_may_be(
     assert limits == [wire.codec.limit]
 
 
-async def test_an_entry_of_another_network_is_a_violation(net: Net, attacker: Attacker) -> None:
+async def test_entry_of_other_network_closes_link(net: Net, attacker: Attacker) -> None:
     (one,) = await net.full(1)
     await attacker.dial(one)
     attacker.send(Entries((attacker.signed(network=Digest("elsewhere")).raw,)))
@@ -137,7 +137,7 @@ async def test_an_entry_of_another_network_is_a_violation(net: Net, attacker: At
     assert len(one.discovery.catalog()) == 0
 
 
-async def test_an_older_version_changes_nothing(net: Net, attacker: Attacker) -> None:
+async def test_replayed_old_entry_is_ignored(net: Net, attacker: Attacker) -> None:
     one, two = await net.full(2)
     before = two.discovery.catalog().local()
     two.discovery.add_groups(NETWORK)
@@ -145,11 +145,13 @@ async def test_an_older_version_changes_nothing(net: Net, attacker: Attacker) ->
     await attacker.dial(one)
     attacker.send(Entries((before.raw,)), CatalogEnd())
     await leave_time(0.01)
-    assert one.discovery.catalog().members(NETWORK), "an old entry, though well signed, is no news"
+    assert one.discovery.catalog().members(NETWORK), (
+        "a correctly signed old entry does not replace a newer one"
+    )
     assert not attacker.link.closed
 
 
-async def test_an_entry_dated_ahead_is_refused(
+async def test_future_entry_is_rejected(
     net: Net, attacker: Attacker, caplog: pytest.LogCaptureFixture
 ) -> None:
     (one,) = await net.full(1)
@@ -161,7 +163,7 @@ async def test_an_entry_dated_ahead_is_refused(
     await until(lambda: one.knows(attacker.peer))
 
 
-async def test_nobody_says_goodbye_for_another(net: Net, attacker: Attacker) -> None:
+async def test_forged_departure_is_rejected(net: Net, attacker: Attacker) -> None:
     one, two = await net.full(2)
     await attacker.dial(one)
     version = two.discovery.me().version
@@ -178,7 +180,7 @@ async def test_nobody_says_goodbye_for_another(net: Net, attacker: Attacker) -> 
 
 
 @pytest.mark.parametrize("seconds", [60, -301])
-async def test_a_goodbye_of_another_time_is_ignored(
+async def test_departure_outside_time_window_is_ignored(
     net: Net, attacker: Attacker, seconds: int
 ) -> None:
     (one,) = await net.full(1)
@@ -196,7 +198,7 @@ async def test_a_goodbye_of_another_time_is_ignored(
     assert one.knows(attacker.peer)
 
 
-async def test_a_goodbye_replayed_after_the_return_is_ignored(net: Net, attacker: Attacker) -> None:
+async def test_departure_replayed_after_restart_is_ignored(net: Net, attacker: Attacker) -> None:
     one = await net.node()
     secret = SecretKey.generate()
     two = await net.node([one], secret=secret)
@@ -212,25 +214,25 @@ async def test_a_goodbye_replayed_after_the_return_is_ignored(net: Net, attacker
     assert one.knows(restarted_node.peer)
 
 
-async def test_who_sends_too_much_is_cut_off(net: Net, attacker: Attacker) -> None:
+async def test_too_many_entries_close_link(net: Net, attacker: Attacker) -> None:
     (one,) = await net.full(1, max_peers=10)
     await attacker.dial(one)
     for n in range(30):
         attacker.send(Entries((attacker.signed(net.clock.ms + n).raw,)))
     code, reason, _ = await attacker.close_future
     assert code == CloseReason.PROTOCOL_VIOLATION
-    assert "more entries" in reason
+    assert "exceeded the gossip rate limit" in reason
 
 
-async def test_who_pulls_too_often_is_cut_off(net: Net, attacker: Attacker) -> None:
+async def test_too_many_pulls_close_link(net: Net, attacker: Attacker) -> None:
     nodes = await net.full(4, max_peers=10)
     await attacker.dial(nodes[0])
     attacker.send(*[Pull() for _ in range(10)])
-    assert "more entries" in (await attacker.close_future)[1]
+    assert "exceeded the gossip rate limit" in (await attacker.close_future)[1]
 
 
 def large_entries(net: Net, count: int) -> list[bytes]:
-    """Signed entries of strangers, of about a thousand bytes each."""
+    """Return signed entries of made-up peers, of about 1,000 bytes each."""
     return entries(net, count, frozenset(Digest(str(n)) for n in range(24)))
 
 
@@ -243,15 +245,15 @@ def entries(net: Net, count: int, tags: frozenset[Digest] = frozenset()) -> list
     ]
 
 
-async def test_who_sends_too_many_bytes_is_cut_off(
+async def test_too_many_bytes_close_link_and_free_queue(
     net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What is not looked at yet waits in memory: it is bounded, and goes with who sent it."""
-    monkeypatch.setattr(gossip, "_TIME_SLICE", -1.0)  # nothing is ever looked at
+    """Unprocessed entries use memory, so they are bounded and discarded with their sender."""
+    monkeypatch.setattr(gossip, "_TIME_SLICE", -1.0)  # never process the queue
     one = await net.node(max_bytes=20_000)
     await attacker.dial(one)
     waiting = one.discovery._gossip
-    # All are made before the first is sent: with time it may send more.
+    # Create all entries first, because the rate limit refills over time.
     few, more = large_entries(net, 30), large_entries(net, 40)
     for raw in few:
         attacker.send(Entries((raw,)))
@@ -259,11 +261,11 @@ async def test_who_sends_too_many_bytes_is_cut_off(
     attacker.send(Entries(tuple(more)))
     code, reason, _ = await asyncio.wait_for(attacker.close_future, 5)
     assert code == CloseReason.PROTOCOL_VIOLATION
-    assert "larger ones, than any honest node has news" in reason
+    assert "exceeded the gossip rate limit for entries or bytes" in reason
     assert not waiting._work
 
 
-async def test_two_whole_catalogs_at_once_are_no_offence(net: Net, attacker: Attacker) -> None:
+async def test_burst_of_two_catalogs_is_allowed(net: Net, attacker: Attacker) -> None:
     one = await net.node(max_bytes=20_000)
     await attacker.dial(one)
     catalog = large_entries(net, 18)
@@ -273,7 +275,7 @@ async def test_two_whole_catalogs_at_once_are_no_offence(net: Net, attacker: Att
 
 
 def flush_unlimited(neighbour: GossipPeer) -> None:
-    """The planted bug: news go on as fast as they come."""
+    """Planted bug: updates are forwarded without a rate limit."""
     while neighbour._pending:
         updates = neighbour._pending.pop()
         assert isinstance(updates, bytes)
@@ -285,16 +287,16 @@ def has_entries(node: Node, updates: set[bytes]) -> bool:
 
 
 @pytest.mark.parametrize("paced", [True, False])
-async def test_who_passes_a_flood_on_is_not_cut_off_for_it(
+async def test_node_forwarding_flood_stays_within_rate_limit(
     net: Net, monkeypatch: pytest.MonkeyPatch, paced: bool
 ) -> None:
-    """Several make each as much news as they may; nobody may pass on as much as all of them."""
+    """Each attacker stays within its limit, but their combined updates exceed the limit of one link."""
     from tests.discovery.conftest import Attacker, settle
 
     if not paced:
         monkeypatch.setattr(GossipPeer, "flush", flush_unlimited)
     one, two = await net.full(2, max_peers=40)
-    await settle()  # each may have dialled the other, and then one of the links goes
+    await settle()  # after a simultaneous dial, wait until one link is closed
     link = two.discovery._gossip.neighbours[one.peer].link
     attackers = [Attacker(net) for _ in range(6)]
     for attacker in attackers:
@@ -313,13 +315,13 @@ async def test_who_passes_a_flood_on_is_not_cut_off_for_it(
 
 
 class NoRateLimit(GossipPeer):
-    """The planted bug: a neighbour may send whatever it likes."""
+    """Planted bug: incoming messages are not rate-limited."""
 
     def charge(self, entries: int, size: int) -> None:
         self.last_heard = self._loop.time()
 
 
-async def test_without_the_budget_it_would_go_on(
+async def test_flood_continues_without_rate_limit(
     net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(gossip, "GossipPeer", NoRateLimit)
@@ -331,8 +333,8 @@ async def test_without_the_budget_it_would_go_on(
     assert not attacker.link.closed
 
 
-async def test_a_peer_that_stalls_holds_nobody_up(net: Net, attacker: Attacker) -> None:
-    """It connects, says nothing, reads nothing: the others go on finding each other."""
+async def test_stalled_peer_does_not_block_gossip(net: Net, attacker: Attacker) -> None:
+    """The peer connects, then neither sends nor reads."""
     one, two = await net.full(2)
     await attacker.dial(one)
     net.hub.separate(attacker.peer, one.peer)
@@ -341,13 +343,13 @@ async def test_a_peer_that_stalls_holds_nobody_up(net: Net, attacker: Attacker) 
     net.hub.heal()
 
 
-async def test_a_peer_that_is_silent_for_long_is_dropped(net: Net, attacker: Attacker) -> None:
+async def test_silent_peer_is_disconnected(net: Net, attacker: Attacker) -> None:
     one = await net.node(announce_interval=0.05)
     await attacker.dial(one)
     assert (await attacker.close_future)[0] == CloseReason.TIMEOUT
 
 
-async def test_a_peer_that_does_not_read_is_dropped(
+async def test_peer_that_does_not_read_is_disconnected(
     net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from mosaik.discovery import gossip_peer
@@ -365,9 +367,7 @@ async def test_a_peer_that_does_not_read_is_dropped(
     assert (await attacker.close_future)[0] == CloseReason.TOO_MANY
 
 
-async def test_a_full_node_turns_away_with_addresses_of_others(
-    net: Net, attacker: Attacker
-) -> None:
+async def test_full_node_refers_dialler_to_other_peers(net: Net, attacker: Attacker) -> None:
     nodes = await net.full(3, min_neighbours=2, max_neighbours=2)
     await until(lambda: len(nodes[0].discovery.neighbours()) == 2)
     await attacker.dial(nodes[0])
@@ -382,7 +382,7 @@ async def test_a_full_node_turns_away_with_addresses_of_others(
     assert referred == {node.peer for node in nodes}
 
 
-async def test_a_large_catalog_does_not_hold_up_the_loop(net: Net, attacker: Attacker) -> None:
+async def test_large_catalog_does_not_block_event_loop(net: Net, attacker: Attacker) -> None:
     (one,) = await net.full(1)
     keys = [SecretKey.generate() for _ in range(600)]
     version = PeerVersion(net.clock.ms, net.clock.ms)
@@ -399,13 +399,13 @@ async def test_a_large_catalog_does_not_hold_up_the_loop(net: Net, attacker: Att
     attacker.send(Entries(tuple(raws)))
     turn()
     await until(lambda: len(one.discovery.catalog()) == 600)
-    assert len(turns) > 20, "some 60 ms of signature checks, in slices of a millisecond"
+    assert len(turns) > 20, "about 60 ms of signature checks, in slices of 1 ms"
 
 
-async def test_in_one_piece_it_would(
+async def test_large_catalog_blocks_event_loop_without_slicing(
     net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The planted bug: everything that arrived is worked off at once."""
+    """Planted bug: the whole queue is processed in one slice."""
     monkeypatch.setattr(gossip, "_TIME_SLICE", 1e9)
     (one,) = await net.full(1)
     keys = [SecretKey.generate() for _ in range(200)]
@@ -425,9 +425,7 @@ def is_flooded(node: Node) -> bool:
 
 
 @pytest.mark.parametrize("limits", [{"max_peers": 100}, {"max_bytes": 20_000}])
-async def test_who_fills_all_catalogs_does_not_keep_neighbours_apart(
-    net: Net, limits: dict[str, Any]
-) -> None:
+async def test_flooded_catalog_still_admits_neighbours(net: Net, limits: dict[str, Any]) -> None:
     from tests.discovery.conftest import Attacker
 
     one, two = await net.node(**limits), await net.node(**limits)
@@ -444,30 +442,30 @@ async def test_who_fills_all_catalogs_does_not_keep_neighbours_apart(
 
 @pytest.fixture
 def scans(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """When somebody looked through all strangers. It takes a while, as if there were thousands."""
+    """Record the time of each catalog scan, and slow the scan down as if the catalog were large."""
     times: list[float] = []
     peers = Catalog.peers
 
     def scan(catalog: Catalog) -> Iterator[PeerEntry]:
         times.append(time.monotonic())
-        time.sleep(0.002)  # as long as it takes to look through thousands of strangers
+        time.sleep(0.002)  # the cost of scanning thousands of entries
         return peers(catalog)
 
     monkeypatch.setattr(Catalog, "peers", scan)
     return times
 
 
-async def test_to_choose_whom_to_dial_takes_a_tenth_of_the_loop_at_most(
+async def test_dialler_scan_uses_at_most_a_tenth_of_event_loop(
     net: Net, attacker: Attacker, scans: list[float]
 ) -> None:
-    """After each dial in vain it looks at all of them again."""
+    """Every failed dial triggers a new scan."""
     one = await net.node()
-    one.discovery.feed(attacker.signed(addresses=("memory:nobody",)))
+    one.discovery.feed(attacker.signed(addresses=("memory:unused",)))
     await until(lambda: len(scans) > 10)
     assert min(later - sooner for sooner, later in pairwise(scans)) >= 10 * 0.002
 
 
-async def test_who_has_enough_neighbours_looks_at_no_strangers(
+async def test_dialler_with_enough_neighbours_does_not_scan_catalog(
     net: Net, scans: list[float]
 ) -> None:
     one, _ = await net.full(2, min_neighbours=1)
@@ -480,7 +478,7 @@ async def test_who_has_enough_neighbours_looks_at_no_strangers(
 
 
 class NoTombstones(Gossip):
-    """The planted bug: goodbyes leave no tombstone."""
+    """Planted bug: a departure leaves no tombstone."""
 
     def _handle_departure(self, neighbour: GossipPeer, raw: bytes) -> None:
         super()._handle_departure(neighbour, raw)
@@ -488,7 +486,7 @@ class NoTombstones(Gossip):
 
 
 @pytest.mark.parametrize("kind", [Gossip, NoTombstones])
-async def test_an_older_entry_does_not_bring_the_departed_back(
+async def test_replayed_entry_does_not_restore_departed_peer(
     net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch, kind: type[Gossip]
 ) -> None:
     from mosaik.discovery import discovery

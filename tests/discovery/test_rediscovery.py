@@ -1,4 +1,4 @@
-"""Members that live find each other: also when who introduced them is gone, and when clocks were wrong."""
+"""Live members find each other again after losing the bootstrap node or correcting a clock."""
 
 from __future__ import annotations
 
@@ -21,10 +21,8 @@ GROUP = Digest("a group")
 HOUR = 3600 * 1000
 
 
-async def test_two_members_find_each_other_when_the_bootstrap_node_is_gone(
-    net: Net, tmp_path: Path
-) -> None:
-    """One of them was restarted: its goodbye made the other forget it, and it knows only who is dead."""
+async def test_restarted_member_reconnects_without_bootstrap_node(net: Net, tmp_path: Path) -> None:
+    """The other member removed it on departure, and its only bootstrap address is dead."""
     first = await net.node()
     secret = SecretKey.generate()
     restarted = await net.node([first], secret=secret, address_book=tmp_path / "peers")
@@ -40,22 +38,20 @@ async def test_two_members_find_each_other_when_the_bootstrap_node_is_gone(
 
 
 @pytest.mark.parametrize("unverified_count", [0, MAX_ENTRIES])
-async def test_two_members_find_each_other_after_a_long_partition(
-    net: Net, unverified_count: int
-) -> None:
-    """Neither was restarted. Each has forgotten the other, for it was not renewed.
+async def test_members_reconnect_after_long_partition(net: Net, unverified_count: int) -> None:
+    """Neither member restarts, but each purges the other's expired entry.
 
-    Before that, strangers have said that they are in the group, too.
+    Before the partition, unverified peers also claim to be in the group.
     """
     first = await net.node()
     one, other = await net.node([first]), await net.node([first])
     for node in (one, other):
         node.discovery.add_groups(GROUP)
     await until(lambda: one.knows(other.peer) and other.knows(one.peer))
-    one.discovery.feed(other.discovery.catalog().local())  # as their bond does
+    one.discovery.feed(other.discovery.catalog().local())  # as a bond does
     other.discovery.feed(one.discovery.catalog().local())
     for _ in range(unverified_count):
-        unverified = Attacker(net).signed(addresses=("memory:nobody",), groups=frozenset({GROUP}))
+        unverified = Attacker(net).signed(addresses=("memory:unused",), groups=frozenset({GROUP}))
         first.discovery.feed(unverified)
     known = 2 + unverified_count
     await until(lambda: all(len(node.discovery.catalog()) == known for node in (one, other)))
@@ -80,24 +76,26 @@ def entry(number: int, now_ms: int = 0, host: str = "a") -> PeerEntry:
     )
 
 
-async def test_an_address_book_has_an_end() -> None:
+async def test_address_book_is_bounded_in_size_and_age() -> None:
     book = AddressBook(None)
     for number in range(MAX_ENTRIES + 3):
         book.record(entry(number))
     peers = [peer for peer, _ in book.absent_peers((), 0)]
     assert peers == [PeerId.from_int(number) for number in range(3, MAX_ENTRIES + 3)]
     assert not list(book.absent_peers((), 31 * 24 * HOUR)), (
-        "who was not seen for a month is given up"
+        "peers not seen for a month are not dialled"
     )
 
 
-async def test_who_has_proven_to_be_a_member_makes_room_last() -> None:
+async def test_address_book_evicts_verified_members_last() -> None:
     book = AddressBook(None)
     book.record(entry(0), verified=True)
     for number in range(1, MAX_ENTRIES + 3):
         book.record(entry(number))
     book.record(entry(0, host="b"))
-    assert (PeerId.from_int(0), ("b:1",)) in list(book.absent_peers((), 0)), "it may still move"
+    assert (PeerId.from_int(0), ("b:1",)) in list(book.absent_peers((), 0)), (
+        "a verified member's address can still change"
+    )
     for number in range(100, 100 + MAX_ENTRIES):
         book.record(entry(number), verified=True)
     book.record(entry(1))
@@ -105,7 +103,7 @@ async def test_who_has_proven_to_be_a_member_makes_room_last() -> None:
     assert peers == [PeerId.from_int(number) for number in range(100, 100 + MAX_ENTRIES)]
 
 
-async def test_an_address_book_outlives_its_node(tmp_path: Path) -> None:
+async def test_address_book_persists_across_restart(tmp_path: Path) -> None:
     path = tmp_path / "peers"
     book = AddressBook(path)
     book.record(entry(1))
@@ -117,20 +115,21 @@ async def test_an_address_book_outlives_its_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff", b'{"x": 1}', b'{"x": {"addresses": []}}', b"[]"])
-async def test_a_damaged_address_book_is_left_aside(
+async def test_corrupt_address_book_is_ignored(
     tmp_path: Path, content: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     (tmp_path / "peers").write_bytes(content)
     book = AddressBook(tmp_path / "peers")
     await book.load()
     assert not list(book.absent_peers((), 0))
-    assert "is left aside" in caplog.text
+    assert "ignoring the address book" in caplog.text
 
 
-# -- clocks that were wrong -------------------------------------------------------------------------
+# -- wrong clocks
+# -----------------------------------------------------------------------------------
 
 
-async def test_who_started_with_a_clock_ahead_is_heard_once_it_is_right(
+async def test_node_with_clock_ahead_is_accepted_after_correction(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(discovery, "_CLOCK_CHECK_INTERVAL", 0.01)
@@ -141,28 +140,28 @@ async def test_who_started_with_a_clock_ahead_is_heard_once_it_is_right(
     await until(lambda: other.knows(one.peer))
     newcomer = await net.node([one])
     await until(lambda: one.peer in newcomer.discovery.neighbours())
-    assert not newcomer.knows(one.peer), "it is dated ahead"
+    assert not newcomer.knows(one.peer), "the entry is dated in the future"
     early.ms = net.clock.ms
     await until(lambda: newcomer.knows(one.peer, other.peer))
     await until(lambda: one.knows(other.peer) and other.knows(one.peer))
 
 
-async def test_who_started_with_a_clock_behind_is_heard_once_it_is_right(
+async def test_node_with_clock_behind_is_accepted_after_correction(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As a small computer whose clock begins anew with each start, until the network tells it the time."""
+    """Models a computer without a real-time clock, which gets the time from the network after boot."""
     monkeypatch.setattr(discovery, "_CLOCK_CHECK_INTERVAL", 0.01)
     late = Clock()
     late.ms -= 8 * HOUR
     one = await net.node()
     other = await net.node([one], now_ms=late)
     await until(lambda: one.peer in other.discovery.neighbours())
-    assert not one.knows(other.peer), "it is long out of date"
+    assert not one.knows(other.peer), "the entry has expired"
     late.ms = net.clock.ms
     await until(lambda: one.knows(other.peer))
 
 
-async def test_who_said_goodbye_by_a_clock_ahead_comes_back_once_it_is_right(net: Net) -> None:
+async def test_peer_departed_with_clock_ahead_returns_after_correction(net: Net) -> None:
     right = net.clock.ms
     net.clock.ms += 200_000
     secret = SecretKey.generate()
@@ -176,11 +175,11 @@ async def test_who_said_goodbye_by_a_clock_ahead_comes_back_once_it_is_right(net
     await until(lambda: one.knows(restarted_node.peer))
 
 
-# -- names that stand for several nodes ------------------------------------------------------------
+# -- host names that resolve to several nodes ------------------------------------------------------
 
 
 class NamedNodes:
-    """Nodes on loopback that know nothing but a name. ``answers`` is what the name server says."""
+    """Loopback nodes whose only bootstrap address is a host name, resolved from `answers`."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.answers: dict[str, list[int]] = {}
@@ -218,14 +217,14 @@ async def named(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[NamedNodes]:
     await fixture.close()
 
 
-async def test_nodes_that_know_nothing_but_their_common_name_meet(named: NamedNodes) -> None:
+async def test_nodes_find_each_other_through_shared_host_name(named: NamedNodes) -> None:
     named.answers = {"nodes": [1, 2, 3]}
     nodes = [await named.node(number, "nodes") for number in (1, 2, 3)]
     await until(lambda: all(len(node.catalog()) == 2 for node in nodes))
 
 
-async def test_halves_that_formed_apart_meet_by_their_common_name(named: NamedNodes) -> None:
-    """Each name server knew half of them; somebody of the own half has answered at the name."""
+async def test_separate_halves_merge_through_shared_host_name(named: NamedNodes) -> None:
+    """Each name first resolves to one half, so every node already has a neighbour at its name."""
     named.answers = {"here": [1, 2], "there": [3, 4]}
     nodes = [await named.node(number, "here") for number in (1, 2)]
     nodes += [await named.node(number, "there") for number in (3, 4)]

@@ -1,4 +1,4 @@
-"""Every test of links runs on asyncio's own event loop and, where it is installed, on uvloop."""
+"""Transport fixtures. Every test runs on asyncio's event loop and, if installed, on uvloop."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ def pytest_asyncio_loop_factories(
 
 @pytest.fixture(autouse=True)
 def unthrottled_logs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What one test had logged must not keep the next one's lines back."""
+    """Disable log throttling, so that one test's warnings do not suppress the next test's."""
     for module in (link, tls):
         monkeypatch.setattr(module, "_quiet", RateLimitedLog(module.log, interval=0.0))
 
 
 class Nodes:
-    """Makes transports of one kind, and closes them."""
+    """A factory that starts transports of one kind and closes them after the test."""
 
     def __init__(self, kind: str) -> None:
         self.kind = kind
@@ -60,7 +60,7 @@ class Nodes:
         return transport
 
     async def pair(self) -> tuple[Link, Link]:
-        """Both ends of a link: the dialled one, the accepted one."""
+        """Return the dialling and the accepting end of a new link."""
         arrived: asyncio.Future[Link] = asyncio.get_running_loop().create_future()
         server = await self.start(arrived.set_result)
         client = await self.start(refuse)
@@ -72,7 +72,7 @@ class Nodes:
 
 
 def refuse(link: Link) -> None:
-    raise AssertionError(f"nobody should have dialled: {link}")
+    raise AssertionError(f"unexpected incoming link: {link}")
 
 
 @pytest.fixture(params=["memory", "tls"])

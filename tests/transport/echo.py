@@ -1,4 +1,4 @@
-"""A node that answers every frame with itself, and clients that may send it anything."""
+"""An echo server, and raw clients that can send it arbitrary bytes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SECRET = SecretKey.from_bytes(bytes(32))
 
 
 class Node(NamedTuple):
-    """A transport that answers every frame with itself."""
+    """A TLS transport that echoes every frame."""
 
     transport: TlsTransport
     links: list[Link]
@@ -28,7 +28,7 @@ class Node(NamedTuple):
         return int(self.transport.addresses[0].rpartition(":")[2])
 
     async def assert_serving(self) -> None:
-        """An honest peer still gets in and is answered."""
+        """Assert that a well-behaved peer can still connect and get an echo."""
         honest = TlsTransport(SecretKey.generate(), NETWORK)
         link = await honest.dial(self.transport.addresses[0], "echo", expect=self.transport.peer)
         link.send(b"still there?")
@@ -49,19 +49,19 @@ class Node(NamedTuple):
 
 
 class RawClient(NamedTuple):
-    """A client that may send anything."""
+    """A client that sends arbitrary bytes."""
 
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
 
     @property
     def address(self) -> str:
-        """Where it comes from, as the node sees it."""
+        """The client's address as the server sees it."""
         host, port = self.writer.get_extra_info("sockname")[:2]
         return f"{host}:{port}"
 
     async def end(self) -> bytes:
-        """What the node sends until it closes; it must close."""
+        """Return everything that the server sends until it closes the connection."""
         async with asyncio.timeout(10):
             try:
                 return await self.reader.read()
@@ -80,7 +80,7 @@ def hello(network: Digest = NETWORK) -> bytes:
 
 
 def close_code(data: bytes) -> int:
-    """The code in the close frame that a refused stranger gets."""
+    """Return the code of the close frame in `data`."""
     size, kind = HEADER.unpack_from(data)
     assert kind == 1, data
     assert len(data) == HEADER.size + size

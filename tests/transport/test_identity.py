@@ -1,4 +1,4 @@
-"""Keys and data directories: kept, locked, and never readable by others."""
+"""Node keys and data directories: persistence, locking and permissions."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ sys.stdin.read()
 """
 
 
-def test_an_identity_returns(tmp_path: Path) -> None:
+def test_identity_persists_in_data_directory(tmp_path: Path) -> None:
     first = Identity.in_directory(tmp_path / "node" / "1")
     first.close()
     reopened = Identity.in_directory(tmp_path / "node" / "1")
@@ -35,7 +35,7 @@ def test_an_identity_returns(tmp_path: Path) -> None:
     reopened.close()
 
 
-def test_nobody_else_can_read_the_key(tmp_path: Path) -> None:
+def test_key_and_directory_are_private_despite_umask(tmp_path: Path) -> None:
     old = os.umask(0)
     try:
         identity = Identity.in_directory(tmp_path / "node")
@@ -49,14 +49,14 @@ def test_nobody_else_can_read_the_key(tmp_path: Path) -> None:
     identity.close()
 
 
-def test_an_ephemeral_identity_is_new_each_time() -> None:
+def test_ephemeral_identities_are_distinct() -> None:
     assert Identity.ephemeral().peer != Identity.ephemeral().peer
     assert not Identity.ephemeral().durable
     assert Identity.from_secret(bytes(32)).peer == Identity.from_secret(bytes(32)).peer
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o660])
-def test_a_key_that_others_can_read_is_refused(tmp_path: Path, mode: int) -> None:
+def test_key_readable_by_others_is_refused(tmp_path: Path, mode: int) -> None:
     Identity.in_directory(tmp_path).close()
     (tmp_path / "key").chmod(mode)
     with pytest.raises(IdentityError, match=r"can be read by others.*chmod 600"):
@@ -64,10 +64,12 @@ def test_a_key_that_others_can_read_is_refused(tmp_path: Path, mode: int) -> Non
     with pytest.raises(IdentityError, match="can be read by others"):
         Identity.from_key_file(tmp_path / "key")
     (tmp_path / "key").chmod(0o600)
-    Identity.in_directory(tmp_path).close()  # the refusal held no lock
+    Identity.in_directory(tmp_path).close()  # the failed attempts released the lock
 
 
-def test_a_key_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_key_owned_by_another_user_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     Identity.in_directory(tmp_path).close()
     uid = os.geteuid()
     monkeypatch.setattr(os, "geteuid", lambda: uid + 1)
@@ -76,7 +78,7 @@ def test_a_key_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("content", [b"", b"nonsense", b"ab" * 31, b"ab" * 33, b"\xff" * 64])
-def test_a_damaged_key_is_refused_and_kept(tmp_path: Path, content: bytes) -> None:
+def test_corrupt_key_is_refused_and_left_unchanged(tmp_path: Path, content: bytes) -> None:
     Identity.in_directory(tmp_path).close()
     (tmp_path / "key").write_bytes(content)
     with pytest.raises(IdentityError, match="64 hexadecimal digits"):
@@ -84,7 +86,7 @@ def test_a_damaged_key_is_refused_and_kept(tmp_path: Path, content: bytes) -> No
     assert (tmp_path / "key").read_bytes() == content
 
 
-def test_a_key_file_is_never_overwritten(tmp_path: Path) -> None:
+def test_key_file_is_never_overwritten(tmp_path: Path) -> None:
     secret = SecretKey.generate()
     write_key_file(tmp_path / "mine", secret)
     with pytest.raises(IdentityError, match="never overwritten"):
@@ -93,8 +95,8 @@ def test_a_key_file_is_never_overwritten(tmp_path: Path) -> None:
     assert [p.name for p in tmp_path.iterdir()] == ["mine"]
 
 
-def test_what_a_killed_first_start_left_is_in_nobodys_way(tmp_path: Path) -> None:
-    """In containers each start has the same process number, and so had the same temporary file."""
+def test_leftover_temporary_key_file_does_not_block_start(tmp_path: Path) -> None:
+    """In a container every start has the same pid, so a name based on the pid alone would collide."""
     leftover = tmp_path / f".key.{os.getpid()}"
     leftover.write_bytes(b"half a k")
     identity = Identity.in_directory(tmp_path)
@@ -107,18 +109,18 @@ def test_what_a_killed_first_start_left_is_in_nobodys_way(tmp_path: Path) -> Non
     assert path.exists()
 
 
-def test_a_missing_key_file_is_an_error(tmp_path: Path) -> None:
+def test_missing_key_file_raises_identity_error(tmp_path: Path) -> None:
     with pytest.raises(IdentityError, match="cannot be read: No such file"):
         Identity.from_key_file(tmp_path / "none")
 
 
-def test_a_directory_that_cannot_be_made(tmp_path: Path) -> None:
+def test_uncreatable_directory_raises_identity_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(IdentityError, match="cannot be made"):
+    with pytest.raises(IdentityError, match="cannot be created"):
         Identity.in_directory(tmp_path / "file" / "node")
 
 
-def test_a_key_from_elsewhere_leaves_none_in_the_directory(tmp_path: Path) -> None:
+def test_external_secret_is_not_written_to_directory(tmp_path: Path) -> None:
     secret = SecretKey.generate()
     identity = Identity.in_directory(tmp_path, secret=secret)
     assert identity.peer == secret.peer
@@ -126,7 +128,7 @@ def test_a_key_from_elsewhere_leaves_none_in_the_directory(tmp_path: Path) -> No
     identity.close()
 
 
-def test_one_node_in_this_process(tmp_path: Path) -> None:
+def test_directory_lock_excludes_second_node_in_same_process(tmp_path: Path) -> None:
     identity = Identity.in_directory(tmp_path)
     with pytest.raises(IdentityError, match=f"in use by process {os.getpid()}"):
         Identity.in_directory(tmp_path)
@@ -134,7 +136,7 @@ def test_one_node_in_this_process(tmp_path: Path) -> None:
     Identity.in_directory(tmp_path).close()
 
 
-def test_one_process_holds_a_directory_until_it_dies(tmp_path: Path) -> None:
+def test_directory_lock_is_held_until_process_dies(tmp_path: Path) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", HOLD, str(tmp_path)],
         stdin=subprocess.PIPE,
@@ -152,7 +154,7 @@ def test_one_process_holds_a_directory_until_it_dies(tmp_path: Path) -> None:
     identity.close()
 
 
-def test_a_forgotten_lock_warns(tmp_path: Path) -> None:
+def test_unreleased_lock_warns_on_collection(tmp_path: Path) -> None:
     lock = DirectoryLock(tmp_path / "lock")
     with pytest.warns(ResourceWarning, match="was not released"):
         del lock

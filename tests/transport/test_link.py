@@ -1,4 +1,4 @@
-"""What every link promises, whatever carries it: the same tests over memory and over TLS."""
+"""The `Link` contract, tested over both the memory and the TLS transport."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ CloseInfo = tuple[int, str, bool]
 
 
 def ignore(link: Link) -> None:
-    """Accepts a link and leaves it alone."""
+    """Accept a link without reading from it."""
 
 
 def close_future(link: Link) -> asyncio.Future[CloseInfo]:
-    """How the link ends; a second report would raise InvalidStateError."""
+    """Return a future for the link's close. A second report would raise `InvalidStateError`."""
     future: asyncio.Future[CloseInfo] = asyncio.get_running_loop().create_future()
 
     def on_close(code: int, reason: str, died: bool) -> None:
@@ -43,7 +43,7 @@ def close_future(link: Link) -> asyncio.Future[CloseInfo]:
 
 
 def collect(link: Link, count: int) -> asyncio.Future[list[bytes]]:
-    """The next frames."""
+    """Return a future for the next `count` frames."""
     future: asyncio.Future[list[bytes]] = asyncio.get_running_loop().create_future()
     frames: list[bytes] = []
 
@@ -56,7 +56,7 @@ def collect(link: Link, count: int) -> asyncio.Future[list[bytes]]:
     return future
 
 
-async def test_both_ends_know_each_other(nodes: Nodes) -> None:
+async def test_both_ends_agree_on_peers_protocol_and_binding(nodes: Nodes) -> None:
     alice, bob = SecretKey.generate(), SecretKey.generate()
     arrived: asyncio.Future[Link] = asyncio.get_running_loop().create_future()
     server = await nodes.start(arrived.set_result, bob)
@@ -70,7 +70,7 @@ async def test_both_ends_know_each_other(nodes: Nodes) -> None:
     assert len(ours.binding) == 32
 
 
-async def test_no_two_links_have_the_same_binding(nodes: Nodes) -> None:
+async def test_binding_is_unique_per_link(nodes: Nodes) -> None:
     server = await nodes.start(ignore)
     client = await nodes.start(ignore)
     links = [await client.dial(server.addresses[0], "a") for _ in range(3)]
@@ -88,7 +88,7 @@ async def test_frames_arrive_whole_and_in_order(nodes: Nodes) -> None:
     assert await received == frames
 
 
-async def test_frames_cross_both_ways_at_once(nodes: Nodes) -> None:
+async def test_frames_flow_in_both_directions_concurrently(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
     remote_result, local_result = collect(theirs, 2000), collect(ours, 2000)
     for n in range(2000):
@@ -97,7 +97,7 @@ async def test_frames_cross_both_ways_at_once(nodes: Nodes) -> None:
     assert await remote_result == await local_result == [n.to_bytes(4, "big") for n in range(2000)]
 
 
-async def test_the_backlog_grows_and_goes(nodes: Nodes) -> None:
+async def test_backlog_grows_on_send_and_drains(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
     received = collect(theirs, 10)
     for _ in range(10):
@@ -107,7 +107,7 @@ async def test_the_backlog_grows_and_goes(nodes: Nodes) -> None:
     await until(lambda: not ours.backlog)
 
 
-async def test_a_frame_that_is_too_large_is_refused_here(nodes: Nodes) -> None:
+async def test_oversized_send_raises_and_keeps_link_open(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
     with pytest.raises(FrameTooLarge, match="the limit is"):
         ours.send(bytes(MAX_FRAME + 1))
@@ -115,7 +115,7 @@ async def test_a_frame_that_is_too_large_is_refused_here(nodes: Nodes) -> None:
     assert await theirs.receive(5) == b"still open"
 
 
-async def test_receive_then_callback_loses_nothing(nodes: Nodes) -> None:
+async def test_switch_from_receive_to_callback_loses_no_frames(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
     for n in range(100):
         ours.send(bytes([n]))
@@ -128,7 +128,7 @@ async def test_receive_then_callback_loses_nothing(nodes: Nodes) -> None:
     await ended
 
 
-async def test_a_receiver_that_is_late_gets_frames_and_then_the_end(nodes: Nodes) -> None:
+async def test_late_callbacks_get_queued_frames_before_close(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
     ours.send(b"one")
     ours.send(b"two")
@@ -146,7 +146,7 @@ async def test_a_receiver_that_is_late_gets_frames_and_then_the_end(nodes: Nodes
     assert order == [b"two", (204, "bye", False)]
 
 
-async def test_receive_times_out(nodes: Nodes) -> None:
+async def test_receive_timeout_leaves_link_usable(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
     with pytest.raises(TimeoutError):
         await theirs.receive(0.01)
@@ -154,7 +154,7 @@ async def test_receive_times_out(nodes: Nodes) -> None:
     assert await theirs.receive(5) == b"late"
 
 
-async def test_receive_hears_of_the_end(nodes: Nodes) -> None:
+async def test_receive_raises_link_closed_with_peer_reason(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
     ours.close(CloseReason.INVALID_PROOF, "no proof")
     with pytest.raises(LinkClosed, match="no proof") as caught:
@@ -162,7 +162,7 @@ async def test_receive_hears_of_the_end(nodes: Nodes) -> None:
     assert caught.value.code == CloseReason.INVALID_PROOF
 
 
-async def test_close_sends_what_was_queued_and_says_why(nodes: Nodes) -> None:
+async def test_close_delivers_queued_frames_then_reason(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
     received, ended, closed = collect(theirs, 50), close_future(theirs), close_future(ours)
     for n in range(50):
@@ -176,7 +176,7 @@ async def test_close_sends_what_was_queued_and_says_why(nodes: Nodes) -> None:
     assert await closed == (CloseReason.NOT_ALLOWED, "go away", False)
 
 
-async def test_closing_from_within_a_frame_handler(nodes: Nodes) -> None:
+async def test_close_in_frame_handler_stops_delivery(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
     seen: list[bytes] = []
 
@@ -193,7 +193,7 @@ async def test_closing_from_within_a_frame_handler(nodes: Nodes) -> None:
 
 
 @pytest.mark.parametrize("error", [ProtocolViolation("nonsense"), CodecError("nonsense")])
-async def test_a_handler_that_refuses_a_frame_ends_the_link(
+async def test_handler_protocol_error_closes_link(
     nodes: Nodes, error: Exception, caplog: pytest.LogCaptureFixture
 ) -> None:
     ours, theirs = await nodes.pair()
@@ -205,10 +205,10 @@ async def test_a_handler_that_refuses_a_frame_ends_the_link(
     ended = close_future(ours)
     ours.send(b"x")
     assert await ended == (CloseReason.PROTOCOL_VIOLATION, "nonsense", False)
-    assert "broke the protocol: nonsense" in caplog.text
+    assert "violated the protocol: nonsense" in caplog.text
 
 
-async def test_a_bug_in_a_handler_is_reported_and_ends_the_link(nodes: Nodes) -> None:
+async def test_handler_bug_is_reported_and_closes_link(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
     reported: list[object] = []
     asyncio.get_running_loop().set_exception_handler(
@@ -226,7 +226,7 @@ async def test_a_bug_in_a_handler_is_reported_and_ends_the_link(nodes: Nodes) ->
     assert reported == [bug]
 
 
-async def test_the_expected_peer_must_answer(nodes: Nodes) -> None:
+async def test_dial_fails_if_unexpected_peer_answers(nodes: Nodes) -> None:
     server = await nodes.start(ignore)
     client = await nodes.start(ignore)
     expected = SecretKey.generate().peer
@@ -234,7 +234,7 @@ async def test_the_expected_peer_must_answer(nodes: Nodes) -> None:
         await client.dial(server.addresses[0], "p", expect=expected)
 
 
-async def test_another_network_is_refused(nodes: Nodes) -> None:
+async def test_dial_fails_across_networks(nodes: Nodes) -> None:
     accepted: list[Link] = []
     server = await nodes.start(accepted.append)
     client = await nodes.start(ignore, network=Digest("elsewhere"))
@@ -243,7 +243,7 @@ async def test_another_network_is_refused(nodes: Nodes) -> None:
     assert accepted == []
 
 
-async def test_nobody_listens(nodes: Nodes) -> None:
+async def test_dial_fails_if_nothing_listens(nodes: Nodes) -> None:
     server = await nodes.start(ignore)
     client = await nodes.start(ignore)
     await server.close()
@@ -251,7 +251,7 @@ async def test_nobody_listens(nodes: Nodes) -> None:
         await client.dial(server.addresses[0], "p")
 
 
-async def test_an_address_is_listened_on_once(nodes: Nodes) -> None:
+async def test_start_fails_if_address_is_in_use(nodes: Nodes) -> None:
     secret = SecretKey.generate()
     first = await nodes.start(ignore, secret)
     if nodes.kind == "memory":
@@ -268,7 +268,7 @@ async def test_an_address_is_listened_on_once(nodes: Nodes) -> None:
         await second.close()
 
 
-async def test_closing_the_transport_ends_its_links(nodes: Nodes) -> None:
+async def test_transport_close_closes_its_links(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
     local_result, remote_result = close_future(ours), close_future(theirs)
     await nodes.started[0].close()
@@ -277,7 +277,9 @@ async def test_closing_the_transport_ends_its_links(nodes: Nodes) -> None:
     await nodes.started[0].close()
 
 
-async def test_a_link_says_what_it_is(nodes: Nodes, caplog: pytest.LogCaptureFixture) -> None:
+async def test_link_repr_shows_peer_protocol_and_state(
+    nodes: Nodes, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level(logging.DEBUG)
     ours, _ = await nodes.pair()
     assert f"-> {ours.remote.short} test/1 open" in repr(ours)

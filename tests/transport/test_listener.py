@@ -1,4 +1,4 @@
-"""Accepting connections: none is lost, not even at the end."""
+"""`Listener` leaks no socket on close and survives accept errors."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ def listening() -> socket.socket:
     return server
 
 
-async def test_a_connection_that_arrives_while_it_closes_is_not_leaked() -> None:
-    """With ``sock_accept`` in a task this leaves an unclosed socket behind."""
+async def test_connection_arriving_during_close_is_not_leaked() -> None:
+    """With `sock_accept` in a task, this scenario leaks a socket."""
     for _ in range(20):
         server = listening()
         accepted: list[socket.socket] = []
         listener = Listener(server, accepted.append, lambda error: None)
         client = socket.create_connection(server.getsockname())
-        await turns()  # one turn: the readiness may or may not have been seen
+        await turns()  # the loop may or may not have seen the connection yet
         listener.close()
         listener.close()
         await turns()
@@ -34,8 +34,8 @@ async def test_a_connection_that_arrives_while_it_closes_is_not_leaked() -> None
             sock.close()
 
 
-def test_a_task_that_accepts_leaks_such_a_connection() -> None:
-    """The planted bug: what `Listener` is there to avoid."""
+def test_sock_accept_task_leaks_connection_on_cancel() -> None:
+    """Planted bug: the leak that `Listener` exists to avoid."""
     with listening() as server, pytest.warns(ResourceWarning, match="unclosed <socket"):
         run_and_collect(server)
 
@@ -52,12 +52,12 @@ async def accept_and_cancel(server: socket.socket) -> None:
     await turns()
     with socket.create_connection(server.getsockname()):
         await turns()  # the loop sees the connection and accepts it
-        await turns()  # the task is woken with it, and runs after us
+        await turns()  # the task is scheduled with the result, but has not run yet
         task.cancel()
         await asyncio.wait([task])
 
 
-async def test_accepting_goes_on_after_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_listener_resumes_after_accept_error(monkeypatch: pytest.MonkeyPatch) -> None:
     class Failing(socket.socket):
         failures = 1
 

@@ -1,4 +1,4 @@
-"""What is special about links in memory: partitions and deaths on demand."""
+"""The memory transport: partitions, crashes and determinism."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NETWORK = Digest("tests")
 
 
 class Fixture:
-    """Some transports on one hub, and the links that each was dialled with."""
+    """Several transports on one hub, and the links that they accepted."""
 
     def __init__(self, count: int) -> None:
         self.hub = MemoryHub()
@@ -30,7 +30,7 @@ class Fixture:
         return self.nodes
 
 
-async def test_a_partition_holds_frames_back_and_heals() -> None:
+async def test_partition_delays_frames_until_healed() -> None:
     fixture = Fixture(2)
     one, two = await fixture.start()
     link = await one.dial(two.address, "p")
@@ -49,7 +49,7 @@ async def test_a_partition_holds_frames_back_and_heals() -> None:
     assert not fixture.hub.links
 
 
-async def test_nobody_is_dialled_through_a_partition() -> None:
+async def test_dial_across_partition_waits_until_healed() -> None:
     fixture = Fixture(2)
     one, two = await fixture.start()
     fixture.hub.partition([one.peer], [two.peer])
@@ -62,7 +62,7 @@ async def test_nobody_is_dialled_through_a_partition() -> None:
     assert (await dialling).remote == two.peer
 
 
-async def test_a_partition_has_any_number_of_sides() -> None:
+async def test_partition_supports_several_sides() -> None:
     fixture = Fixture(4)
     peers = [node.peer for node in await fixture.start()]
     fixture.hub.partition(peers[:1], peers[1:2], peers[2:3])
@@ -78,7 +78,7 @@ async def test_a_partition_has_any_number_of_sides() -> None:
     assert fixture.hub.connected(peers[1], peers[2])
 
 
-async def test_a_crash_is_seen_by_those_who_can_see_it() -> None:
+async def test_crash_is_seen_across_partition_only_after_healing() -> None:
     fixture = Fixture(3)
     one, two, three = await fixture.start()
     links = [await node.dial(one.address, "p") for node in (two, three)]
@@ -93,15 +93,15 @@ async def test_a_crash_is_seen_by_those_who_can_see_it() -> None:
     fixture.hub.crash(one.peer)
     await turns(20)
     assert ends == [(0, True)]
-    with pytest.raises(DialError, match="nobody listens"):
+    with pytest.raises(DialError, match="nothing listens"):
         await two.dial(one.address, "p")
     fixture.hub.heal()
     await turns(20)
     assert ends == [(0, True), (1, True)]
 
 
-def test_the_same_happens_each_time() -> None:
-    """No clock, no chance: two runs with the same keys leave the same trace."""
+def test_memory_transport_is_deterministic() -> None:
+    """Two runs with the same keys produce the same trace."""
 
     async def run() -> list[tuple[str, bytes, bytes]]:
         fixture = Fixture(3)

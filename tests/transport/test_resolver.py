@@ -1,4 +1,4 @@
-"""Names that stand for several addresses, and several nodes."""
+"""Dialling host names that resolve to several addresses or nodes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from mosaik.transport.address import HostPort
 from tests.transport.echo import NETWORK, Node
 
 
-async def test_each_address_of_a_name_is_tried(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_dial_tries_each_address_of_a_name(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     host, _, port = node.transport.addresses[0].rpartition(":")
 
     def two(_: HostPort) -> list[str]:
@@ -35,20 +37,20 @@ def in_order(hosts: list[str], _: int) -> list[str]:
 
 
 def answer(*hosts: str) -> Callable[[HostPort], list[str]]:
-    """A name server that always says the same."""
+    """Return a resolver function with a fixed result."""
     return lambda _: list(hosts)
 
 
-async def test_of_a_name_with_several_nodes_the_wrong_ones_are_passed_over(
+async def test_dial_skips_unsuitable_nodes_of_a_name(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """This node itself, one that is known, one that is frozen, and one that is somebody else."""
+    """The name resolves to this node, an avoided peer, a stalled host and the wanted peer."""
     host, _, port = node.transport.addresses[0].rpartition(":")
     own = TlsTransport(SecretKey.generate(), NETWORK, listen=f"127.0.0.2:{port}")
     await own.start(lambda link: None)
     known = TlsTransport(SecretKey.generate(), NETWORK, listen=f"127.0.0.3:{port}")
     await known.start(lambda link: None)
-    with socket.create_server(("127.0.0.4", int(port))):  # answers nothing
+    with socket.create_server(("127.0.0.4", int(port))):  # accepts but never answers
         hosts = ["127.0.0.2", "127.0.0.3", "127.0.0.4", host]
         monkeypatch.setattr(random, "sample", in_order)
         monkeypatch.setattr(resolver, "_getaddrinfo", answer(*hosts))
@@ -62,8 +64,8 @@ async def test_of_a_name_with_several_nodes_the_wrong_ones_are_passed_over(
     await known.close()
 
 
-async def test_whoever_is_far_away_has_time_to_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """However many addresses a name has."""
+async def test_each_host_gets_at_least_half_of_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The share does not shrink with the number of addresses, so a distant host has time to answer."""
     timeouts: list[float] = []
 
     async def reach(*arguments: object) -> None:

@@ -1,4 +1,4 @@
-"""The TLS transport: servers that are not what they should be, death, slowness, secrets."""
+"""The TLS transport: faulty servers, dead and slow peers, limits, and handling of keys."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ async def test_links_are_bounded_per_peer(node: Node, monkeypatch: pytest.Monkey
     await client.close()
 
 
-async def test_a_python_that_knows_no_memory_files(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_transport_works_without_memfd_create(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(os, "memfd_create", raising=False)
     server, client = (TlsTransport(SecretKey.generate(), NETWORK) for _ in range(2))
     await server.start(lambda link: link.close())
@@ -55,12 +55,12 @@ async def test_a_python_that_knows_no_memory_files(monkeypatch: pytest.MonkeyPat
     await server.close()
 
 
-# Servers that are not what they should be.
+# Faulty servers and invalid addresses.
 
 
 @contextlib.asynccontextmanager
 async def fixed_reply_server(context: ssl.SSLContext | None, answer: bytes) -> AsyncGenerator[str]:
-    """A server that answers whatever it is sent with the same bytes; gives its address."""
+    """Run a server that replies to any input with fixed bytes, and yield its address."""
     served: dict[asyncio.StreamWriter, asyncio.Task[object] | None] = {}
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -98,7 +98,7 @@ def reply_of_another_protocol() -> bytes:
         (close_frame(401, "no"), True),
     ],
 )
-async def test_a_server_that_answers_nonsense_or_nothing(answer: bytes, with_tls: bool) -> None:
+async def test_dial_fails_if_server_sends_garbage_or_nothing(answer: bytes, with_tls: bool) -> None:
     context = certificates.server_context(SecretKey.generate()) if with_tls else None
     client = TlsTransport(SecretKey.generate(), NETWORK)
     async with fixed_reply_server(context, answer) as address:
@@ -107,7 +107,7 @@ async def test_a_server_that_answers_nonsense_or_nothing(answer: bytes, with_tls
         await client.close()
 
 
-async def test_a_dial_that_is_cancelled_leaves_nothing_behind() -> None:
+async def test_cancelled_dial_leaks_nothing() -> None:
     client = TlsTransport(SecretKey.generate(), NETWORK)
     async with fixed_reply_server(None, b"") as address:
         task = asyncio.create_task(client.dial(address, "echo"))
@@ -118,7 +118,7 @@ async def test_a_dial_that_is_cancelled_leaves_nothing_behind() -> None:
         await client.close()
 
 
-async def test_a_node_does_not_dial_itself(node: Node) -> None:
+async def test_dial_to_own_address_fails(node: Node) -> None:
     with pytest.raises(DialError, match="is this node itself"):
         await node.transport.dial(node.transport.addresses[0], "echo")
 
@@ -129,7 +129,7 @@ UNRESOLVABLE = ["a..b:1", f"{'a' * 64}:1", "x\0y:1", f"{'a.' * 127}a:1", f"h:{'1
 @pytest.mark.parametrize(
     "address", ["", "nonsense", "host:", ":1", "h:65536", "::1:80", "h:-1", *UNRESOLVABLE]
 )
-async def test_an_address_that_is_none(address: str) -> None:
+async def test_invalid_address_is_rejected(address: str) -> None:
     client = TlsTransport(SecretKey.generate(), NETWORK)
     with pytest.raises(DialError, match="is not an address"):
         await client.dial(address, "echo")
@@ -137,7 +137,7 @@ async def test_an_address_that_is_none(address: str) -> None:
         TlsTransport(SecretKey.generate(), NETWORK, listen=address)
 
 
-async def test_a_resolver_that_raises_what_it_likes_fails_the_dial(
+async def test_unexpected_resolver_error_becomes_dial_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def refuse(*args: object, **more: object) -> None:
@@ -149,13 +149,13 @@ async def test_a_resolver_that_raises_what_it_likes_fails_the_dial(
         await client.dial("host:1", "echo")
 
 
-async def test_an_address_of_another_machine() -> None:
+async def test_listening_on_foreign_address_raises_bind_error() -> None:
     foreign = TlsTransport(SecretKey.generate(), NETWORK, listen="192.0.2.1:0")
     with pytest.raises(BindError, match="Cannot assign requested address"):
         await foreign.start(lambda link: None)
 
 
-# Death, and slowness.
+# Dead and slow peers.
 
 
 def close_future(link: Link) -> asyncio.Future[tuple[int, bool]]:
@@ -168,13 +168,13 @@ def close_future(link: Link) -> asyncio.Future[tuple[int, bool]]:
     return ended
 
 
-async def test_a_peer_that_dies_is_told_from_one_that_closes(node: Node) -> None:
+async def test_on_close_distinguishes_death_from_close(node: Node) -> None:
     client = TlsTransport(SecretKey.generate(), NETWORK)
     for dies in (True, False):
         link = await client.dial(node.transport.addresses[0], "echo")
         ended = close_future(node.links[-1])
         if dies:
-            # As the kernel does for a process that was killed: the socket goes, without a word.
+            # Like the kernel for a killed process: close the socket without a close frame.
             link._connection.transport.abort()  # type: ignore[attr-defined]  # a TlsLink
         else:
             link.close()
@@ -182,7 +182,7 @@ async def test_a_peer_that_dies_is_told_from_one_that_closes(node: Node) -> None
     await client.close()
 
 
-async def test_a_peer_that_does_not_read_is_cut_off(
+async def test_peer_that_does_not_read_is_disconnected(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(connection, "MAX_BACKLOG", 8 << 20)
@@ -202,10 +202,10 @@ async def test_a_peer_that_does_not_read_is_cut_off(
 
 
 @pytest.mark.parametrize("lingers", [True, False], ids=["", "with the planted bug"])
-async def test_a_peer_that_does_not_read_keeps_no_closed_link(
+async def test_closed_link_stops_lingering_if_peer_does_not_read(
     node: Node, monkeypatch: pytest.MonkeyPatch, lingers: bool
 ) -> None:
-    """What was queued is sent before the end, but not waited for without end."""
+    """Queued frames are sent before the close, but only for a limited time."""
     monkeypatch.setattr(connection, "LINGER", 0.1 if lingers else 1e9)
     client = await node.raw(client_context())
     client.writer.write(hello())
@@ -221,7 +221,7 @@ async def test_a_peer_that_does_not_read_keeps_no_closed_link(
     await lost
 
 
-async def test_a_node_that_does_not_read_holds_the_sender_back(node: Node) -> None:
+async def test_unread_frames_apply_backpressure(node: Node) -> None:
     links: list[Link] = []
     server = TlsTransport(SecretKey.generate(), NETWORK)
     await server.start(links.append)
@@ -231,17 +231,17 @@ async def test_a_node_that_does_not_read_holds_the_sender_back(node: Node) -> No
         link.send(bytes(MAX_FIRST_FRAME))
     await until(lambda: link.backlog <= 30 << 20)
     await turns(200)
-    assert link.backlog > 8 << 20, "nobody reads, so most of it must wait at the sender"
+    assert link.backlog > 8 << 20, "without a reader, most of the data must wait at the sender"
     for _ in range(128):
         assert len(await links[0].receive(5)) == MAX_FIRST_FRAME
     await client.close()
     await server.close()
 
 
-# Secrets.
+# Empty frames, keys and channel bindings.
 
 
-async def test_empty_frames_hold_their_sender_back_too() -> None:
+async def test_empty_frames_apply_backpressure() -> None:
     arrived: asyncio.Future[Link] = asyncio.get_running_loop().create_future()
     server = TlsTransport(SECRET, NETWORK)
     await server.start(arrived.set_result)
@@ -255,7 +255,7 @@ async def test_empty_frames_hold_their_sender_back_too() -> None:
     before = -1
     while before != len(unread._queue):
         before = len(unread._queue)
-        await asyncio.sleep(0.2)  # nothing tells that nothing more comes
+        await asyncio.sleep(0.2)  # no event signals that the frames have stopped arriving
     assert 0 < before < 2**17
     arrivals = itertools.count(1)
     read = asyncio.Event()
@@ -270,7 +270,7 @@ async def test_empty_frames_hold_their_sender_back_too() -> None:
     await server.close()
 
 
-def test_the_private_key_touches_no_file_system(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_private_key_is_not_written_to_file_system(monkeypatch: pytest.MonkeyPatch) -> None:
     loaded: list[str] = []
     original = ssl.SSLContext.load_cert_chain
 
@@ -283,7 +283,7 @@ def test_the_private_key_touches_no_file_system(monkeypatch: pytest.MonkeyPatch)
     assert [path.startswith("/proc/self/fd/") for path in loaded] == [True]
 
 
-def test_a_certificate_is_valid_at_any_time_and_the_same_everywhere() -> None:
+def test_certificate_is_deterministic_and_always_valid() -> None:
     assert certificates._leaf(SECRET) == certificates._leaf(SECRET)
     assert certificates._leaf(SECRET).not_valid_before_utc.year == 1970
     assert certificates._leaf(SECRET).not_valid_after_utc.year == 9999
@@ -301,22 +301,22 @@ def binding(**changes: bytes) -> Digest:
 
 
 @pytest.mark.parametrize("part", ["a", "b", "n1", "n2", "net"])
-def test_everything_about_a_link_is_in_its_binding(part: str) -> None:
+def test_binding_depends_on_peers_nonces_and_network(part: str) -> None:
     assert binding() != binding(**{part: b"x" * 32})
 
 
-def test_a_listener_socket_is_closed_when_it_cannot_listen() -> None:
+def test_socket_is_closed_if_bind_fails() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with pytest.raises(BindError, match=f"127.0.0.1:{port}"):
             asyncio.run(TlsTransport(SECRET, NETWORK, listen=f"127.0.0.1:{port}").start(print))
 
 
-# The same with the bugs that these tests are there for.
+# Planted bugs, which show that the tests above can fail.
 
 
 class UncheckedTransport(TlsTransport):
-    """The planted bugs: whoever answers is taken for whom we dialled; any network is ours."""
+    """Planted bugs: accept any peer as the expected one, and any network as this node's."""
 
     def _check_peer(
         self, remote: PeerId, expect: PeerId | None, avoid: Container[PeerId]
@@ -328,7 +328,7 @@ class UncheckedTransport(TlsTransport):
         return super()._on_initiator_hello(connection, body)
 
 
-async def test_without_the_check_somebody_else_would_be_believed(node: Node) -> None:
+async def test_wrong_peer_is_accepted_without_peer_check(node: Node) -> None:
     client = UncheckedTransport(SecretKey.generate(), NETWORK)
     expected = SecretKey.generate().peer
     link = await client.dial(node.transport.addresses[0], "echo", expect=expected)
@@ -336,7 +336,7 @@ async def test_without_the_check_somebody_else_would_be_believed(node: Node) -> 
     await client.close()
 
 
-async def test_without_the_check_another_network_would_get_in() -> None:
+async def test_other_network_is_accepted_without_network_check() -> None:
     links: list[Link] = []
     server = UncheckedTransport(SecretKey.generate(), NETWORK)
     await server.start(links.append)
@@ -347,15 +347,13 @@ async def test_without_the_check_another_network_would_get_in() -> None:
     await server.close()
 
 
-# What a protocol allows.
+# Frame limits set by the protocol.
 
 
 @pytest.mark.parametrize("late", [False, True])
 @pytest.mark.parametrize("listens", [False, True])
-async def test_a_link_takes_no_longer_frames_than_its_protocol_has(
-    late: bool, listens: bool
-) -> None:
-    """By the header alone: a frame that is never finished holds no memory. Even one under way."""
+async def test_limit_frames_rejects_larger_frame(late: bool, listens: bool) -> None:
+    """The header is enough to reject a frame, even one that is already partly received."""
     arrived: asyncio.Future[Link] = asyncio.get_running_loop().create_future()
 
     def accept(link: Link) -> None:
@@ -390,12 +388,12 @@ def refuse_frame(frame: bytes) -> None:
     raise AssertionError(f"a frame of {len(frame)} bytes arrived")
 
 
-# Nobody listens yet.
+# Frame limits before a handler is set, and dialling.
 
 
 @pytest.mark.parametrize("listens", [False, True])
-async def test_a_link_that_nobody_listens_to_takes_small_frames_only(listens: bool) -> None:
-    """Until a handshake is done, a peer may not ask for 20 MiB of memory on each of its links."""
+async def test_accepted_link_limits_frames_until_handler_is_set(listens: bool) -> None:
+    """Before its handshake is done, a peer must not be able to use 20 MiB of memory per link."""
     arrived: asyncio.Future[Link] = asyncio.get_running_loop().create_future()
     got: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
@@ -425,10 +423,10 @@ async def test_a_link_that_nobody_listens_to_takes_small_frames_only(listens: bo
         await server.close()
 
 
-async def test_names_that_take_long_keep_nobody_else_waiting(
+async def test_slow_lookup_does_not_block_default_executor(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Whoever names a host decides how long its name server takes."""
+    """A peer that announces a host name controls how long its name server takes."""
     asked, answer = threading.Event(), threading.Event()
 
     def stalls(*_: object, **__: object) -> list[object]:
@@ -449,14 +447,16 @@ async def test_names_that_take_long_keep_nobody_else_waiting(
 
 
 @pytest.mark.parametrize("source", ["10.0.0.1:80", "localhost", ""])
-def test_what_is_no_address_cannot_be_dialled_from(source: str) -> None:
+def test_source_must_be_ip_address_without_port(source: str) -> None:
     with pytest.raises(ConfigError, match="write an IP address of this machine, without a port"):
         TlsTransport(SecretKey.generate(), Digest("n"), source=source)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere 127.0.0.1 alone is this machine's")
+@pytest.mark.skipif(
+    sys.platform != "linux", reason="other systems assign only 127.0.0.1 to the loopback interface"
+)
 @pytest.mark.parametrize(("source", "seen"), [("127.0.1.7", "127.0.1.7"), (None, "127.0.0.1")])
-async def test_a_node_dials_from_the_address_it_was_given(
+async def test_dial_uses_configured_source_address(
     node: Node, source: str | None, seen: str
 ) -> None:
     client = TlsTransport(SecretKey.generate(), NETWORK, source=source)
@@ -466,10 +466,10 @@ async def test_a_node_dials_from_the_address_it_was_given(
     await client.close()
 
 
-async def test_how_much_waits_can_be_asked_of_a_link_that_the_other_side_has_just_closed(
+async def test_backlog_is_readable_after_peer_closes(
     node: Node,
 ) -> None:
-    """It says goodbye in the very turn in which something was sent to it."""
+    """The close frame arrives in the same loop iteration in which a frame was queued."""
     client = TlsTransport(SecretKey.generate(), NETWORK)
     link = await client.dial(node.transport.addresses[0], "echo")
     assert isinstance(link, tls.TlsLink)

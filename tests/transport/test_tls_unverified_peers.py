@@ -1,4 +1,4 @@
-"""Strangers and enemies at the door of the TLS transport: each is refused, none is waited for."""
+"""The TLS transport rejects unverified and malicious clients, and keeps serving others."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from mosaik.transport.frames import DATA, HEADER, HELLO, close_frame
 from tests.transport.echo import NETWORK, Node, client_context, close_code, hello
 from tests.waiting import until
 
-# Strangers without TLS.
+# Clients without TLS.
 
 
 @pytest.mark.parametrize("garbage", [b"GET / HTTP/1.1\r\n\r\n", bytes(5), b"\xff" * 70_000])
-async def test_a_client_that_speaks_no_tls(
+async def test_non_tls_client_is_rejected(
     node: Node, garbage: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     client = await node.raw()
@@ -41,19 +41,19 @@ async def test_a_client_that_speaks_no_tls(
     await node.assert_serving()
 
 
-async def test_who_leaves_in_the_handshake_is_no_warning(
+async def test_disconnect_during_handshake_is_logged_at_debug(
     node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """So does each node that looks for another one, where that one's address has a new owner."""
+    """A node disconnects like this when the address that it dialled now belongs to a different peer."""
     caplog.set_level(logging.DEBUG, logger="mosaik.transport")
     client = await node.raw()
     address = client.address
     client.writer.close()
     await until(lambda: address in caplog.text)
-    assert f"{address} left without a word" in caplog.text
+    assert f"{address} disconnected during the handshake" in caplog.text
 
 
-async def test_who_stalls_before_tls_is_closed(
+async def test_client_stalling_before_tls_is_closed(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(tls, "HANDSHAKE_TIMEOUT", 0.2)
@@ -78,10 +78,10 @@ async def test_half_open_connections_are_bounded(
     await asyncio.gather(*ends)
 
 
-async def test_a_flood_does_not_keep_out_who_comes_from_elsewhere(
+async def test_flood_does_not_evict_client_from_another_address(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However long he takes: the one who came first is still there when all others have come and gone."""
+    """The slow client connects first and still completes its handshake after the flood."""
     monkeypatch.setattr(tls, "MAX_HALF_OPEN", 4)
     distant = await node.raw(source="127.0.0.2")
     flood = [await node.raw() for _ in range(50)]
@@ -92,7 +92,7 @@ async def test_a_flood_does_not_keep_out_who_comes_from_elsewhere(
         client.writer.transport.abort()
 
 
-async def test_of_one_source_it_is_not_always_the_oldest_that_goes(
+async def test_eviction_within_one_source_is_not_oldest_first(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls, "MAX_HALF_OPEN", 32)
@@ -117,14 +117,14 @@ async def test_of_one_source_it_is_not_always_the_oldest_that_goes(
         ("fe80::1%eth0", "fe80::2%eth0", True),
     ],
 )
-def test_a_source_is_an_address_or_the_network_of_one(one: str, other: str, same: bool) -> None:
+def test_source_key_is_ipv4_address_or_ipv6_prefix(one: str, other: str, same: bool) -> None:
     assert (source_key(one) == source_key(other)) is same
 
 
-async def test_without_the_bound_a_flood_is_kept(
+async def test_flood_accumulates_without_half_open_limit(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The planted bug: no bound, and every half-open connection costs memory until it times out."""
+    """Planted bug: without the limit, every half-open connection uses memory until it times out."""
     monkeypatch.setattr(tls, "MAX_HALF_OPEN", 1 << 30)
     flood = [await node.raw() for _ in range(12)]
     await until(lambda: len(node.transport._half_open) >= 12)
@@ -132,10 +132,10 @@ async def test_without_the_bound_a_flood_is_kept(
         client.writer.transport.abort()
 
 
-# Strangers with TLS and without the right certificate.
+# Clients with TLS but without a valid certificate.
 
 
-async def test_a_client_without_a_certificate(node: Node) -> None:
+async def test_client_without_certificate_is_rejected(node: Node) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -179,7 +179,7 @@ def self_signed(
     return context
 
 
-async def test_a_certificate_of_another_authority(node: Node, tmp_path: Path) -> None:
+async def test_certificate_from_another_authority_is_rejected(node: Node, tmp_path: Path) -> None:
     client = await node.raw(self_signed(tmp_path, Ed25519PrivateKey.generate(), by_authority=False))
     client.writer.write(hello())
     assert await client.end() == b""
@@ -187,8 +187,8 @@ async def test_a_certificate_of_another_authority(node: Node, tmp_path: Path) ->
     await node.assert_serving()
 
 
-async def test_a_key_that_is_no_peer_id(node: Node, tmp_path: Path) -> None:
-    """The public authority signs anything, so a certificate may carry any key: only Ed25519 names a peer."""
+async def test_certificate_with_non_ed25519_key_is_rejected(node: Node, tmp_path: Path) -> None:
+    """The public authority can sign any key, but only an Ed25519 key is a peer id."""
     key = ec.generate_private_key(ec.SECP256R1())
     client = await node.raw(self_signed(tmp_path, key, by_authority=True))
     client.writer.write(hello())
@@ -197,8 +197,8 @@ async def test_a_key_that_is_no_peer_id(node: Node, tmp_path: Path) -> None:
     await node.assert_serving()
 
 
-async def test_a_certificate_of_a_version_that_is_none(node: Node, tmp_path: Path) -> None:
-    """OpenSSL takes X.509 version 2, and the parser that reads the key raises an error of its own."""
+async def test_certificate_with_invalid_version_is_rejected(node: Node, tmp_path: Path) -> None:
+    """OpenSSL accepts X.509 version 2, but `cryptography` raises its own error type for it."""
     from cryptography.hazmat.primitives import serialization as s
 
     secret = SecretKey.generate()
@@ -222,8 +222,8 @@ async def test_a_certificate_of_a_version_that_is_none(node: Node, tmp_path: Pat
     await node.assert_serving()
 
 
-async def test_nobody_can_show_a_certificate_without_its_key(tmp_path: Path) -> None:
-    """TLS refuses a certificate whose secret key the client does not hold; so ids cannot be borrowed."""
+async def test_certificate_is_unusable_without_its_private_key(tmp_path: Path) -> None:
+    """A client cannot impersonate a peer by copying its certificate."""
     from cryptography.hazmat.primitives import serialization as s
 
     victim, thief = SecretKey.generate(), SecretKey.generate()
@@ -236,7 +236,7 @@ async def test_nobody_can_show_a_certificate_without_its_key(tmp_path: Path) -> 
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(path)
 
 
-async def test_older_tls_is_refused(node: Node) -> None:
+async def test_tls_1_2_is_rejected(node: Node) -> None:
     context = client_context()
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -245,7 +245,7 @@ async def test_older_tls_is_refused(node: Node) -> None:
     await node.assert_serving()
 
 
-# Strangers with a good certificate and a bad hello.
+# Clients with a valid certificate and an invalid hello.
 
 
 @pytest.mark.parametrize(
@@ -263,15 +263,15 @@ async def test_older_tls_is_refused(node: Node) -> None:
         hello() + hello(),
     ],
 )
-async def test_garbage_where_the_hello_belongs(node: Node, first: bytes) -> None:
+async def test_invalid_hello_is_rejected_with_a_reply(node: Node, first: bytes) -> None:
     client = await node.raw(client_context())
     client.writer.write(first)
     data = await client.end()
-    assert data, "the stranger is told why"
+    assert data, "the client gets a close frame"
     await node.assert_serving()
 
 
-async def test_an_oversized_header_is_refused_before_anything_is_kept(node: Node) -> None:
+async def test_oversized_frame_is_rejected_by_its_header(node: Node) -> None:
     client = await node.raw(client_context())
     client.writer.write(hello() + HEADER.pack(21 << 20, DATA))
     data = await client.end()
@@ -281,16 +281,16 @@ async def test_an_oversized_header_is_refused_before_anything_is_kept(node: Node
     await node.assert_serving()
 
 
-async def test_garbage_after_the_hello(node: Node, caplog: pytest.LogCaptureFixture) -> None:
+async def test_unknown_frame_kind_closes_link(node: Node, caplog: pytest.LogCaptureFixture) -> None:
     client = await node.raw(client_context())
     client.writer.write(hello() + HEADER.pack(3, 77) + b"abc")
     data = await client.end()
     assert close_code(data[len(hello()) :]) == CloseReason.PROTOCOL_VIOLATION
-    assert "broke the protocol: a frame of kind 77" in caplog.text
+    assert "violated the protocol: a frame of kind 77" in caplog.text
     await node.assert_serving()
 
 
-async def test_another_network_learns_nothing(node: Node) -> None:
+async def test_rejection_of_other_network_does_not_reveal_network_id(node: Node) -> None:
     client = await node.raw(client_context())
     client.writer.write(hello(Digest("elsewhere")))
     data = await client.end()
@@ -300,7 +300,7 @@ async def test_another_network_learns_nothing(node: Node) -> None:
     await node.assert_serving()
 
 
-async def test_who_stalls_before_the_hello_is_closed(
+async def test_client_stalling_before_hello_is_closed(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(tls, "HANDSHAKE_TIMEOUT", 0.2)
@@ -311,7 +311,9 @@ async def test_who_stalls_before_the_hello_is_closed(
     await node.assert_serving()
 
 
-async def test_a_close_frame_of_any_content(node: Node, caplog: pytest.LogCaptureFixture) -> None:
+async def test_close_reason_is_sanitized_in_log(
+    node: Node, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level(logging.WARNING)
     client = await node.raw(client_context())
     client.writer.write(close_frame(7, "\x1b[31mred\nalert\x00"))
@@ -320,13 +322,13 @@ async def test_a_close_frame_of_any_content(node: Node, caplog: pytest.LogCaptur
     assert "\x1b" not in caplog.text
 
 
-# The same with the bugs that these tests are there for.
+# Planted bugs, which show that the tests above can fail.
 
 
-async def test_without_the_limit_an_oversized_frame_would_be_gathered(
+async def test_oversized_frame_is_buffered_without_limit(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The planted bug: a frame's length is believed. The node would gather up to 4 GiB."""
+    """Planted bug: without the limit, the node would buffer up to 4 GiB for one frame."""
     monkeypatch.setattr(tls, "MAX_FRAME", 1 << 32)
     client = await node.raw(client_context())
     client.writer.write(hello() + HEADER.pack(0xFFFFFFFF, DATA) + bytes(1 << 20))
