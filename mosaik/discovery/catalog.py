@@ -200,7 +200,7 @@ class PeerTable:
         others = [p for p in self._entries if p not in keep and p != signed.entry.peer]
         removed: list[PeerId] = []
         while others and not self._has_room(signed):
-            removed.append(others.pop(random.randrange(len(others))))  # noqa: S311 - no secret
+            removed.append(others.pop(random.randrange(len(others))))  # noqa: S311 - not for security
             self._remove(removed[-1])
         return removed
 

@@ -245,7 +245,7 @@ class NeighbourDialer:
                     # An own address is retried too, because a name may later resolve to other
                     # nodes.
                     is_own = error.cause is DialCause.SELF
-                except Exception as error:  # noqa: BLE001 - without a pause it would be dialled for ever
+                except Exception as error:  # noqa: BLE001 - every failure must back off
                     self._quiet.warning("dialling %r raised %r; will retry", address, error)
                 else:
                     if target.expect is None:
@@ -276,7 +276,7 @@ class NeighbourDialer:
         self._postpone(key, backoff)
 
     def _postpone(self, key: _Key, seconds: float) -> None:
-        spread = random.uniform(0.5, 1.5)  # noqa: S311 - no secret
+        spread = random.uniform(0.5, 1.5)  # noqa: S311 - not for security
         self._not_before[key] = self._loop.time() + seconds * spread
 
 

@@ -405,7 +405,7 @@ class Discovery:
             before, clock_offset = clock_offset, self._now_ms() - 1000 * now
             if now >= announce_at or abs(clock_offset - before) > _CLOCK_STEP_MS:
                 jitter = self._config.announce_jitter
-                spread = random.uniform(1 - jitter, 1 + jitter)  # noqa: S311 - no secret
+                spread = random.uniform(1 - jitter, 1 + jitter)  # noqa: S311 - not for security
                 announce_at = now + interval * spread
                 self._revise(addresses=self._transport.addresses)
                 self._gossip.drop_silent(3 * interval)

@@ -65,7 +65,7 @@ class Subscribers(Generic[T]):
         for callback in list(self._callbacks.values()):
             try:
                 callback(event)
-            except Exception as error:  # noqa: BLE001 - reported to the loop, as asyncio's own are
+            except Exception as error:  # noqa: BLE001 - reported to the event loop
                 asyncio.get_running_loop().call_exception_handler(
                     {"message": "a subscriber of discovery raised", "exception": error}
                 )

@@ -95,7 +95,7 @@ class NodeTickets:
         try:
             self._reload_keys(self._group if read_settings is None else read_settings())
         except ConfigError as error:
-            _logger.error("keeping the previous issuer keys: %s", error)  # noqa: TRY400 - no bug
+            _logger.error("keeping the previous issuer keys: %s", error)  # noqa: TRY400 - not a bug
         self.publish(discovery)
 
     def _reload_keys(self, group: GroupSection) -> None:

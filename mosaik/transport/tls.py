@@ -298,7 +298,7 @@ class TlsTransport:
             return
         [(busiest, _)] = Counter(self._half_open.values()).most_common(1)
         candidates = [task for task, source in self._half_open.items() if source == busiest]
-        victim = random.choice(candidates)  # noqa: S311 - no secret
+        victim = random.choice(candidates)  # noqa: S311 - not for security
         del self._half_open[victim]
         victim.cancel()
         self._quiet.warning("more than %d half-open connections", MAX_HALF_OPEN)

@@ -86,7 +86,7 @@ async def test_reload_keeps_keys_when_new_ones_are_unreadable(
     settings.trust(*keys)
     settings.renew()
     assert settings.is_valid()
-    assert "the issuer's keys stay what they were" in caplog.text
+    assert "keeping the previous issuer keys" in caplog.text
 
 
 @pytest.mark.parametrize("what", ["nothing", "nonsense", "expired", "wrong issuer"])
@@ -108,7 +108,7 @@ async def test_reload_keeps_valid_ticket_when_new_one_is_invalid(
         settings.ticket.write_bytes(b"" if what == "nothing" else b"a.b.c")
     settings.renew()
     assert settings.current_ticket == before
-    assert "goes on with its old ticket" in caplog.text
+    assert "keeps its old ticket" in caplog.text
 
 
 def test_key_file_with_two_keys_is_refused(tmp_path: Path) -> None:
@@ -120,7 +120,7 @@ def test_key_file_with_two_keys_is_refused(tmp_path: Path) -> None:
     both = tmp_path / "both"
     both.write_bytes(b"".join(parts))
     both.chmod(0o644)
-    with pytest.raises(ConfigError, match="several keys in one PEM text"):
+    with pytest.raises(ConfigError, match="the PEM text holds several keys"):
         load_verifying_key(both)
     load_verifying_key(tmp_path / "one")
 

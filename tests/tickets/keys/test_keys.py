@@ -418,6 +418,16 @@ def test_jwk_rejects_mismatched_or_wrong_half(kind: Any) -> None:
         public_of(kind).jwk(good)
 
 
+@pytest.mark.parametrize("kind", SIGNING)
+def test_jwk_accepts_signing_key_without_public_members(kind: Any) -> None:
+    key = kind.random()
+    members = {name: value for name, value in key.to_jwk().items() if name not in ("x", "y")}
+    assert kind.jwk(members) == key
+    for wrong in (None, 5, "!", members["d"] + "=", members["d"] + "AA"):
+        with pytest.raises(ConfigError, match="JWK"):
+            kind.jwk({**members, "d": wrong})
+
+
 def test_jwk_accepts_rfc_examples() -> None:
     """RFC 7515 A.1 and A.3, RFC 8037 A.1 and A.2."""
     es = {
