@@ -129,10 +129,10 @@ class NeighbourDialer:
         try:
             while True:
                 self._wakeup.clear()
-                began = self._loop.time()
+                started_at = self._loop.time()
                 wait = self._start_due_dials()
                 # Bound the share of the event loop, however often peers cause a wakeup.
-                await asyncio.sleep(_IDLE_FACTOR * (self._loop.time() - began))
+                await asyncio.sleep(_IDLE_FACTOR * (self._loop.time() - started_at))
                 try:
                     async with asyncio.timeout(wait):
                         await self._wakeup.wait()

@@ -180,8 +180,7 @@ class Discovery:
         self._revise_set("tags", self.me().tags.difference(tags))
 
     def add_ticket(self, ticket: Ticket) -> bool:
-        """Add a ticket to this node's entry, where peers validate it. Call it again to refresh a
-        ticket.
+        """Add or refresh a ticket in this node's entry, where peers validate it.
 
         Expired JSON Web Tokens are dropped. If the entry is full, tickets that no group needs any
         more are dropped too; see `mosaik.tickets.refresh`.

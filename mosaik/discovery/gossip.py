@@ -299,10 +299,10 @@ class Gossip:
             raise CodecError(f"a departure of {departure.peer.short} from another network")
         now = self._now_ms()
         drift = int(1000 * self._config.max_time_drift)
-        keep = int(1000 * self._config.purge_after)
+        retention = int(1000 * self._config.purge_after)
         if (
             max(*departure.version, departure.time_ms) > now + drift
-            or departure.time_ms <= now - keep
+            or departure.time_ms <= now - retention
         ):
             return  # outside the time window; clocks may differ, so this is not a violation
         if departure.peer == local.peer:
@@ -312,7 +312,7 @@ class Gossip:
         known = self._table.tombstone(departure.peer)
         if known is not None and known.version >= departure.version:
             return
-        tombstone = Tombstone(departure.version, raw, now + keep)
+        tombstone = Tombstone(departure.version, raw, now + retention)
         if self._table.depart(departure.peer, tombstone):
             self._handler.peer_departed(departure.peer)
         self._forward(departure.peer, DepartureMessage(raw), neighbour)

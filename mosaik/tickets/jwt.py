@@ -152,8 +152,7 @@ class Jwt:
         return type(self)((*self._keys, key), self._sets, self._policy)
 
     def replace_keys(self, *keys: VerifyingKey) -> None:
-        """Replace the keys of the validator's key set. This affects every validator that shares the
-        set.
+        """Replace the keys of the key set, for every validator that shares the set.
 
         Raises:
             ConfigError: The validator does not have exactly one key set, or the keys are invalid.
@@ -221,10 +220,10 @@ class Jwt:
         Raises:
             ConfigError: `subject` is not a string, or a different subject is already required.
         """
-        wanted = check_text("require_subject", subject)
-        if self._policy.subject not in (None, wanted):
+        required = check_text("require_subject", subject)
+        if self._policy.subject not in (None, required):
             raise ConfigError("require_subject: a ticket cannot have two subjects")
-        return self._with(subject=wanted)
+        return self._with(subject=required)
 
     def require_claim(self, name: str, value: Any) -> Self:
         """Require a private claim to be present and to equal a JSON value exactly.
@@ -240,12 +239,12 @@ class Jwt:
         if key in REGISTERED:
             raise ConfigError(f"require_claim: {key} is a registered claim; use the method for it")
         try:
-            wanted = canonical_json(value)
+            required = canonical_json(value)
         except ValueError as error:
             raise ConfigError(f"require_claim: the value of {quote(key)}: {error}") from error
-        if self._policy.claims.get(key, wanted) != wanted:
+        if self._policy.claims.get(key, required) != required:
             raise ConfigError(f"require_claim: a ticket cannot have two values of {quote(key)}")
-        return self._with(claims={**self._policy.claims, key: wanted})
+        return self._with(claims={**self._policy.claims, key: required})
 
     def allow_non_expiring(self) -> Self:
         """Accept tokens without `exp`. Such a ticket can be revoked only by removing its key."""

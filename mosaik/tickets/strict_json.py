@@ -106,7 +106,7 @@ def _check_text(value: Any) -> None:
 
 
 def _check_plain(value: Any, depth: int) -> None:
-    anything: Any = value  # an alias that the isinstance checks below do not narrow
+    untyped: Any = value  # an alias that the isinstance checks below do not narrow
     if isinstance(value, list | tuple | dict) and depth == 0:
         raise ValueError(f"nested more than {MAX_DEPTH} levels deep")
     if isinstance(value, str):
@@ -118,10 +118,10 @@ def _check_plain(value: Any, depth: int) -> None:
         if abs(value) >= 10**_MAX_DIGITS:
             raise ValueError(f"a number has more than {_MAX_DIGITS} digits")
     elif isinstance(value, list | tuple):
-        for each in anything:
+        for each in untyped:
             _check_plain(each, depth - 1)
     elif isinstance(value, dict):
-        for name, each in anything.items():
+        for name, each in untyped.items():
             if not isinstance(name, str):
                 raise ValueError(f"an object's names must be strings, not {type(name).__name__}")
             _check_text(name)

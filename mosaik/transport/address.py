@@ -44,9 +44,7 @@ class HostPort(NamedTuple):
 
 
 def _is_resolvable(host: str) -> bool:
-    """Return True if `getaddrinfo` accepts the host as input. For some it raises other errors than
-    `OSError`.
-    """
+    """Return True if `getaddrinfo` can take the host without raising an encoding error."""
     if not 0 < len(host) <= _MAX_NAME or not host.isprintable():
         return False
     try:

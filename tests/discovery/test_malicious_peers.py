@@ -111,7 +111,7 @@ async def test_oversized_message_closes_link(net: Net, attacker: Attacker) -> No
     attacker.link.send(bytes(wire.codec.limit + 1))
     code, reason, _ = await attacker.close_future
     assert code == CloseReason.PROTOCOL_VIOLATION
-    assert "at most" in reason
+    assert f"the limit is {wire.codec.limit}" in reason
 
 
 async def test_gossip_sets_frame_limit_on_link(

@@ -64,10 +64,10 @@ def test_paced_sender_stays_within_receiver_limit_despite_delays() -> None:
 
 def test_queue_replaces_update_in_place() -> None:
     queue = UpdateQueue(CONFIG)
-    for peer, updates in ((ONE, b"1"), (TWO, b"2"), (THREE, b"3"), (ONE, b"1 again")):
-        queue.put(peer, updates)
-    queue.put(TWO, DepartureMessage(b"departing"))
-    assert drain(queue) == [b"1 again", DepartureMessage(b"departing"), b"3"]
+    for peer, update in ((ONE, b"1"), (TWO, b"2"), (THREE, b"3"), (ONE, b"1 again")):
+        queue.put(peer, update)
+    queue.put(TWO, DepartureMessage(b"gone"))
+    assert drain(queue) == [b"1 again", DepartureMessage(b"gone"), b"3"]
 
 
 @pytest.mark.parametrize("limits", [{"max_peers": 2}, {"max_bytes": 20}])

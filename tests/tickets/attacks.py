@@ -99,9 +99,9 @@ def trust_token_alg(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: use a key with whichever algorithm the token names."""
 
     def verified(self: Jwt, header: token.JwtHeader, text: str) -> bytes:
-        signed, _, made = text.encode().rpartition(b".")
+        signed, _, result = text.encode().rpartition(b".")
         for secret in PUBLIC.values():
-            if b64(mac(secret, header.algorithm, signed)) == made:
+            if b64(mac(secret, header.algorithm, signed)) == result:
                 return payload_of(text)
         raise InvalidTicket("no")
 

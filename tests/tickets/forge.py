@@ -81,8 +81,8 @@ def signature(key: SigningKey, signed: bytes) -> bytes:
         r, s = decode_dss_signature(secret.sign(signed, ec.ECDSA(_HASHES[key.algorithm[2:]])))
         size = (secret.curve.key_size + 7) // 8
         return r.to_bytes(size, "big") + s.to_bytes(size, "big")
-    made: bytes = secret.sign(signed)
-    return made
+    result: bytes = secret.sign(signed)
+    return result
 
 
 def forged(

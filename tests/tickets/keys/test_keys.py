@@ -287,11 +287,11 @@ def other_pems() -> dict[str, str]:
     private: Any = rsa.generate_private_key(public_exponent=65537, key_size=2048)
     curve: Any = ec.generate_private_key(ec.SECP256K1())
     ed: Any = ed448.Ed448PrivateKey.generate()
-    made: dict[str, str] = {}
+    result: dict[str, str] = {}
     for name, key in {"rsa": private, "k1": curve, "ed448": ed}.items():
-        made[f"{name} private"] = encode_private_pem(key)
-        made[f"{name} public"] = encode_public_pem(key.public_key())
-    return made
+        result[f"{name} private"] = encode_private_pem(key)
+        result[f"{name} public"] = encode_public_pem(key.public_key())
+    return result
 
 
 OTHER_PEMS = other_pems()
