@@ -6,14 +6,11 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from os.path import commonprefix
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.apply_trace import TraceRecord, read_query_mutations, read_traces
 from mosaik.testing.processes.node import ClusterNode
-
-if TYPE_CHECKING:
-    from mosaik.testing.processes.cluster import Cluster
 
 __all__ = ["ReplicasDiffer", "assert_replicas_agree", "first_difference", "note_difference"]
 
@@ -40,7 +37,7 @@ class ReplicasDiffer(AssertionError):
         return type(self), (self.index, self.parts, str(self)), self.__dict__
 
 
-async def assert_replicas_agree(nodes: Cluster | Iterable[ClusterNode]) -> int:
+async def assert_replicas_agree(nodes: Iterable[ClusterNode]) -> int:
     """Waits until every running node has applied what any of them ever had, and compares their trails.
 
     Nodes that do not run are compared as far as they came, and each one with itself before it was restarted:
@@ -58,7 +55,7 @@ async def assert_replicas_agree(nodes: Cluster | Iterable[ClusterNode]) -> int:
         ProcessEnded, RequestFailed: a node ended meanwhile, and did not differ.
         ValueError: there is nothing to compare, or a machine keeps what cannot be compared.
     """
-    all_nodes = tuple(nodes if isinstance(nodes, Iterable) else nodes.nodes)
+    all_nodes = tuple(nodes)
     running = [node for node in all_nodes if node.is_running]
     last, errors = await _catch_up(running, await asyncio.to_thread(_last_applied, all_nodes))
     traces = await asyncio.to_thread(_read_node_traces, all_nodes)

@@ -18,7 +18,7 @@ import asyncio
 import os
 import signal
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import product
 from pathlib import Path
@@ -187,6 +187,9 @@ class Cluster:
     def consensus(self) -> ConsensusConfig:
         """The group's parameters, for a process that wants to join it."""
         return ConsensusConfig.from_mapping(self.settings)
+
+    def __iter__(self) -> Iterator[ClusterNode]:
+        return iter(self.nodes)
 
     def node_of(self, peer: PeerId) -> ClusterNode | None:
         """The node with that id, if one of them has it."""

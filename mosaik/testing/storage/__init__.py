@@ -6,8 +6,10 @@ See ``docs/how-to/write-a-store.md`` for how to write a backend and try it.
 from __future__ import annotations
 
 from mosaik.testing.storage.backend import PEER, BackendUnderTest
+from mosaik.testing.storage.builders import make_entries, make_hard_state, make_identity
 from mosaik.testing.storage.conformance import StorageConformance
-from mosaik.testing.storage.context import RuleContext, make_entries, make_hard_state, make_identity
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.report_card import (
     GuaranteeVerdict,
     ReportCard,
@@ -16,15 +18,8 @@ from mosaik.testing.storage.report_card import (
     check_backend,
     run_rule,
 )
-from mosaik.testing.storage.rule import (
-    Guarantee,
-    NotApplicable,
-    NotVerifiable,
-    Rule,
-    RuleViolation,
-    rule,
-    rules,
-)
+from mosaik.testing.storage.rule import Guarantee, Rule, rule
+from mosaik.testing.storage.rulebook import rules
 
 __all__ = [
     "PEER",

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, ClassVar
 
 from mosaik.testing.storage.backend import BackendUnderTest
 from mosaik.testing.storage.report_card import RuleOutcome, run_rule
-from mosaik.testing.storage.rule import Guarantee, Rule, rules
+from mosaik.testing.storage.rule import Guarantee, Rule
+from mosaik.testing.storage.rulebook import rules
 
 if TYPE_CHECKING:
     import pytest

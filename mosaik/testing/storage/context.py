@@ -8,59 +8,21 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Self
 from weakref import WeakKeyDictionary
 
-import msgspec
-
-from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import HardState, LogId
-from mosaik.storage import GroupLog, LogIdentity, Store
+from mosaik.storage import GroupLog, Store
 from mosaik.testing.storage.backend import PEER, BackendUnderTest
+from mosaik.testing.storage.builders import make_entries, make_identity
+from mosaik.testing.storage.worker.client import WorkerProcess, start_worker
 
-if TYPE_CHECKING:
-    from mosaik.testing.storage.worker.client import WorkerProcess
-
-__all__ = ["RuleContext", "make_entries", "make_hard_state", "make_identity"]
+__all__ = ["RuleContext"]
 
 #: A file system in memory, and the bytes that must be free there for it to be used.
 _TMPFS: Final = Path("/dev/shm")  # noqa: S108
 _MIN_FREE_BYTES: Final = 1 << 30
 #: Whether the stores of a subject open there: one that bypasses the kernel's cache may not.
 _opens_on_tmpfs: Final[WeakKeyDictionary[BackendUnderTest, bool]] = WeakKeyDictionary()
-
-
-def make_identity(name: str = "group", *, peer: bytes = PEER, **parts: str) -> LogIdentity:
-    """The identity of a log; the name stands for group and key."""
-    tag = name.encode()
-    return LogIdentity(
-        group=tag.ljust(32, b"g"), peer=peer, key=tag.ljust(32, b"k"), components=parts
-    )
-
-
-def make_entries(
-    count: int, after: LogId | None = None, *, term: int = 1, size: int = 16, tag: str = ""
-) -> list[Entry[Any]]:
-    """So many entries that continue a log which ends at ``after``; the same arguments, the same bytes.
-
-    Args:
-        size: bytes of each payload, at least.
-        tag: begins each payload, and tells entries of one term and index apart.
-    """
-    start = after or LogId()
-    entries: list[Entry[Any]] = []
-    previous = start.checksum
-    for index in range(start.index + 1, start.index + count + 1):
-        payload = f"{tag}{term}.{index}".encode().ljust(size, b".")
-        entry: Entry[Any] = seal(EntryKind.COMMAND, index, term, index, payload, previous)
-        entries.append(entry)
-        previous = entry.checksum
-    return entries
-
-
-def make_hard_state(log: GroupLog[Any], **changes: Any) -> HardState:
-    """The log's hard state with changes."""
-    return msgspec.structs.replace(log.hard_state, **changes)
 
 
 def _has_free_space(path: Path) -> bool:
@@ -153,10 +115,6 @@ class RuleContext:
 
     def start_worker(self) -> WorkerProcess:
         """A process of its own for the store; it is killed at the end."""
-        from mosaik.testing.storage.worker.client import (
-            start_worker,  # which needs what is in this module
-        )
-
         worker = start_worker(self.backend)
         self._stack.callback(worker.close)
         return worker

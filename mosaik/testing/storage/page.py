@@ -5,7 +5,8 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 
-from mosaik.testing.storage.rule import Guarantee, rules
+from mosaik.testing.storage.rule import Guarantee
+from mosaik.testing.storage.rulebook import rules
 
 __all__ = ["page"]
 

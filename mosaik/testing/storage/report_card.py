@@ -11,7 +11,9 @@ import msgspec
 
 from mosaik.testing.storage.backend import BackendUnderTest
 from mosaik.testing.storage.context import RuleContext
-from mosaik.testing.storage.rule import Guarantee, NotApplicable, NotVerifiable, Rule, rules
+from mosaik.testing.storage.errors import NotApplicable, NotVerifiable
+from mosaik.testing.storage.rule import Guarantee, Rule
+from mosaik.testing.storage.rulebook import rules
 
 __all__ = [
     "NOT_SELECTED",

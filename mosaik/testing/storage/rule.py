@@ -1,7 +1,8 @@
-"""What a rule of the kit is, and the one list of them all.
+"""The definition and the registry of conformance rules.
 
-A rule is a plain function with an id and a sentence. The pytest class, ``mosaik storage check`` and the
-documentation are made from the list, so none of them can say more, or less, than the others.
+A rule is a function with an id and a one-sentence statement. The pytest class,
+`mosaik storage check` and the reference page are all generated from the registry, so they always
+list the same rules.
 """
 
 from __future__ import annotations
@@ -9,19 +10,25 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from enum import StrEnum
-from importlib import import_module
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from mosaik.storage.contract import Capability
+from mosaik.testing.storage.context import RuleContext
 
-if TYPE_CHECKING:
-    from mosaik.testing.storage.context import RuleContext
+__all__ = ["Guarantee", "Rule", "registered_rules", "rule"]
 
-__all__ = ["Guarantee", "NotApplicable", "NotVerifiable", "Rule", "RuleViolation", "rule", "rules"]
+_Check = Callable[[RuleContext], None]
 
 
 class Guarantee(StrEnum):
-    """What a store that passes all rules of one kind has earned."""
+    """A property of a backend that a set of rules verifies.
+
+    Attributes:
+        FUNCTIONAL: The backend implements the storage contract. Required of every backend.
+        KILL_SAFE: Acknowledged writes survive the death of the process.
+        POWER_SAFE: Acknowledged writes survive a power failure.
+        CORRUPTION_DETECTING: Corrupt data is reported, and never served or silently dropped.
+    """
 
     FUNCTIONAL = "functional"
     KILL_SAFE = "kill-safe"
@@ -30,34 +37,19 @@ class Guarantee(StrEnum):
 
     @property
     def capability(self) -> Capability | None:
-        """What a backend declares for it; nothing for `FUNCTIONAL`, which is owed by all."""
+        """The capability with which a backend claims this guarantee, or None for `FUNCTIONAL`."""
         return None if self is Guarantee.FUNCTIONAL else Capability(self.value)
 
 
-class RuleViolation(AssertionError):
-    """The store breaks a rule; the message says how."""
-
-
-class NotVerifiable(Exception):
-    """The rule cannot be tried on this machine, or on this kind of store; the message says why."""
-
-
-class NotApplicable(NotVerifiable):
-    """The rule is about something that this kind of store has not got, such as a server or an option.
-
-    It stands in no mark's way, where `NotAttested` leaves the mark open.
-    """
-
-
 class Rule(NamedTuple):
-    """One thing that a store owes.
+    """One requirement on a storage backend, and the function that checks it.
 
     Attributes:
-        id: a short name that stays, such as ``LOG-07``.
-        sentence: what the store owes.
-        mark: what it is needed for.
-        check: tries it; raises `Broken` (or any other exception) when the store breaks it, `NotAttested`
-            when it cannot be tried, `NotApplicable` when there is nothing to try.
+        id: A stable identifier such as `LOG-07`.
+        statement: The requirement, in a sentence or two.
+        guarantee: The guarantee that the rule belongs to.
+        check: Returns if the backend passes. Raises `NotVerifiable` or `NotApplicable` if the rule
+            cannot be checked. `RuleViolation` and any other exception count as a failure.
     """
 
     id: str
@@ -70,29 +62,34 @@ class Rule(NamedTuple):
 
 
 _ID: Final = re.compile(r"[A-Z]+-\d\d")
-_rules: Final[dict[str, Rule]] = {}
+_registry: Final[dict[str, Rule]] = {}
 
 
 def rule(
     id_: str, statement: str, guarantee: Guarantee = Guarantee.FUNCTIONAL
-) -> Callable[[Callable[[RuleContext], None]], Callable[[RuleContext], None]]:
-    """Adds a function to the list.
+) -> Callable[[_Check], _Check]:
+    """Return a decorator that registers a function as a conformance rule.
+
+    Args:
+        id_: A unique id: capital letters, a hyphen and two digits, as in `LOG-07`.
+        statement: The requirement, as the report card and the reference page show it.
+        guarantee: The guarantee that the rule belongs to.
 
     Raises:
-        ValueError: the id is malformed or taken.
+        ValueError: The id is malformed or already registered.
     """
-    if not _ID.fullmatch(id_) or id_ in _rules:
-        raise ValueError(f"{id_!r} is not a new rule id of the form LOG-07")
+    if not _ID.fullmatch(id_) or id_ in _registry:
+        raise ValueError(
+            f"rule id {id_!r} is malformed or already registered; use a new id of the form LOG-07"
+        )
 
-    def register(check: Callable[[RuleContext], None]) -> Callable[[RuleContext], None]:
-        _rules[id_] = Rule(id_, statement, guarantee, check)
+    def register(check: _Check) -> _Check:
+        _registry[id_] = Rule(id_, statement, guarantee, check)
         return check
 
     return register
 
 
-def rules(guarantee: Guarantee | None = None) -> Sequence[Rule]:
-    """All rules, or those of one mark; first what every store owes, then by mark and id."""
-    import_module("mosaik.testing.storage.rulebook")  # they register themselves
-    chosen = [each for each in _rules.values() if guarantee is None or each.guarantee is guarantee]
-    return sorted(chosen, key=lambda each: (list(Guarantee).index(each.guarantee), each.id))
+def registered_rules() -> Sequence[Rule]:
+    """Return the rules registered so far, in the order of registration."""
+    return list(_registry.values())

@@ -21,7 +21,7 @@ from mosaik.primitives.entry import Entry, join_sealed, unseal
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.membership import Replica
 from mosaik.storage import GroupLog, Store
-from mosaik.testing.storage.context import make_entries, make_identity
+from mosaik.testing.storage.builders import make_entries, make_identity
 
 __all__ = [
     "GROWTH_STEPS",

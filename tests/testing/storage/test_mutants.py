@@ -22,9 +22,9 @@ from mosaik.testing.storage import (
     rules,
     run_rule,
 )
+from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.harness import strace
 from mosaik.testing.storage.harness.strace import require_strace
-from mosaik.testing.storage.rule import NotVerifiable
 from mosaik.testing.storage.worker.client import _servers, start_worker
 
 MUTANTS = Path(__file__).parent / "mutants"

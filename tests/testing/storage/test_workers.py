@@ -10,8 +10,8 @@ import pytest
 
 from mosaik.testing.storage import BackendUnderTest, RuleViolation
 from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.harness.strace import require_strace, trace_syscalls
-from mosaik.testing.storage.rule import NotVerifiable
 from mosaik.testing.storage.worker.client import WorkerDied, WorkerTimeout
 from mosaik.testing.storage.workload import LOG_NAMES, Workload
 from tests.storage.durability.strace import sync_of

@@ -11,10 +11,10 @@ from typing import Final, NamedTuple
 import msgspec
 
 from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import NotApplicable
 from mosaik.testing.storage.harness.crash_states import write_tree
 from mosaik.testing.storage.harness.disk import SECTOR, FileTree
 from mosaik.testing.storage.harness.reopen import Reopener, read_tree
-from mosaik.testing.storage.rule import NotApplicable
 from mosaik.testing.storage.worker.client import WorkerDied, WorkerTimeout
 from mosaik.testing.storage.workload import GROWTH_STEPS, Observation
 

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Final
 
 from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.harness.crash_states import write_tree
 from mosaik.testing.storage.harness.disk import FileTree
-from mosaik.testing.storage.rule import NotVerifiable
 from mosaik.testing.storage.worker.client import WorkerDied, WorkerProcess, WorkerTimeout
 from mosaik.testing.storage.workload import Observation
 

@@ -11,9 +11,9 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, Self
 
+from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.harness.disk import DiskModel, Inode, SyncState
 from mosaik.testing.storage.harness.strace import SYNCS, Descriptor, Syscall
-from mosaik.testing.storage.rule import NotVerifiable
 
 __all__ = ["SyscallReplay"]
 

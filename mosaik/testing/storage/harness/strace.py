@@ -13,7 +13,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mosaik.testing.storage.rule import NotVerifiable
+from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.worker.client import WorkerProcess
 
 __all__ = [

@@ -1,7 +1,10 @@
-"""The rules themselves, by what they are about; importing this lists them."""
+"""The conformance rules, one module per family. Importing this package registers them."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from mosaik.testing.storage.rule import Guarantee, Rule, registered_rules
 from mosaik.testing.storage.rulebook import (
     batch,
     corruption,
@@ -30,4 +33,15 @@ __all__ = [
     "model",
     "power",
     "read",
+    "rules",
 ]
+
+
+def rules(guarantee: Guarantee | None = None) -> Sequence[Rule]:
+    """Return the conformance rules, sorted by guarantee and then by id.
+
+    Args:
+        guarantee: Return only the rules of this guarantee. By default all rules are returned.
+    """
+    selected = [each for each in registered_rules() if guarantee in {None, each.guarantee}]
+    return sorted(selected, key=lambda each: (list(Guarantee).index(each.guarantee), each.id))

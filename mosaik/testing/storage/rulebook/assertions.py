@@ -10,7 +10,7 @@ from mosaik.errors import InvalidBatch
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import GroupLog
-from mosaik.testing.storage.rule import RuleViolation
+from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.workload import InconsistentLog, LogView, read_view
 
 __all__ = [

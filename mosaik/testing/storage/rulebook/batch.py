@@ -7,9 +7,11 @@ from typing import Any, Final
 from mosaik.errors import InvalidBatch
 from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.storage import Capability, GroupLog
-from mosaik.testing.storage.context import RuleContext, make_entries, make_hard_state, make_identity
+from mosaik.testing.storage.builders import make_entries, make_hard_state, make_identity
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.strace import SYNCS, trace_syscalls
-from mosaik.testing.storage.rule import NotApplicable, NotVerifiable, RuleViolation, rule
+from mosaik.testing.storage.rule import rule
 from mosaik.testing.storage.rulebook.assertions import (
     assert_entries,
     assert_raises,

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.corruption import (
     LAST_STEP,
     SEED,
@@ -25,7 +26,7 @@ from mosaik.testing.storage.harness.corruption import (
 )
 from mosaik.testing.storage.harness.crash_states import write_tree
 from mosaik.testing.storage.harness.reopen import Reopener, read_tree
-from mosaik.testing.storage.rule import Guarantee, NotApplicable, NotVerifiable, RuleViolation, rule
+from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.worker.client import WorkerDied, WorkerTimeout
 
 __all__ = ["check_corruption"]

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import crash_states, extreme_states, sample_states
 from mosaik.testing.storage.harness.disk import CrashPoint
 from mosaik.testing.storage.harness.reopen import Reopener
@@ -25,7 +26,6 @@ from mosaik.testing.storage.harness.strace import (
     synchronous_descriptors,
     trace_syscalls,
 )
-from mosaik.testing.storage.rule import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.rulebook.kill import expect_step, last_step
 from mosaik.testing.storage.worker.client import WorkerProcess
 from mosaik.testing.storage.workload import Observation

@@ -6,7 +6,9 @@ from itertools import chain, count
 from typing import Final
 
 from mosaik.errors import ConfigError, StorageFull
-from mosaik.testing.storage.context import RuleContext, make_entries, make_identity
+from mosaik.testing.storage.builders import make_entries, make_identity
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import write_tree
 from mosaik.testing.storage.harness.reopen import read_tree
 from mosaik.testing.storage.harness.strace import (
@@ -15,7 +17,7 @@ from mosaik.testing.storage.harness.strace import (
     WRITES,
     trace_syscalls,
 )
-from mosaik.testing.storage.rule import Guarantee, NotApplicable, NotVerifiable, RuleViolation, rule
+from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.error_injection import (
     STEP,
     FaultedCommit,

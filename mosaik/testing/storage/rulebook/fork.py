@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from mosaik.testing.storage.context import RuleContext
-from mosaik.testing.storage.rule import Guarantee, RuleViolation, rule
+from mosaik.testing.storage.errors import RuleViolation
+from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.kill import expect_step
 
 __all__: list[str] = []

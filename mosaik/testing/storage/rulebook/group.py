@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from mosaik.errors import StorageClosed
 from mosaik.primitives.hard_state import LogId, WriteBatch
-from mosaik.testing.storage.context import RuleContext, make_entries, make_hard_state, make_identity
-from mosaik.testing.storage.rule import Guarantee, RuleViolation, rule
+from mosaik.testing.storage.builders import make_entries, make_hard_state, make_identity
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import RuleViolation
+from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_raises
 
 __all__: list[str] = []

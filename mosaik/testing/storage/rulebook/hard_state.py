@@ -8,8 +8,10 @@ from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
 from mosaik.storage import GroupLog
-from mosaik.testing.storage.context import RuleContext, make_entries, make_hard_state
-from mosaik.testing.storage.rule import Guarantee, RuleViolation, rule
+from mosaik.testing.storage.builders import make_entries, make_hard_state
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import RuleViolation
+from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_rejected
 
 __all__: list[str] = []

@@ -22,8 +22,10 @@ from mosaik.storage.store import ownership
 from mosaik.storage.store.format import metadata
 from mosaik.storage.store.pool import SharedStore
 from mosaik.storage.store.store import EngineStore
-from mosaik.testing.storage.context import RuleContext, make_entries, make_identity
-from mosaik.testing.storage.rule import Guarantee, NotApplicable, RuleViolation, rule
+from mosaik.testing.storage.builders import make_entries, make_identity
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import NotApplicable, RuleViolation
+from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_raises, view_of
 from mosaik.testing.storage.workload import LOG_NAMES
 

@@ -12,6 +12,7 @@ import msgspec
 
 from mosaik.errors import ConfigError
 from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import crash_states, extreme_states, write_tree
 from mosaik.testing.storage.harness.disk import CrashPoint
 from mosaik.testing.storage.harness.reopen import Reopener, read_tree
@@ -24,7 +25,7 @@ from mosaik.testing.storage.harness.strace import (
     require_strace,
     trace_syscalls,
 )
-from mosaik.testing.storage.rule import Guarantee, NotApplicable, NotVerifiable, RuleViolation, rule
+from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.worker.client import WorkerProcess
 from mosaik.testing.storage.workload import Observation, Workload
 

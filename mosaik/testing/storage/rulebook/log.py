@@ -7,8 +7,10 @@ from typing import Any, Final
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.storage.engine import SEGMENT_SIZE
-from mosaik.testing.storage.context import RuleContext, make_entries, make_hard_state, make_identity
-from mosaik.testing.storage.rule import Guarantee, RuleViolation, rule
+from mosaik.testing.storage.builders import make_entries, make_hard_state, make_identity
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import RuleViolation
+from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import (
     assert_entries,
     assert_rejected,

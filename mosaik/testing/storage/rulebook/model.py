@@ -13,8 +13,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from mosaik.primitives.hard_state import LogId
-from mosaik.testing.storage.context import RuleContext, make_entries
-from mosaik.testing.storage.rule import Guarantee, NotVerifiable, RuleViolation, rule
+from mosaik.testing.storage.builders import make_entries
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import NotVerifiable, RuleViolation
+from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.workload import LOG_NAMES, BatchSpec, LogView, encode_spec, fingerprint
 
 if TYPE_CHECKING:

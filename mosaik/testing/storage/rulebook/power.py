@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import (
     CrashState,
     crash_states,
@@ -32,7 +33,7 @@ from mosaik.testing.storage.harness.strace import (
     synchronous_descriptors,
     trace_syscalls,
 )
-from mosaik.testing.storage.rule import Guarantee, NotVerifiable, RuleViolation, rule
+from mosaik.testing.storage.rule import Guarantee, rule
 
 __all__ = ["Recording", "check_crash_states", "power_loss", "power_loss_with_holes", "record"]
 

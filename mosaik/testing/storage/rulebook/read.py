@@ -8,8 +8,10 @@ from typing import Any, Final
 from mosaik.errors import StorageClosed, StorageError
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import StorageURL, Writer
-from mosaik.testing.storage.context import RuleContext, make_entries, make_identity
-from mosaik.testing.storage.rule import Guarantee, RuleViolation, rule
+from mosaik.testing.storage.builders import make_entries, make_identity
+from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.errors import RuleViolation
+from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import assert_raises, view_of
 
 __all__: list[str] = []

@@ -23,8 +23,8 @@ from weakref import WeakKeyDictionary, finalize
 import msgspec
 
 from mosaik.testing.storage.backend import BackendUnderTest
-from mosaik.testing.storage.rule import RuleViolation
-from mosaik.testing.storage.worker.server import MAX_PACKET_SIZE
+from mosaik.testing.storage.errors import RuleViolation
+from mosaik.testing.storage.worker import MAX_PACKET_SIZE
 from mosaik.testing.storage.workload import Observation
 
 __all__ = ["WorkerDied", "WorkerProcess", "WorkerTimeout", "start_worker"]

@@ -32,7 +32,8 @@ from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, Store, examine_storage, open_storage
 from mosaik.storage.registry import load_plugin
 from mosaik.testing.storage.backend import PEER, data_dir
-from mosaik.testing.storage.context import make_entries, make_identity
+from mosaik.testing.storage.builders import make_entries, make_identity
+from mosaik.testing.storage.worker import MAX_PACKET_SIZE
 from mosaik.testing.storage.workload import (
     LOG_NAMES,
     Workload,
@@ -42,10 +43,8 @@ from mosaik.testing.storage.workload import (
     read_view,
 )
 
-__all__ = ["MAX_PACKET_SIZE", "ForkServer", "WorkerLoop"]
+__all__ = ["ForkServer", "WorkerLoop"]
 
-#: No command and no answer is longer.
-MAX_PACKET_SIZE: Final = 1 << 17
 #: ``prctl`` by which a process says who may trace it, and "anybody of the same user".
 _PR_SET_PTRACER: Final = 0x59616D61
 _PR_SET_PTRACER_ANY: Final = ctypes.c_ulong(-1)
