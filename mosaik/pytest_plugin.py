@@ -1,7 +1,7 @@
-"""The pytest plugin: a cluster of real nodes as a fixture.
+"""The pytest plugin, which provides the `cluster` fixture and the `mosaik` marker.
 
-pytest loads this in every project in which mosaik is installed, so that it imports nothing before a test
-asks for the fixture.
+pytest loads this module in every project that has mosaik installed. It therefore imports the rest
+of mosaik only when a test requests the fixture.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 __all__ = ["cluster", "pytest_configure"]
 
-#: Three times to ten times as fast as the defaults, for nodes on one machine.
+#: Timing for nodes on one machine, in seconds: three to ten times faster than the defaults.
 _FAST_TIMING: Final = {
     "bootstrap_delay": 0.3,
     "heartbeat_interval": 0.1,
@@ -31,45 +31,51 @@ _FAST_TIMING: Final = {
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Registers the marker."""
+    """Register the `mosaik` marker."""
     config.addinivalue_line(
         "markers",
-        "mosaik(nodes=3, storage='sqlite', machine=..., consensus=...): what the fixture `cluster` is made "
-        "of; see mosaik.testing.Cluster",
+        (
+            "mosaik(nodes=3, storage='sqlite', machine=..., consensus=...): arguments for "
+            "the `cluster` fixture; see mosaik.testing.Cluster"
+        ),
     )
 
 
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Generator[Cluster]:
-    """Real nodes whose wires and disks can be made to fail: ``async with cluster:`` starts them.
+    """Provide an instrumented `mosaik.testing.Cluster`. Start it with `async with cluster:`.
 
-    The marker ``mosaik`` has the arguments of `mosaik.testing.Cluster`; what a test's own does not say is
-    taken from those of its class and module. Nodes find the modules that the test finds: beside it, or beside
-    the package that it is in, in the project's root, and where its ``pythonpath`` says.
+    `@pytest.mark.mosaik(...)` takes the keyword arguments of `Cluster`. Markers on the module, the
+    class and the test are merged, and the closest one wins. Timeouts are shorter than the defaults.
+
+    The nodes can import the same modules as the test: those next to the test or its top-level
+    package, in the project root, and on pytest's `pythonpath`. The test fails if it leaves a node
+    running.
 
     Raises:
-        pytest.UsageError: an argument of the marker has no name, or one that `Cluster` does not know, or is
-            not of its type.
+        pytest.UsageError: A marker argument is positional, unknown or of the wrong type.
     """
     from mosaik.testing.processes.cluster import Cluster
 
     arguments: dict[str, Any] = {}
     consensus: dict[str, Any] = dict(_FAST_TIMING)
-    # `iter_markers` has the nearest of them first, but not the nearest marker of a class or a function.
+    # Collect markers from the outermost to the closest. `iter_markers` does not order the markers
+    # within one class or function by closeness.
     markers = (marker for node in request.node.listchain() for marker in node.own_markers)
     for marker in markers:
         if marker.name != "mosaik":
             continue
         if marker.args:
             raise pytest.UsageError(
-                f"@pytest.mark.mosaik{marker.args} in {request.node.nodeid}: its arguments have names, as in "
-                "@pytest.mark.mosaik(nodes=3)"
+                f"@pytest.mark.mosaik{marker.args} in {request.node.nodeid}: use keyword "
+                "arguments, as in @pytest.mark.mosaik(nodes=3)"
             )
         consensus |= marker.kwargs.get("consensus", {})
         arguments |= {name: value for name, value in marker.kwargs.items() if name != "consensus"}
     _validate_arguments(arguments, inspect.signature(Cluster).parameters)
     directory = arguments.pop("directory", tmp_path / "cluster")
-    # As pytest does: what lies in a package is imported by the package's name, and hides nothing else.
+    # Like pytest, add the directory above the top-level package. Adding the package directory
+    # itself would let its modules shadow others.
     import_root = next(each for each in request.path.parents if not (each / "__init__.py").exists())
     project_paths = [import_root, request.config.rootpath, *request.config.getini("pythonpath")]
     path = [*arguments.pop("path", ()), *project_paths]
@@ -79,7 +85,8 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Generator[Cluster
     running = instance.kill_remaining()
     if running:
         pytest.fail(
-            f"the test left {', '.join(running)} running; start the cluster by `async with cluster:`"
+            f"the test left {', '.join(running)} running; start the cluster with `async "
+            "with cluster:`"
         )
 
 
@@ -87,12 +94,17 @@ def _validate_arguments(arguments: Mapping[str, Any], known: Collection[str]) ->
     unknown = [name for name in arguments if name not in known]
     if unknown:
         names = ", ".join(known)
-        raise pytest.UsageError(f"@pytest.mark.mosaik has no argument {unknown[0]}; it has {names}")
+        raise pytest.UsageError(
+            f"@pytest.mark.mosaik has no argument {unknown[0]}; valid arguments: {names}"
+        )
     machine, nodes = arguments.get("machine"), arguments.get("nodes", 1)
     if not isinstance(machine, str | None):
         name = f"{getattr(machine, '__module__', 'module')}:{getattr(machine, '__name__', 'name')}"
         raise pytest.UsageError(
-            f"@pytest.mark.mosaik(machine=...) takes a name, as each node is a process: write {name!r}"
+            "@pytest.mark.mosaik(machine=...) takes an import path because each node is "
+            f"a separate process; use {name!r}"
         )
     if not isinstance(nodes, int) or nodes < 1:
-        raise pytest.UsageError(f"@pytest.mark.mosaik(nodes={nodes!r}): write a number from 1 on")
+        raise pytest.UsageError(
+            f"@pytest.mark.mosaik(nodes={nodes!r}): nodes must be an integer of at least 1"
+        )

@@ -1,4 +1,14 @@
-"""What a test of an application on mosaik needs: real processes to kill, and closed stores to read."""
+"""Tools for testing applications that use mosaik, including their crash recovery.
+
+- `Cluster` runs real node processes that a test can kill, pause, partition and give failing disks.
+  The pytest fixture `cluster` provides one.
+- `Recorder` records client operations, and `assert_nothing_lost` and `assert_replicas_agree` check
+  the replicas afterwards.
+- `mosaik.testing.linearizability` checks a recorded history.
+- `mosaik.testing.faults` wraps a store to inject disk faults.
+- `mosaik.testing.storage` is the conformance kit for storage backends.
+- `mosaik.testing.simulation` is the deterministic simulator.
+"""
 
 from __future__ import annotations
 

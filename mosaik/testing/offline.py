@@ -1,4 +1,4 @@
-"""Reading the store of a node that does not run."""
+"""Read the log of a stopped node."""
 
 from __future__ import annotations
 
@@ -14,23 +14,29 @@ from mosaik.transport.identity import Identity
 
 __all__ = ["read_log"]
 
-#: So many entries are read at a time.
+#: The number of entries read per call.
 _PAGE_SIZE: Final = 4096
 
 
 def read_log(
     storage: str, *, data_dir: str | os.PathLike[str], command_type: Any = None
 ) -> list[Entry[Any]]:
-    """Every entry that a stopped node's store holds, each verified. Blocks; changes no entry.
+    """Return all entries in the store of a stopped node, with their checksums verified.
+
+    The call blocks. It does not modify any entry.
 
     Args:
-        storage: the backend's name or URL, as the node was given it.
-        data_dir: the node's data directory.
-        command_type: the state machine's; needed for `Entry.command`.
+        storage: The backend name or URL that the node was configured with.
+        data_dir: The node's data directory.
+        command_type: The state machine's command type. Without it, `Entry.command` is unavailable.
+
+    Returns:
+        The entries that have not been pruned, in index order.
 
     Raises:
-        IdentityError: the node runs. ConfigError: the store holds another number of logs than one.
-        CorruptEntry: an entry is damaged or missing.
+        IdentityError: The node is still running.
+        ConfigError: The store does not hold exactly one log.
+        CorruptEntry: An entry is corrupt or missing.
     """
     identity = Identity.in_directory(Path(data_dir))
     try:
@@ -39,7 +45,7 @@ def read_log(
             logs = store.logs()
             if len(logs) != 1:
                 raise ConfigError(
-                    f"the store {storage} in {data_dir} holds {len(logs)} logs, not one"
+                    f"expected one log in the store {storage} in {data_dir}, found {len(logs)}"
                 )
             decode = Codec[Any](command_type).decode if command_type is not None else None
             log = store.log(logs[0], decode)

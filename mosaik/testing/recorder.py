@@ -1,4 +1,4 @@
-"""Records what clients ask of a group, and what they are told."""
+"""Record client operations and their results, for linearizability and durability checks."""
 
 from __future__ import annotations
 
@@ -21,10 +21,11 @@ _Target = ClusterNode | Group[Any, Any, Any]
 
 @dataclass(frozen=True)
 class AcknowledgedCommand:
-    """A command of which somebody was told that it was applied.
+    """A command that a client was told had been applied.
 
     Attributes:
-        index: where in the log, as they were told.
+        index: The log index reported to the client.
+        command: A copy of the command as it was submitted.
     """
 
     index: int
@@ -32,26 +33,29 @@ class AcknowledgedCommand:
 
 
 class Recorder:
-    """Stands between a test's clients and the nodes or groups that they ask.
+    """A proxy for client calls that records each operation and its outcome.
 
-    .. code-block:: python
+    ```python
+    recorder = Recorder()
+    await recorder.execute(node, Map.Insert("colour", "red"))
+    assert await recorder.query(other, Map.Get("colour")) == "red"
+    assert_linearizable(recorder.history.operations(), MapEntry())
+    ```
 
-        recorder = Recorder()
-        await recorder.execute(node, Map.Insert("colour", "red"))
-        assert await recorder.query(other, Map.Get("colour")) == "red"
-        assert_linearizable(recorder.history.operations(), MapModel())
-
-    What was certainly not done is not in the history. What nobody knows the end of stays open in it. Commands
-    and answers are copied: whoever asked may go on to change them.
+    A command that was certainly rejected is left out of the history. A command with an unknown
+    outcome stays open, so the checker allows for both possibilities. Commands and results are
+    deep-copied, so the caller may modify them afterwards.
 
     Args:
-        key_of: what an operation is done to; operations on different keys must know nothing of each other.
-            Their attribute ``key``, when not given; the whole machine when none of them has one.
+        key_of: Returns the key that an operation acts on. Operations on different keys must be
+            independent, because each key is checked separately. The default is the operation's
+            `key` attribute. If no operation has one, the state machine is checked as a whole.
 
     Attributes:
-        history: for `assert_linearizable`.
-        acknowledged: in the order in which the answers came, for `assert_nothing_lost`.
-        changes: when leaders changed, for `assert_not_vacuous`.
+        history: The recorded operations, for `assert_linearizable`.
+        acknowledged: The acknowledged commands in the order of their replies, for
+            `assert_nothing_lost`.
+        leader_changes: The start and end of each `leader_change` block, on the history's clock.
     """
 
     def __init__(self, key_of: Callable[[Any], Hashable] | None = None) -> None:
@@ -63,17 +67,25 @@ class Recorder:
 
     @contextmanager
     def leader_change(self) -> Generator[None]:
-        """Notes in `changes` that a leader goes and another one comes within the block."""
+        """Return a context manager that records its block as a leader change in `leader_changes`."""
         start = self.history.mark()
         yield
         self.leader_changes.append((start, self.history.mark()))
 
     async def execute(self, target: _Target, command: Any, *, client: Hashable = None) -> Any:
-        """Executes a command through a node or a group, and answers the machine's result.
+        """Execute a command and record its outcome.
+
+        Args:
+            target: The node process or in-process group to submit the command to.
+            command: The state machine command.
+            client: A label for the caller, shown when a check fails.
+
+        Returns:
+            The state machine's result.
 
         Raises:
-            MosaikError: whatever the node or group answered, after it was recorded.
-            ValueError: the command has an attribute ``key`` and others had none, or the other way round.
+            MosaikError: The target's error, re-raised after it has been recorded.
+            ValueError: Some operations have a `key` attribute and others do not. Pass `key_of`.
         """
         command = deepcopy(command)
         operation_id = self.history.begin(self._key_of(command), command, client=client)
@@ -83,7 +95,7 @@ class Recorder:
             else:
                 applied = await target.execute(command)
                 index, result = int(applied), applied.result
-        except BaseException as error:  # a cancelled call, too, may have been done
+        except BaseException as error:  # A cancelled command may also have been applied.
             (self.history.discard if _was_rejected(error) else self.history.mark_unknown)(
                 operation_id
             )
@@ -93,18 +105,25 @@ class Recorder:
         return result
 
     async def query(self, target: _Target, query: Any, *, client: Hashable = None) -> Any:
-        """Asks by a strong read, and answers what the machine does.
+        """Run a linearizable query and record its result.
+
+        Args:
+            target: The node process or in-process group to query.
+            query: The state machine query.
+            client: A label for the caller, shown when a check fails.
+
+        Returns:
+            The state machine's result.
 
         Raises:
-            MosaikError: whatever the node or group answered. A read that failed changed nothing, and is not
-                in the history.
-            ValueError: as `execute` does.
+            MosaikError: The target's error. A failed query has no effect, so it is not recorded.
+            ValueError: Some operations have a `key` attribute and others do not. Pass `key_of`.
         """
         query = deepcopy(query)
         operation_id = self.history.begin(self._key_of(query), query, client=client)
         try:
             result = await target.query(query)
-        except BaseException:  # a question without an answer says nothing, whatever ended it
+        except BaseException:  # A query without a result constrains nothing, however it ended.
             self.history.discard(operation_id)
             raise
         self.history.end(operation_id, deepcopy(result))
@@ -114,8 +133,9 @@ class Recorder:
         keyed = hasattr(operation, "key")
         if self._keyed not in {None, keyed}:
             raise ValueError(
-                f"{operation} has {'a' if keyed else 'no'} key, unlike what was asked before, and may have to do "
-                "with it all the same; make the recorder with key_of=, which answers what each is done to"
+                f"{operation} has {'a' if keyed else 'no'} key, unlike the earlier "
+                "operations, so they cannot be checked per key. Create the Recorder with "
+                "key_of=, a function that returns the key of each operation."
             )
         self._keyed = keyed
         return operation.key if keyed else None

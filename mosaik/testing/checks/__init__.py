@@ -1,3 +1,6 @@
-"""checks."""
+"""Checks on a test cluster: replicas agree, and no acknowledged command is lost.
+
+The public names are exported by `mosaik.testing`.
+"""
 
 __all__: list[str] = []

@@ -1,4 +1,4 @@
-"""Whether the replicas' machines came to the same, and where they parted if not."""
+"""Check that the replicas' state machines agree, and report where they diverged."""
 
 from __future__ import annotations
 
@@ -14,18 +14,21 @@ from mosaik.testing.processes.node import ClusterNode
 
 __all__ = ["ReplicasDiffer", "assert_replicas_agree", "first_difference", "note_difference"]
 
-#: Seconds for which nodes may finish what is committed when a test has failed already.
+#: Seconds that the nodes get to apply committed entries after a test has already failed.
 _CATCH_UP_TIMEOUT: Final = 2.0
-#: So much of a state is shown.
+#: The maximum number of characters shown of a part of the state.
 _MAX_SHOWN: Final = 200
 
 
 class ReplicasDiffer(AssertionError):
-    """The same commands led to different states, or were not applied everywhere; or a question changed one.
+    """The replicas' state machines diverged.
+
+    The same command produced different states or results, a replica skipped a command, or a query
+    modified the state.
 
     Attributes:
-        index: the first entry after which they differ.
-        parts: the parts of the state that differ there, such as attributes of the machine.
+        index: The index of the first entry after which the replicas differ.
+        parts: The names of the parts of the state that differ, usually attributes of the machine.
     """
 
     def __init__(self, index: int, parts: Sequence[str], message: str) -> None:
@@ -38,22 +41,26 @@ class ReplicasDiffer(AssertionError):
 
 
 async def assert_replicas_agree(nodes: Iterable[ClusterNode]) -> int:
-    """Waits until every running node has applied what any of them ever had, and compares their trails.
+    """Assert that every replica had the same state and result after each command.
 
-    Nodes that do not run are compared as far as they came, and each one with itself before it was restarted:
-    from the same log the same must come again, or what was acknowledged has changed.
+    First wait until every running node has applied everything that any node has ever applied.
+    Stopped nodes are compared as far as they got. A restarted node is also compared with its own
+    earlier runs: replaying the log must reproduce what was acknowledged.
 
     Args:
-        nodes: a cluster made with ``instrumented=True``, as the fixture ``cluster`` is, or some of its nodes.
+        nodes: A `Cluster` created with `instrumented=True`, or some of its nodes. The `cluster`
+            fixture is instrumented.
 
     Returns:
-        How many commands every running node had applied, and were compared.
+        The number of commands that were compared on all running nodes.
 
     Raises:
-        ReplicasDiffer: at the first entry after which two of them differ, or that one of them never applied;
-            or ``query()`` changed a machine, whatever became of the others.
-        ProcessEnded, RequestFailed: a node ended meanwhile, and did not differ.
-        ValueError: there is nothing to compare, or a machine keeps what cannot be compared.
+        ReplicasDiffer: Two replicas differ after an entry, one of them skipped it, or `query()`
+            modified a state machine.
+        ProcessEnded: A node exited during the check, and no divergence was found.
+        RequestFailed: A node failed during the check, and no divergence was found.
+        ValueError: Fewer than two nodes are running, no command was applied, or the state contains
+            an object that cannot be compared.
     """
     all_nodes = tuple(nodes)
     running = [node for node in all_nodes if node.is_running]
@@ -71,16 +78,17 @@ async def assert_replicas_agree(nodes: Iterable[ClusterNode]) -> int:
     compared = [index for index in first if index <= last]
     if not others or not compared:
         raise ValueError(
-            "there are no two nodes with commands to compare; start the cluster, give it some, and make "
-            "it with instrumented=True"
+            "nothing to compare: the check needs two running nodes that have applied a "
+            "command. Create the cluster with instrumented=True, start it and execute a "
+            "command."
         )
     _require_comparable(first)
     return len(compared)
 
 
 async def note_difference(error: BaseException, nodes: Sequence[ClusterNode]) -> None:
-    """Adds to a test's error where the replicas parted, if they did: that may be what is behind it."""
-    with suppress(TimeoutError):  # some may be cut off, or frozen
+    """If the replicas diverged, say where in a note on `error`, since that may be its cause."""
+    with suppress(TimeoutError):  # Some nodes may be partitioned or paused.
         async with asyncio.timeout(_CATCH_UP_TIMEOUT):
             await _catch_up([node for node in nodes if node.is_running], 0)
     difference = await asyncio.to_thread(_find_query_mutation, nodes)
@@ -92,7 +100,11 @@ async def note_difference(error: BaseException, nodes: Sequence[ClusterNode]) ->
 async def _catch_up(
     running: Sequence[ClusterNode], minimum: int
 ) -> tuple[int, list[BaseException]]:
-    """Waits until each has applied what any of them has, and ``least``; answers why some have not."""
+    """Wait until every node reaches the highest applied index, and at least `minimum`.
+
+    Returns:
+        That index, and the errors of the nodes that did not reach it.
+    """
     states = await asyncio.gather(*(node.status() for node in running), return_exceptions=True)
     indexes = [int(each["applied"]) for each in states if not isinstance(each, BaseException)]
     last = max([minimum, *indexes])
@@ -103,7 +115,10 @@ async def _catch_up(
 
 
 def _last_applied(nodes: Iterable[ClusterNode]) -> int:
-    """The last entry that any of them ever applied: after a restart of all, nobody speaks of it at first."""
+    """Return the highest index that any durable node has ever applied.
+
+    The traces are needed because, just after a full restart, no node reports that index yet.
+    """
     durable_nodes = [node for node in nodes if not is_memory_url(node.storage)]
     return max(
         (max(trace, default=0) for trace in _read_node_traces(durable_nodes).values()), default=0
@@ -111,12 +126,13 @@ def _last_applied(nodes: Iterable[ClusterNode]) -> int:
 
 
 def _read_node_traces(nodes: Iterable[ClusterNode]) -> dict[str, dict[int, TraceRecord]]:
-    """What each node did since it began, under its name, and what it did before."""
+    """Return each node's current trace under its name, and its earlier traces under derived names."""
     traces: dict[str, dict[int, TraceRecord]] = {}
     for node in nodes:
         runs = read_traces(node.data_dir)
         if is_memory_url(node.storage):
-            runs = runs[-1:]  # a log that is gone says nothing of the one that came after it
+            # An in-memory log does not survive a restart, so earlier runs are not comparable.
+            runs = runs[-1:]
         for number, run in enumerate(runs, 1):
             last = number == len(runs)
             traces[node.name if last else f"{node.name} before restart {number}"] = run
@@ -124,7 +140,10 @@ def _read_node_traces(nodes: Iterable[ClusterNode]) -> dict[str, dict[int, Trace
 
 
 def _find_query_mutation(nodes: Iterable[ClusterNode]) -> ReplicasDiffer | None:
-    """The first question that changed a node's machine: the next command only shows what it did."""
+    """Return the first query that modified a state machine, as an error.
+
+    This is reported in preference to a divergence, which would blame the next command.
+    """
     for node in nodes:
         for mutation in read_query_mutations(node.data_dir):
             message = f"{node.name} after entry {mutation.index}: {mutation.message}"
@@ -133,23 +152,26 @@ def _find_query_mutation(nodes: Iterable[ClusterNode]) -> ReplicasDiffer | None:
 
 
 def _require_comparable(trace: Mapping[int, TraceRecord]) -> None:
-    """Whether all that the machine keeps could be looked into: else equal digests say nothing."""
+    """Raise `ValueError` if the state contains an opaque object, since equal digests would prove nothing."""
     for record in trace.values():
         for name, part in (record.state or {}).items():
             if part.opaque:
                 raise ValueError(
-                    f"the machine keeps a {', a '.join(part.opaque)} in {name}, which cannot be compared; "
-                    "let its __getstate__() answer what of it is state, or leave it out"
+                    f"the state machine holds a {', a '.join(part.opaque)} in {name}, "
+                    "which cannot be compared. Define __getstate__() to return its "
+                    "contents or to leave it out."
                 )
 
 
 def first_difference(
     traces: Mapping[str, Mapping[int, TraceRecord]], reached: Mapping[str, int] | None = None
 ) -> ReplicasDiffer | None:
-    """Where trails part; None when they agree as far as they go.
+    """Return the first divergence between traces, or None if they agree as far as they go.
 
     Args:
-        reached: up to which entry some of them go; the others go up to their last command.
+        traces: The trace records of each run, by log index.
+        reached: The index that some of the runs are known to have applied. The others end at their
+            last record.
     """
     last_agreed = 0
     ends = {**{name: max(trace, default=0) for name, trace in traces.items()}, **(reached or {})}
@@ -159,12 +181,14 @@ def first_difference(
         if skipped:
             command = next(iter(records.values())).command
             message = (
-                f"{' and '.join(skipped)} never applied entry {index}, {command}, which others did"
+                f"{' and '.join(skipped)} never applied entry {index}, {command}, which "
+                "other nodes applied"
             )
             return ReplicasDiffer(index, (), message)
         parts = _differing_parts(records.values())
         if parts or len({record.result_digest for record in records.values()}) > 1:
-            # Within a batch that a machine applied at once nothing is known of its state.
+            # The state inside an `apply_batch` call is unknown, so the divergence may have begun at
+            # any entry since the last agreed state.
             first = min(
                 (i for trace in traces.values() for i in trace if i > last_agreed), default=index
             )
@@ -189,32 +213,33 @@ def _format_difference(
 ) -> str:
     differ: list[str] = []
     if len({record.result_digest for record in records.values()}) > 1:
-        differ.append("the answers differ")
+        differ.append("the results differ")
     elif parts:
-        differ.append("the answers agree")
+        differ.append("the results agree")
     if parts:
         differ.append(f"the states differ in {', '.join(parts)}")
     command = next(iter(records.values())).command
     excerpts = {part: _excerpts(part, records) for part in parts}
-    lines = [f"the replicas part at entry {index}, {command}: {', and '.join(differ)}"]
+    lines = [f"the replicas diverge at entry {index}, {command}: {', and '.join(differ)}"]
     for name, record in records.items():
-        lines.append(f"  {name} {'raised' if record.raised else 'answered'} {record.result}")
+        lines.append(f"  {name} {'raised' if record.raised else 'returned'} {record.result}")
         lines += [
             f"    {part} = {excerpts[part][name]}" for part in parts if name in excerpts[part]
         ]
     if first < index:
         lines.append(
-            f"the machine applies commands in batches: they may have parted since entry {first}"
+            f"the machine applies commands in batches, so the divergence may begin at entry {first}"
         )
     lines.append(
-        "apply() must depend on nothing but the state, the command and its context: no clock, no random "
-        "numbers, no order of a set, nothing outside; and it must answer every command"
+        "apply() must depend only on the state, the command and its context. It must not "
+        "use the clock, random numbers, set order or external state, and it must not "
+        "raise."
     )
     return "\n".join(lines)
 
 
 def _excerpts(part: str, records: Mapping[str, TraceRecord]) -> dict[str, str]:
-    """A part of each state in words; long ones begin with the first item in which they differ."""
+    """Return each node's text of one part of the state. Long texts start at the first differing item."""
     text = {
         name: record.state[part].text
         for name, record in records.items()

@@ -1,9 +1,9 @@
-"""What a node's state machine did at each entry, for finding where replicas part.
+"""Trace what a node's state machine does at each entry, to find where replicas diverge.
 
-A `Trail` stands in front of a machine in a node that a test started, and writes a line for each command:
-its index, what it was, what it was answered or what was raised, and a digest of the state after it. Machines
-that depend on nothing but the log write the same lines everywhere, and again whenever they begin anew. So
-each run has a file of its own, and is compared with the node's earlier ones, too.
+In an instrumented cluster a `TracingMachine` wraps each node's state machine. It writes one line
+per command: the index, the command, the result or exception, and a digest of the resulting state. A
+deterministic machine writes the same lines on every node and on every replay. Each run therefore
+has its own file, and is also compared with the node's earlier runs.
 """
 
 from __future__ import annotations
@@ -31,23 +31,23 @@ __all__ = [
     "trace_machine",
 ]
 
-#: In the node's data directory; followed by the number of the run.
+#: The name of a trace file in the node's data directory, without the number of the run.
 TRACE_FILE_PREFIX: Final = "mosaik.trail."
-#: Beside it: the questions that changed the machine.
+#: The file in the same directory that lists the queries that modified the state.
 MUTATIONS_FILE: Final = "mosaik.asked"
-#: So much of a command or an answer is written out,
+#: The maximum number of characters recorded of a command or a result.
 _MAX_SHOWN: Final = 200
-#: and so much of a part of the state, of which the first difference is looked for.
+#: The same for a part of the state. It is larger so that the first difference can be located.
 _MAX_STATE_SHOWN: Final = 4000
 
 
 class PartSnapshot(msgspec.Struct, frozen=True, array_like=True):
-    """One part of a machine's state, such as an attribute.
+    """One part of a state machine's state, usually an attribute, at one moment.
 
     Attributes:
-        digest: of what it was.
-        shown: the same in words.
-        opaque: classes of what is in it and could not be looked into: the digest says nothing of that.
+        digest: The digest of the value.
+        text: The value's truncated `repr`.
+        opaque: The classes of objects in the value that the digest does not cover.
     """
 
     digest: str
@@ -56,14 +56,16 @@ class PartSnapshot(msgspec.Struct, frozen=True, array_like=True):
 
 
 class TraceRecord(msgspec.Struct, frozen=True, array_like=True):
-    """One command that was applied.
+    """The record of one applied command.
 
     Attributes:
-        answered: a digest of the answer, or of the class of what was raised.
-        state: the parts of the machine's state after it, by name; None within a batch that it applied
-            at once.
-        command, answer: in words.
-        raised: the machine raised `answer` instead of answering.
+        index: The command's log index.
+        result_digest: The digest of the result, or of the exception's class.
+        state: The parts of the state after the command, by name. None for all but the last command
+            of an `apply_batch` call.
+        command: The command's truncated `repr`.
+        result: The truncated `repr` of the result or exception.
+        raised: Whether the machine raised an exception.
     """
 
     index: int
@@ -75,12 +77,12 @@ class TraceRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class QueryMutation(msgspec.Struct, frozen=True, array_like=True):
-    """A question that changed the machine, which only commands may.
+    """A query that modified the state, which only commands may do.
 
     Attributes:
-        index: the last command before it; 0 without one.
-        parts: of the state, that it changed.
-        said: to whoever asked.
+        index: The index of the last command applied before the query, or 0.
+        parts: The names of the parts that changed.
+        message: The error message that the caller received.
     """
 
     index: int
@@ -94,11 +96,11 @@ _decode_mutation: Final = msgspec.json.Decoder(QueryMutation).decode
 
 
 class TracingMachine(StateMachine[Any, Any, Any]):
-    """A machine that keeps a trail, and is otherwise the one behind it; `trailed` makes it.
+    """A state machine wrapper that traces every applied command. Create it with `trace_machine`.
 
     Args:
-        machine: that one.
-        data_dir: where the trail is written.
+        machine: The state machine to wrap.
+        data_dir: The directory for the trace files.
     """
 
     def __init__(
@@ -126,11 +128,11 @@ class TracingMachine(StateMachine[Any, Any, Any]):
         return self._machine.signature()
 
     def query(self, query: Any) -> Any:
-        """The machine's answer.
+        """Return the wrapped machine's result.
 
         Raises:
-            ValueError: the question changed the machine, which would part this replica from the others. They
-                would only be seen to differ at the next command, which has nothing to do with it.
+            ValueError: The query modified the state. Without this check the divergence would show
+                only at the next command, which did not cause it.
         """
         try:
             return self._machine.query(query)
@@ -145,8 +147,11 @@ class TracingMachine(StateMachine[Any, Any, Any]):
             if after.get(name) != self._last_state.get(name)
         )
         if parts:
-            message = f"query() changed {', '.join(parts)} when it was asked {_safe_repr(query)}; only apply() may"
-            # A client may go on after any error, so that nobody would hear of it.
+            message = (
+                f"query() modified {', '.join(parts)} while handling {_safe_repr(query)}; "
+                "only apply() may modify the state"
+            )
+            # Record it in a file too, because the client may ignore the error.
             with (self._data_dir / MUTATIONS_FILE).open("ab", buffering=0) as file:
                 file.write(_encode(QueryMutation(self._index, parts, message)) + b"\n")
             raise ValueError(message)
@@ -160,10 +165,10 @@ class TracingMachine(StateMachine[Any, Any, Any]):
             self._file = None
 
     def apply(self, command: Any, context: ApplyContext) -> Any:
-        text = _safe_repr(command)  # before the machine may change it
+        text = _safe_repr(command)  # `apply` may modify the command.
         try:
             result = self._machine.apply(command, context)
-        except Exception as error:  # it is the application's, and goes on to whoever applies
+        except Exception as error:  # Trace the application's error and pass it on.
             self._write(text, context, error, self._snapshot_state(), raised=True)
             raise
         self._write(text, context, result, self._snapshot_state())
@@ -188,7 +193,7 @@ class TracingMachine(StateMachine[Any, Any, Any]):
         if self._file is None:
             number = len(_trace_files(self._data_dir)) + 1
             self._file = (self._data_dir / f"{TRACE_FILE_PREFIX}{number}").open("xb", buffering=0)
-        # What an error says may hold an address; its class is what counts.
+        # An exception's message may contain a memory address, so only its class is compared.
         result_digest, _ = digest_with_opaque(type(result) if raised else result)
         self._index = context.cursor.index
         record = TraceRecord(self._index, result_digest, state, command, _safe_repr(result), raised)
@@ -198,14 +203,15 @@ class TracingMachine(StateMachine[Any, Any, Any]):
 
 
 class _BatchTracingMachine(TracingMachine):
-    """The trail of a machine that applies batches at once: its state is known after each of them."""
+    """The wrapper for a machine that overrides `apply_batch`. Its state is known only between batches."""
 
     def apply_batch(self, commands: Sequence[tuple[Any, ApplyContext]]) -> list[Any]:
         text = [(_safe_repr(command), context) for command, context in commands]
         try:
             results = self._machine.apply_batch(commands)
-        except Exception as error:  # as above
-            # Nobody knows at which of them; that the others answered the first one shows where to look.
+        except Exception as error:  # Trace the application's error and pass it on.
+            # The failing command is unknown. Blame the first, so that the report points at this
+            # batch.
             self._write(*text[0], error, self._snapshot_state(), raised=True)
             raise
         last = len(commands) - 1
@@ -218,9 +224,10 @@ class _BatchTracingMachine(TracingMachine):
 def trace_machine(
     machine: StateMachine[Any, Any, Any], data_dir: str | os.PathLike[str]
 ) -> TracingMachine:
-    """The machine, which keeps a trail in a node's data directory from now on.
+    """Wrap a state machine so that it writes a trace into a node's data directory.
 
-    It goes by the machine's own name, as errors name the class of the machine that raised them.
+    The wrapper's class has the same name as the machine's, because errors name the class that
+    raised.
     """
     overrides_batch = type(machine).apply_batch is not StateMachine[Any, Any, Any].apply_batch
     kind = type(
@@ -238,14 +245,14 @@ def _safe_repr(value: Any, length: int = _MAX_SHOWN) -> str:
 
 
 def _trace_files(data_dir: Path) -> list[Path]:
-    """Those of all runs, the first one first."""
+    """Return the trace files of all runs, oldest first."""
     return sorted(data_dir.glob(f"{TRACE_FILE_PREFIX}*"), key=lambda path: int(path.suffix[1:]))
 
 
 def read_traces(data_dir: str | os.PathLike[str]) -> list[dict[int, TraceRecord]]:
-    """What the machine of the node in this directory did, by index: for each of its runs, the last one last.
+    """Return the trace of each run of a node, oldest first, as records by log index.
 
-    A run begins with the node, and whenever it opens its store anew.
+    A new run begins when the node starts and whenever it reopens its store.
     """
     return [
         {record.index: record for record in map(_decode, _complete_lines(path))}
@@ -254,11 +261,11 @@ def read_traces(data_dir: str | os.PathLike[str]) -> list[dict[int, TraceRecord]
 
 
 def read_query_mutations(data_dir: str | os.PathLike[str]) -> list[QueryMutation]:
-    """The questions that changed the machine of the node in this directory, in any of its runs."""
+    """Return the queries that modified a node's state machine in any of its runs."""
     path = Path(data_dir) / MUTATIONS_FILE
     return list(map(_decode_mutation, _complete_lines(path))) if path.exists() else []
 
 
 def _complete_lines(path: Path) -> list[bytes]:
-    # The last piece is empty, or a line that is being written, or never was to its end.
+    # The last piece is empty or an incomplete line.
     return path.read_bytes().split(b"\n")[:-1]

@@ -1,16 +1,18 @@
-"""A digest of any value, equal in every process for what is equal there.
+"""Compute a digest of any value, such that equal values have equal digests in every process.
 
-Objects are taken apart by the protocol of `pickle` (``__reduce_ex__``), which knows what belongs to one:
-attributes, slots, items, and the state of what is written in C. So a class says by ``__getstate__`` what of
-it is state. No address and no order of a set counts; the order of a dictionary does, as it is that of what
-was done. What cannot be taken apart counts by its type alone, and is named by `digested`; only a lock and
-the like is not missed, as it is no state.
+Theory of operation
+-------------------
+Objects are decomposed with the pickle protocol (`__reduce_ex__`), which covers attributes, slots,
+items and the state of extension types. A class can therefore define its state with `__getstate__`.
+Memory addresses and set order do not affect the digest. Dict order does, because it reflects the
+order of operations. An object that cannot be decomposed is *opaque*: only its type is hashed, and
+`digest_with_opaque` reports it. Locks and codecs are not reported, because they hold no state.
 
-Values that refer to each other are no trouble: each is visited once, and by a stack of our own, so that a
-list of linked nodes may be longer than Python's. Only in a set it matters who is visited first: a set of
-objects that know each other, or their owner, has more than one digest. To give it one would be to compare
-graphs, for which nobody knows a fast way. So it counts as what cannot be taken apart; its owner's
-``__getstate__`` can say it by names instead.
+Reference cycles are supported. Each object is visited once, using an explicit stack, so a linked
+list may be deeper than Python's recursion limit. The one exception is a cycle through a set: the
+digest then depends on which member is visited first. A canonical digest would require solving graph
+isomorphism, so such a set is treated as opaque. Its owner's `__getstate__` can return the members'
+names instead.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ __all__ = ["digest_of", "digest_with_opaque", "parts_of"]
 _SIZE: Final = 8
 _PROTOCOL: Final = 4
 _ATOMS: Final = frozenset({type(None), bool, float, complex, str, bytes, type(...)})
-#: No state, although nobody can take them apart: locks, and what encodes.
+#: Types that cannot be pickled but hold no state.
 _STATELESS: Final = (
     type(Lock()),
     type(RLock()),
@@ -42,35 +44,35 @@ _STATELESS: Final = (
     msgspec.msgpack.Encoder,
     msgspec.msgpack.Decoder,
 )
-#: Code is no state.
+#: Code is identified by name and is not state.
 _CODE: Final = (type, FunctionType, BuiltinFunctionType, ModuleType)
-#: Asks for the digest of a part; is sent it.
+#: A generator that yields each child value, is sent its digest, and returns the parent's digest.
 _Visit = Generator[Any, bytes, bytes]
 
 
 def digest_of(value: Any) -> str:
-    """Equal for equal values, in whatever process they are."""
+    """Return the digest of a value. Equal values have equal digests in every process."""
     return digest_with_opaque(value)[0]
 
 
 def digest_with_opaque(value: Any) -> tuple[str, tuple[str, ...]]:
-    """The digest of a value, and the classes of what is in it and could not be looked into."""
+    """Return the digest of a value and the class names of the opaque objects in it."""
     digester = _Digester()
     digest = digester.digest(value).hex()
-    # One of several that it could have says nothing, and must not differ from another one.
+    # An ambiguous digest is replaced by a constant, so that it is not reported as a divergence.
     return "" if digester.ambiguous else digest, tuple(sorted(digester.opaque))
 
 
 def parts_of(value: object) -> dict[str, Any]:
-    """What an object consists of: its own attributes and its class's, unless that says otherwise."""
+    """Return the state of an object by name: its instance and class attributes, or its `__getstate__`."""
     reduced = _reduce(value)
     state = reduced[2] if len(reduced) > 2 else None
-    # With slots there are two dictionaries: attributes and slots.
+    # With slots, the state is a pair of dicts: attributes and slots.
     halves = state if _is_pair(state) else (state,)
     parts: dict[str, Any] = {}
     has_items = any(items is not None for items in reduced[3:5])
     if reduced[:1] != (__newobj__,) or has_items or not all(map(_is_attributes, halves)):
-        parts["itself"] = _decompose(value) or value  # made in a way of its own
+        parts["itself"] = _decompose(value) or value  # The class has its own pickling.
     else:
         if type(value).__getstate__ is object.__getstate__:
             parts.update(_class_attributes(type(value)))
@@ -80,7 +82,7 @@ def parts_of(value: object) -> dict[str, Any]:
 
 
 def _class_attributes(kind: type) -> dict[str, Any]:
-    """Attributes in the body of a class, which its objects may change or bind anew: their state, too."""
+    """Return the data attributes of a class. Instances can mutate or rebind them, so they are state."""
     return {
         name: value
         for each in reversed(kind.__mro__)
@@ -88,20 +90,21 @@ def _class_attributes(kind: type) -> dict[str, Any]:
         for name, value in vars(each).items()
         if not name.startswith(("__", "_abc_"))
         and not isinstance(value, _CODE)
-        and get_origin(value) is None  # `int | None` is as much code as `int`
-        and not hasattr(value, "__get__")  # methods, properties, slots
+        and get_origin(value) is None  # `int | None` is a type, like `int`.
+        and not hasattr(value, "__get__")  # Skip methods, properties and slots.
     }
 
 
 class _Digester:
-    """Digests one value.
+    """The traversal state for one digest.
 
     Attributes:
-        _done: digests of what was visited, by address; `_kept` sees to it that no address is used again.
-        _open: how deep what is being visited lies.
-        _sets: sets of several that are being visited.
-        opaque: classes of what could not be taken apart.
-        ambiguous: there is a set whose digest depends on who is visited first.
+        _digests: The digests of finished objects, by `id`.
+        _depths: The stack depth of each object being visited, by `id`.
+        _keep_alive: Every visited object, so that no `id` is reused.
+        _sets: The sets with several members that are being visited.
+        opaque: The class names of objects that could not be decomposed.
+        ambiguous: Whether the digest depends on the iteration order of a set.
     """
 
     def __init__(self) -> None:
@@ -113,7 +116,7 @@ class _Digester:
         self.ambiguous = False
 
     def digest(self, value: Any) -> bytes:
-        """The value's digest."""
+        """Return the digest of a value."""
         visits: list[tuple[int, _Visit]] = []
         part, known = value, self._known(value)
         while True:
@@ -133,24 +136,25 @@ class _Digester:
 
     def _known(self, value: Any) -> bytes | None:
         if type(value) is int:
-            return b"int %x" % value  # large ones are not written in decimals
+            return b"int %x" % value  # Python limits the length of decimal conversions.
         if type(value) in _ATOMS:
             return f"{type(value).__name__} {value!r}".encode(errors="surrogatepass")
         if isinstance(value, _CODE) and not _captured_values(value):
             return f"code {value.__name__}".encode()
         depth = self._depths.get(id(value))
-        if depth is not None:  # it contains itself
+        if depth is not None:  # A reference cycle.
             if self._sets:
                 self.ambiguous = True
                 members = {_name_of(_class_of(each)) for each in self._sets[-1]}
                 self.opaque.add(
-                    f"set of {' and '.join(sorted(members))} that know each other or their owner"
+                    f"set of {' and '.join(sorted(members))} that refer to each other or "
+                    "to their owner"
                 )
             return b"above %d" % (len(self._depths) - depth)
         return self._digests.get(id(value))
 
     def _visit(self, value: Any) -> _Visit:
-        """The digest of a value, made of those of its parts."""
+        """Compute the digest of a value from the digests of its children."""
         kind = _class_of(value)
         digests: list[bytes] = []
         if kind is dict or kind is list or kind is tuple:
@@ -188,10 +192,10 @@ class _Digester:
 
 
 def _decompose(value: Any) -> Iterable[Any] | None:
-    """What belongs to a value; None when nobody can say."""
+    """Return the children of a value, or None if it is opaque."""
     reduced = _reduce(value)
     if reduced:
-        # Items are given by iterators.
+        # Pickle returns list and dict items as iterators.
         return [*reduced[:3], *(list(items) for items in reduced[3:5] if items is not None)]
     if _is_mapping(value):
         return _flatten(value.items())
@@ -199,7 +203,7 @@ def _decompose(value: Any) -> Iterable[Any] | None:
 
 
 def _reduce(value: object) -> tuple[Any, ...]:
-    """What pickle would keep; empty when it cannot."""
+    """Return the pickle reduction of a value, or an empty tuple if it cannot be pickled."""
     try:
         reduce = copyreg.dispatch_table.get(type(value))
         reduced = value.__reduce_ex__(_PROTOCOL) if reduce is None else reduce(value)
@@ -209,7 +213,7 @@ def _reduce(value: object) -> tuple[Any, ...]:
 
 
 def _captured_values(value: object) -> list[Any]:
-    """What a function has besides its code: what it refers to, and the defaults of its arguments."""
+    """Return the values in a function's closure and its default arguments."""
     if not isinstance(value, FunctionType):
         return []
     kept = [*map(_contents, value.__closure__ or ()), *(value.__defaults__ or ())]
@@ -219,7 +223,7 @@ def _captured_values(value: object) -> list[Any]:
 def _contents(cell: CellType) -> Any:
     try:
         return cell.cell_contents
-    except ValueError:  # nothing yet
+    except ValueError:  # The cell is empty.
         return None
 
 
@@ -235,7 +239,7 @@ def _hash(name: str, parts: Iterable[bytes]) -> bytes:
     return digest.digest()
 
 
-# Told by functions: what `isinstance` finds is of unknown parts.
+# These helpers exist for the type checkers: `isinstance` would narrow to unknown element types.
 
 
 def _class_of(value: object) -> type[object]:
@@ -247,7 +251,7 @@ def _name_of(kind: type[object]) -> str:
 
 
 def _is_pair(value: object) -> TypeGuard[tuple[Any, Any]]:
-    # Of any tuple, whose parts have no known type.
+    # The element types of an arbitrary tuple are unknown.
     return type(value) is tuple and len(value) == 2  # pyright: ignore[reportUnknownArgumentType]
 
 

@@ -1,4 +1,4 @@
-"""Whether what was acknowledged is where it was said to be, in every replica's log."""
+"""Check that every acknowledged command is in every replica's log at the reported index."""
 
 from __future__ import annotations
 
@@ -12,33 +12,35 @@ from mosaik.testing.recorder import AcknowledgedCommand
 
 __all__ = ["AcknowledgedCommandLost", "assert_nothing_lost"]
 
-#: So many of those that are missing are written out.
+#: The maximum number of missing commands listed per replica.
 _MAX_SHOWN: Final = 3
 _CODEC: Final = Codec[Any](Any)
 
 
 class AcknowledgedCommandLost(AssertionError):
-    """Something that was acknowledged is not there, or is not what it was."""
+    """An acknowledged command is missing from a log, or a different command is at its index."""
 
 
 def assert_nothing_lost(
     acknowledged: Iterable[AcknowledgedCommand], logs: Mapping[str, Sequence[Entry[Any]]]
 ) -> None:
-    """Requires that each acknowledged command stands in every log at the index that was told, as it was.
+    """Assert that every log holds each acknowledged command at the index reported to the client.
 
     Args:
-        acknowledged: what callers were told, as `Recorder.acknowledged` has it.
-        logs: each replica's, by its name, as `read_log` reads them with the machine's ``command_type``. A
-            replica that has not caught up lacks what it has not got: await `ClusterNode.reaches` first.
+        acknowledged: The acknowledged commands, usually `Recorder.acknowledged`.
+        logs: Each replica's entries by name, from `Cluster.read_logs` or `read_log` with the
+            machine's `command_type`. A lagging replica fails the check, so await
+            `ClusterNode.wait_applied` before stopping the nodes.
 
     Raises:
-        AcknowledgedLost: one is missing, or is another command; or two were told the same index; or the logs
-            of two replicas differ in what stands before the last of them. ValueError: there is nothing to
-            compare.
+        AcknowledgedCommandLost: A command is missing or was replaced, two commands were
+            acknowledged with the same index, or two logs differ at or before the last acknowledged
+            index.
+        ValueError: `acknowledged` or `logs` is empty.
     """
     commands = list(acknowledged)
     if not commands or not logs:
-        raise ValueError("nothing was acknowledged, or no log was read: this would show nothing")
+        raise ValueError("nothing to check: no command was acknowledged, or no log was given")
     problems = list(_find_duplicate_indexes(commands))
     for name, log in logs.items():
         problems += _find_missing(name, commands, log)
@@ -51,7 +53,10 @@ def _find_duplicate_indexes(commands: Sequence[AcknowledgedCommand]) -> Iterable
     seen: dict[int, Any] = {}
     for each in commands:
         if each.index in seen:
-            yield f"two callers were told index {each.index}: {seen[each.index]} and {each.command}"
+            yield (
+                f"two commands were acknowledged with index {each.index}: {seen[each.index]} "
+                f"and {each.command}"
+            )
         seen[each.index] = each.command
 
 
@@ -66,23 +71,23 @@ def _find_missing(
         yield f"{name} lacks {len(missing)} of {len(commands)} acknowledged commands, such as"
     for each in missing[:_MAX_SHOWN]:
         entry = by_index.get(each.index)
-        found = "nothing" if entry is None else _describe(entry)
-        yield f"  {each.index}: {each.command}; found: {found}"
+        description = "nothing" if entry is None else _describe(entry)
+        yield f"  {each.index}: {each.command}; found: {description}"
 
 
 def _has_command(entry: Entry[Any] | None, command: Any) -> bool:
     if entry is None or not _is_command(entry):
         return False
-    # Some values are not equal to what is decoded of them, such as NaN, objects of a class without `==`, or a
-    # tuple where anything is allowed.
-    found = entry.command
-    return bool(found == command) or _CODEC.encode_canonical(found) == _CODEC.encode_canonical(
+    # Some values do not equal their decoded form: NaN, objects without `__eq__`, or a tuple in a
+    # field of type `Any`. Fall back to comparing the canonical encodings.
+    stored = entry.command
+    return bool(stored == command) or _CODEC.encode_canonical(stored) == _CODEC.encode_canonical(
         command
     )
 
 
 def _find_divergence(logs: Mapping[str, Sequence[Entry[Any]]], last: int) -> Iterable[str]:
-    """Up to the last one that was acknowledged: behind it, a leader that was lost may have left others."""
+    """Compare the logs up to index `last`. Later entries may be uncommitted ones of a deposed leader."""
     (first, one), *others = logs.items()
     for name, other in others:
         for left, right in zip(one, other, strict=False):
@@ -90,7 +95,8 @@ def _find_divergence(logs: Mapping[str, Sequence[Entry[Any]]], last: int) -> Ite
                 break
             if left.sealed != right.sealed:
                 yield (
-                    f"{first} and {name} part at entry {left.index}: {_describe(left)} and {_describe(right)}"
+                    f"{first} and {name} diverge at entry {left.index}: {_describe(left)} "
+                    f"and {_describe(right)}"
                 )
                 break
 
@@ -100,6 +106,6 @@ def _describe(entry: Entry[Any]) -> str:
 
 
 def _is_command(entry: Entry[Any]) -> bool:
-    """Not the beginning or the end of a session, which are entries of the same kind."""
+    """Return True for an application command. Session open and close entries have the same kind."""
     header = entry.session
     return entry.kind is EntryKind.COMMAND and (header is None or header.op is SessionOp.COMMAND)

@@ -1,8 +1,15 @@
-"""Faults for tests of applications: disks that fail, fill up or are slow, and two stores compared.
+"""Store wrappers that inject disk faults or compare two backends.
 
-Each stands in front of a store of any backend, and is named by its URL: see ``docs/how-to/write-a-store.md``. A
-wrapper of your own is a `Wrapper` around a `WrappedEnvironment` that overrides `WrappedEnvironment.write`,
-registered as an entry point like any backend.
+A wrapper is selected by a prefix on the URL of any store, as in `slow+lmdb:///data?delay=200ms`:
+
+- `faulty+` fails chosen commits (`FaultyOptions`).
+- `slow+` delays every commit (`SlowOptions`).
+- `full+` runs out of space (`FullOptions`).
+- `switched+` injects the faults that another process requests at run time (`DiskFaults`).
+- `tee+` writes to two stores and compares them (`TeeOptions`).
+
+To write your own, subclass `WrappedStore`, override `WrappedStore.write`, and register a `Wrapper`
+for it in the `mosaik.storage` entry-point group.
 """
 
 from __future__ import annotations

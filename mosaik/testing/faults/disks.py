@@ -1,12 +1,12 @@
-"""Disks that fail, fill up, or take their time: ``faulty+``, ``full+`` and ``slow+`` before any store's URL.
+"""The `faulty+`, `slow+` and `full+` store wrappers.
 
-::
+```text
+faulty+sqlite:///var/lib/app/raft.db?fail_sync_at=6
+slow+lmdb:///var/lib/app/raft?delay=200ms
+full+rocksdb:///var/lib/app/raft?after=1MiB
+```
 
-    faulty+sqlite:///var/lib/app/raft.db?fail_sync_at=6
-    slow+lmdb:///var/lib/app/raft?delay=200ms
-    full+rocksdb:///var/lib/app/raft?after=1MiB
-
-They do on purpose, at a commit that a test chooses, what `docs/explanation/storage.md` says of a real one.
+Each one reproduces a failure of a real disk at a point that the test chooses.
 """
 
 from __future__ import annotations
@@ -34,22 +34,28 @@ __all__ = [
     "slow",
 ]
 
-#: The number of a commit, counted from 1; 0 is none.
+#: A commit number, counted from 1. 0 disables the fault.
 _CommitNumber = Annotated[int, msgspec.Meta(ge=0)]
 
-#: What has happened to stores of this process, by their key: a fault happens once, not once an opening,
-#: so that a replica whose store failed finds a good one when it opens it again. A clean close forgets it.
+#: The faults already injected in this process, by store key. Each fault fires once, not once per
+#: open, so a replica finds a healthy store when it reopens after a failure. Closing a healthy store
+#: resets it.
 _injected: Final[dict[str, set[str]]] = {}
 
 
 class FaultyOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options of a ``faulty+`` URL: numbers of commits, counted from 1 since the store was opened.
+    """The options of a `faulty+` URL.
+
+    Each option is a commit number, counted from 1 since the store was opened. 0 disables the fault.
+    A fault fires once: it does not recur when the store is reopened after a failure.
 
     Attributes:
-        fail_sync_at: this commit is written, and then its sync fails: it poisons the opening, and is
-            found when the store is opened again.
-        fail_write_at: this commit fails before it is written: it poisons, too, and is not found.
-        full_at: this commit is refused with `StorageFull`, as nothing of it was written.
+        fail_sync_at: This commit is written, but its sync fails. The store is poisoned, and the
+            commit is present after reopening.
+        fail_write_at: This commit fails before it is written. The store is poisoned, and the commit
+            is absent after reopening.
+        full_at: This commit is rejected with `StorageFull`. Nothing is written, and the store stays
+            usable.
     """
 
     fail_sync_at: _CommitNumber = 0
@@ -58,7 +64,7 @@ class FaultyOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class FaultyStore(WrappedStore):
-    """Fails at chosen commits. What the store behind refuses by itself is not counted."""
+    """A store that fails chosen commits. Empty commits and those the inner store rejects are not counted."""
 
     def __init__(self, inner: Store, options: FaultyOptions) -> None:
         super().__init__("faulty", inner)
@@ -72,7 +78,7 @@ class FaultyStore(WrappedStore):
         self._commits += 1
         if self._should_inject("full_at"):
             raise StorageFull(
-                f"commit {self._commits} finds no space, as planned", url=self.describe().url
+                f"injected fault: no space for commit {self._commits}", url=self.describe().url
             )
         if self._should_inject("fail_write_at"):
             raise self.poison(self._make_error("write"))
@@ -92,7 +98,7 @@ class FaultyStore(WrappedStore):
         return True
 
     def _make_error(self, call: str) -> OSError:
-        return OSError(errno.EIO, f"the {call} of commit {self._commits} fails, as planned")
+        return OSError(errno.EIO, f"injected fault: the {call} of commit {self._commits} failed")
 
     def close(self) -> None:
         if self.poisoned is None:
@@ -101,17 +107,17 @@ class FaultyStore(WrappedStore):
 
 
 class SlowOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options of a ``slow+`` URL.
+    """The options of a `slow+` URL.
 
     Attributes:
-        delay: how much longer each commit takes, such as ``200ms``.
+        delay: The time added to each commit, such as `200ms`.
     """
 
     delay: Seconds
 
 
 class SlowStore(WrappedStore):
-    """Takes its time over each commit, on the writer thread."""
+    """A store that delays each commit. The delay blocks the writer thread, not the event loop."""
 
     def __init__(self, inner: Store, options: SlowOptions) -> None:
         super().__init__("slow", inner)
@@ -119,23 +125,26 @@ class SlowStore(WrappedStore):
 
     def write(self, batches: Batches) -> None:
         super().write(batches)
-        # Nothing is waited for: a slow disk is one that takes this long.
+        # This sleep is the simulated latency.
         time.sleep(self._delay)
 
 
 class FullOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options of a ``full+`` URL.
+    """The options of a `full+` URL.
 
     Attributes:
-        after: how many sealed bytes the disk has room for, such as ``1MiB``.
+        after: The capacity in bytes of encoded entries, such as `1MiB`.
     """
 
     after: Size
 
 
 class FullStore(WrappedStore):
-    """Has room for so many sealed bytes, counted since it was opened. From the first commit that does not
-    fit it refuses every one, until it is closed; pruning gives nothing back."""
+    """A store with a limited capacity, counted from when it was opened.
+
+    Once a commit does not fit, every commit raises `StorageFull` until the store is closed. Pruning
+    frees no space.
+    """
 
     def __init__(self, inner: Store, options: FullOptions) -> None:
         super().__init__("full", inner)
@@ -149,7 +158,7 @@ class FullStore(WrappedStore):
         size = sum(len(entry.sealed) for _, batch in batches for entry in batch.entries)
         self._full = self._full or size > self._remaining
         if self._full:
-            raise StorageFull("the disk is full, as planned", url=self.describe().url)
+            raise StorageFull("injected fault: the disk is full", url=self.describe().url)
         super().write(batches)
         self._remaining -= size
 

@@ -1,9 +1,9 @@
-"""A disk that a test makes fail while it runs: ``switched+`` before a store's name.
+"""The `switched+` store wrapper, whose faults another process switches on and off at run time.
 
-The faults are in a file of the node's data directory (`FILE`), which is looked at before each commit, so
-that another process can order them. How many syncs have failed so far is in another one (`FAILED`): each file
-has one writer, so that neither process undoes what the other one has just written. Both are written whole and
-put in place at once.
+The test writes the requested faults to `FAULTS_FILE` in the node's data directory, and the store
+reads that file before each commit. The store counts the syncs it has failed in `FAILED_SYNCS_FILE`.
+Each file has a single writer, so neither process can overwrite the other's update. Both files are
+replaced atomically.
 """
 
 from __future__ import annotations
@@ -34,21 +34,21 @@ __all__ = [
     "write_faults",
 ]
 
-#: In the node's data directory: what is ordered, and how many syncs have failed.
+#: File names in the node's data directory.
 FAULTS_FILE: Final = "mosaik.faults"
 FAILED_SYNCS_FILE: Final = "mosaik.failed"
-#: Seconds that a commit can be made to take longer.
+#: The maximum delay per commit, in seconds.
 MAX_DELAY: Final = 60
 
 
 class DiskFaults(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a disk does from now on.
+    """The faults that a `switched+` store injects.
 
     Attributes:
-        fail_until: commits are written and their syncs fail until so many have, counted since the data
-            directory was made; restarts do not begin the count anew.
-        full: every commit is refused, as nothing more fits.
-        delay: seconds that each commit takes longer.
+        fail_until: Syncs fail, after the commit is written, until this many have failed in total.
+            The count is kept in the data directory and survives restarts.
+        full: Reject every commit with `StorageFull`.
+        delay: Seconds added to each commit.
     """
 
     fail_until: Annotated[int, msgspec.Meta(ge=0)] = 0
@@ -61,13 +61,13 @@ _NO_FAULTS: Final = DiskFaults()
 
 
 def write_faults(data_dir: Path, faults: DiskFaults) -> None:
-    """Tells the disk of the node in this directory what to do."""
-    data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)  # the node may start later
+    """Set the faults of the node in `data_dir`, replacing any earlier ones."""
+    data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)  # The node may not have started yet.
     _write_atomically(data_dir / FAULTS_FILE, msgspec.json.encode(faults))
 
 
 def read_faults(data_dir: Path) -> DiskFaults:
-    """What the disk of the node in this directory was told."""
+    """Return the faults that are set for the node in `data_dir`."""
     try:
         return _decode((data_dir / FAULTS_FILE).read_bytes())
     except FileNotFoundError:
@@ -75,7 +75,7 @@ def read_faults(data_dir: Path) -> DiskFaults:
 
 
 def read_failed_syncs(data_dir: Path) -> int:
-    """How many syncs of the node in this directory have failed as ordered."""
+    """Return the number of injected sync failures of the node in `data_dir`."""
     try:
         return int((data_dir / FAILED_SYNCS_FILE).read_bytes())
     except FileNotFoundError:
@@ -89,11 +89,11 @@ def _write_atomically(path: Path, content: bytes) -> None:
 
 
 class SwitchedOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """There are none: a test orders."""
+    """The options of a `switched+` URL. There are none: faults are set with `write_faults`."""
 
 
 class SwitchedStore(WrappedStore):
-    """Does what is ordered."""
+    """A store that injects the faults set in its node's data directory."""
 
     def __init__(self, inner: Store, data_dir: Path) -> None:
         super().__init__("switched", inner)
@@ -105,14 +105,14 @@ class SwitchedStore(WrappedStore):
             return
         faults = read_faults(self._data_dir)
         if faults.full:
-            raise StorageFull("the disk is full, as ordered", url=self.describe().url)
+            raise StorageFull("injected fault: the disk is full", url=self.describe().url)
         super().write(batches)
         if faults.delay:
-            # Nothing is waited for: a slow disk is one that takes this long.
+            # This sleep is the simulated latency.
             time.sleep(faults.delay)
         if faults.fail_until and (times := read_failed_syncs(self._data_dir)) < faults.fail_until:
             _write_atomically(self._data_dir / FAILED_SYNCS_FILE, b"%d" % (times + 1))
-            raise self.poison(OSError(errno.EIO, "the sync fails, as ordered"))
+            raise self.poison(OSError(errno.EIO, "injected fault: the sync failed"))
 
 
 class _Switched(Wrapper[SwitchedOptions]):
@@ -128,8 +128,8 @@ class _Switched(Wrapper[SwitchedOptions]):
         del options, opened, peer
         if data_dir is None:
             raise ConfigError(
-                f"a switched+ store is told what to do by the file {FAULTS_FILE} in the node's data directory, and "
-                f"this node has none; set [network] data_dir"
+                f"a switched+ store reads its faults from {FAULTS_FILE} in the data "
+                "directory, but this node has none; set [network] data_dir"
             )
         return SwitchedStore(inner, Path(os.fspath(data_dir)))
 

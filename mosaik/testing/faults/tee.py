@@ -1,13 +1,12 @@
-"""Two stores side by side that must always say the same: ``tee+``.
+"""The `tee+` store wrapper, which runs two stores side by side and compares them.
 
-::
+```text
+tee+lmdb:///a/b?second=sqlite:///c/d
+```
 
-    tee+lmdb:///a/b?second=sqlite:///c/d
-
-Every batch goes to both, every question is put to both, and the first answer in which they differ ends it
-with a `Difference`. What may differ is left out: a log's store id, which each store draws for itself.
-
-Both have to begin equal, as two new stores do, or one and its copy.
+Every write and every read goes to both stores. The first differing result raises `StoresDiffer`.
+Store ids are not compared, because each store generates its own. The stores must start out equal:
+both new, or one a copy of the other.
 """
 
 from __future__ import annotations
@@ -48,13 +47,14 @@ _repr.maxstring = _repr.maxother = 200
 
 
 class StoresDiffer(StoragePoisoned):
-    """Two stores that were told the same answer differently. The opening is poisoned by it.
+    """The two stores of a `tee+` URL returned different results. The store is poisoned.
 
     Attributes:
-        log: the group whose log it is; empty when it is about the store as a whole.
-        index: the first index at which they differ; 0 when it is about no entry.
-        question: what was asked.
-        first, second: the answers; an exception where that was the answer.
+        log: The group id of the log, or empty if the operation was on the whole store.
+        index: The first index at which the results differ, or 0 if they are not about entries.
+        operation: The call, as text.
+        first: The first store's result or exception.
+        second: The second store's result or exception.
     """
 
     def __init__(
@@ -63,8 +63,8 @@ class StoresDiffer(StoragePoisoned):
         where = f"log {short(log)}" if log else "the store"
         at = f" at index {index}" if index else ""
         super().__init__(
-            f"two stores differ in {where}{at}: {operation} gives {_repr.repr(first)} in the first and "
-            f"{_repr.repr(second)} in the second",
+            f"two stores differ in {where}{at}: {operation} gives {_repr.repr(first)} in "
+            f"the first and {_repr.repr(second)} in the second",
             url=url,
         )
         self.log = log
@@ -75,11 +75,12 @@ class StoresDiffer(StoragePoisoned):
 
 
 class TeeLog(WrappedLog[C], Generic[C]):
-    """One log in both stores.
+    """One group's log in both stores.
 
     Attributes:
-        group: whose log it is.
-        inner, second: the log in the first and in the second store.
+        group: The group id.
+        inner: The log in the first store.
+        second: The log in the second store.
     """
 
     def __init__(
@@ -115,7 +116,7 @@ class TeeLog(WrappedLog[C], Generic[C]):
         )
 
     def compare_state(self) -> None:
-        """Compares what is known of the log without reading it."""
+        """Compare the metadata of the two logs, without reading entries."""
         self._compare("hard_state", lambda log: self._normalize(log.hard_state))
         self._compare("last_pruned", lambda log: log.last_pruned)
         self._compare("last_id", lambda log: log.last_id)
@@ -125,7 +126,7 @@ class TeeLog(WrappedLog[C], Generic[C]):
         self._compare("suspect_term", lambda log: log.suspect_term)
 
     def second_batch(self, batch: WriteBatch[C]) -> WriteBatch[C]:
-        """The batch for the second store, whose log has a store id of its own."""
+        """Return the batch for the second store, with that log's own store id substituted."""
         state = batch.hard_state
         if state is None or state.store != self.inner.hard_state.store:
             return batch
@@ -139,17 +140,17 @@ class TeeLog(WrappedLog[C], Generic[C]):
 
 
 class TeeStore(WrappedStore):
-    """Puts everything to two stores.
+    """A store that runs every operation on two stores and compares the results.
 
     Args:
-        inner: the first, whose answers are given.
-        second: the one that it is compared with.
+        inner: The first store, whose results are returned.
+        second: The store to compare it with.
     """
 
     def __init__(self, inner: Store, second: Store) -> None:
         super().__init__("tee", inner)
         self.second: Final = second
-        # Between the two answers to one question nothing may be written.
+        # No write may come between the two halves of a comparison.
         self._lock = RLock()
 
     @property
@@ -193,7 +194,7 @@ class TeeStore(WrappedStore):
         def repair(store: Store) -> bool:
             return isinstance(store, Repairable) and store.repair(identity, entries)
 
-        with self._lock:  # one of them may be whole
+        with self._lock:  # Only one of the stores may be corrupt.
             return any([repair(self.inner), repair(self.second)])
 
     def read_for_repair(self, identity: LogIdentity, first: int, limit: int) -> list[Entry[Any]]:
@@ -202,7 +203,7 @@ class TeeStore(WrappedStore):
                 return []
             return store.read_for_repair(identity, first, limit)
 
-        with self._lock:  # one of them may be whole
+        with self._lock:  # Only one of the stores may be corrupt.
             return max(read_for_repair(self.inner), read_for_repair(self.second), key=len)
 
     def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
@@ -282,10 +283,11 @@ class TeeStore(WrappedStore):
         second: Callable[[], T],
         index: int = 0,
     ) -> T:
-        """The answer that both give.
+        """Run an operation on both stores and return the result they agree on.
 
         Raises:
-            Difference: they do not. Whatever both raise.
+            StoresDiffer: The results differ.
+            MosaikError: Both stores raised this error.
         """
         with self._lock:
             self.check_usable()
@@ -309,7 +311,7 @@ class TeeStore(WrappedStore):
 
 
 class _Raised:
-    """An answer that is an error."""
+    """An exception captured as the result of an operation."""
 
     def __init__(self, error: MosaikError) -> None:
         self.error: Final = error
@@ -330,7 +332,7 @@ def _unwrap_result(result: object) -> object:
 
 
 def _comparable(result: object) -> object:
-    """What of an answer has to be equal: of an error its kind, and the index that it names."""
+    """Return the part of a result that must be equal. For an error, that is its type and index."""
     if isinstance(result, _Raised):
         return type(result.error), _index_of(result.error)
     if isinstance(result, Entry):
@@ -341,7 +343,7 @@ def _comparable(result: object) -> object:
 
 
 def _first_difference(one: object, other: object) -> int:
-    """The first index at which two answers part; 0 when they are not about entries."""
+    """Return the first index at which two results differ, or 0 if they are not about entries."""
     for result in (one, other):
         if isinstance(result, _Raised):
             return _index_of(result.error)
@@ -360,17 +362,17 @@ def _index_of(error: MosaikError) -> int:
 
 
 class TeeOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options of a ``tee+`` URL.
+    """The options of a `tee+` URL.
 
     Attributes:
-        second: the URL of the second store; what has a meaning in a URL is written as ``%3F``, ``%26``.
+        second: The URL of the second store. Percent-encode `?` and `&` in it as `%3F` and `%26`.
     """
 
     second: str
 
 
 class _Tee(Wrapper[TeeOptions]):
-    """The plugin; it opens the second store as well."""
+    """The `tee+` plugin, which also opens the second store."""
 
     def connect(
         self,
@@ -385,7 +387,7 @@ class _Tee(Wrapper[TeeOptions]):
         opened.callback(second.close)
         if second.key == inner.key:
             redacted = StorageURL.redact(options.second)
-            raise ConfigError(f"both stores of the tee are {redacted}; name two")
+            raise ConfigError(f"both stores of the tee are {redacted}; name two different stores")
         return TeeStore(inner, second)
 
 

@@ -1,8 +1,8 @@
-"""A store in front of another one: everything passes through, but for what a subclass does otherwise.
+"""Base classes for a store that wraps another store and changes some of its behaviour.
 
-A wrapper is found like any backend, by the part of the scheme before a plus: ``slow+lmdb:///…`` is opened by
-the plugin ``slow``, which opens ``lmdb:///…`` and stands in front of it. What is wrapped keeps its lock, its
-watermark and its identity; a wrapper adds behaviour and no bytes.
+A wrapper is a storage plugin that is selected by the part of the scheme before a plus sign. For
+`slow+lmdb:///…`, the `slow` plugin opens `lmdb:///…` and wraps it. The inner store keeps its own
+lock, watermark and identity. A wrapper stores no data.
 """
 
 from __future__ import annotations
@@ -36,24 +36,24 @@ __all__ = ["Batches", "WrappedLog", "WrappedStore", "Wrapper"]
 C = TypeVar("C")
 O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
 
-#: What `Store.commit` is given.
+#: The argument of `Store.commit`.
 Batches = Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]
 
 
 class WrappedLog(Generic[C]):
-    """Implements `GroupLog`: reads what the log behind it holds, writes through its own environment.
+    """A `GroupLog` that reads from the inner log and writes through its `WrappedStore`.
 
     Attributes:
-        inner: the log behind.
+        inner: The wrapped log.
     """
 
     def __init__(self, store: WrappedStore, inner: GroupLog[C]) -> None:
-        self._environment = store
+        self._store = store
         self.inner: Final = inner
 
     @property
     def store(self) -> WrappedStore:
-        return self._environment
+        return self._store
 
     @property
     def identity(self) -> LogIdentity:
@@ -97,15 +97,15 @@ class WrappedLog(Generic[C]):
         return self.inner.term_at(index)
 
     def get(self, index: int) -> Entry[C] | None:
-        self._environment.check_usable()
+        self._store.check_usable()
         return self.inner.get(index)
 
     def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[C]]:
-        self._environment.check_usable()
+        self._store.check_usable()
         return self.inner.get_range(first, last, limit=limit)
 
     def write(self, batch: WriteBatch[C]) -> None:
-        self._environment.commit([(self, batch)])
+        self._store.commit([(self, batch)])
 
     def append(self, entries: Sequence[Entry[C]]) -> None:
         self.write(WriteBatch(entries=entries))
@@ -120,7 +120,7 @@ class WrappedLog(Generic[C]):
         self.write(WriteBatch(reset_to=last_pruned))
 
     def delete(self) -> None:
-        self._environment.check_usable()
+        self._store.check_usable()
         self.inner.delete()
 
     def __repr__(self) -> str:
@@ -128,13 +128,13 @@ class WrappedLog(Generic[C]):
 
 
 class WrappedStore:
-    """Implements `Store` over another one.
+    """A `Store` that delegates to another store.
 
-    A subclass overrides `write`, and calls `poison` where a disk would fail.
+    To inject a fault, override `write` and raise the result of `poison` where a disk would fail.
 
     Args:
-        scheme: of the wrapper.
-        inner: what it stands in front of, and closes.
+        scheme: The wrapper's URL scheme, without the plus sign.
+        inner: The store to wrap. The wrapper closes it.
     """
 
     def __init__(self, scheme: str, inner: Store) -> None:
@@ -145,7 +145,8 @@ class WrappedStore:
 
     @property
     def key(self) -> str:
-        # Not that of the store behind it: who opens that one directly does not get the wrapper.
+        # The key differs from the inner store's, so that opening that one directly bypasses the
+        # wrapper.
         return f"{self.scheme}+{self.inner.key}"
 
     @property
@@ -160,7 +161,7 @@ class WrappedStore:
         self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None
     ) -> GroupLog[Any]:
         self.check_usable()
-        # Two calls because an overload is chosen by the caller's argument, and None is one of them.
+        # Two calls, so that the type checker can choose an overload for each.
         inner = self.inner.log(identity) if decode is None else self.inner.log(identity, decode)
         return WrappedLog(self, inner)
 
@@ -173,7 +174,11 @@ class WrappedStore:
         self.write([(self.unwrap(log), batch) for log, batch in batches])
 
     def write(self, batches: Batches) -> None:
-        """Commits batches of logs of the store behind."""
+        """Commit batches to the inner store. Subclasses override this method.
+
+        Args:
+            batches: Pairs of an inner log and the batch to write to it.
+        """
         self.inner.commit(batches)
 
     def verify(self, log: GroupLog[Any], report: Callable[[int], None] | None = None) -> None:
@@ -213,29 +218,41 @@ class WrappedStore:
         self.release()
 
     def release(self) -> None:
-        """Lets go of the store behind. Twice does nothing more."""
+        """Close the inner store. This is idempotent."""
         self.inner.close()
 
     def unwrap(self, log: GroupLog[Any]) -> GroupLog[Any]:
-        """The log that a log of this store stands in front of.
+        """Return the inner log that one of this store's logs wraps.
 
         Raises:
-            InvalidBatch: it is another store's.
+            InvalidBatch: The log belongs to another store.
         """
         if not isinstance(log, WrappedLog) or log.store is not self:
             raise InvalidBatch(f"{log!r} is not a log of this store", url=self.describe().url)
         return log.inner
 
     def check_usable(self) -> None:
-        """Raises `StoragePoisoned` after `poison`, and `StorageClosed` after `close`."""
+        """Check that the store is neither poisoned nor closed.
+
+        Raises:
+            StoragePoisoned: `poison` was called.
+            StorageClosed: `close` was called.
+        """
         if self._poison is not None:
             raise self._poisoned_error() from self._poison
         if self._closed:
             raise StorageClosed("the store is closed", url=self.describe().url)
 
     def poison(self, error: Exception) -> StoragePoisoned:
-        """Ends this opening as a failed write does, and lets go of the store behind, so that it can be
-        opened anew; answers what is to be raised."""
+        """Poison this store as a failed write would, and close the inner store so that it can be
+        reopened.
+
+        Args:
+            error: The cause, usually an `OSError`.
+
+        Returns:
+            The exception for the caller to raise.
+        """
         self._poison = error
         self.release()
         poisoned = self._poisoned_error()
@@ -243,7 +260,7 @@ class WrappedStore:
         return poisoned
 
     def _poisoned_error(self) -> StoragePoisoned:
-        return StoragePoisoned(f"{self._poison}; open the store again", url=self.describe().url)
+        return StoragePoisoned(f"{self._poison}; reopen the store", url=self.describe().url)
 
     def __enter__(self) -> Self:
         return self
@@ -257,12 +274,14 @@ class WrappedStore:
 
 
 class Wrapper(Generic[O]):
-    """Implements `WrapperPlugin`.
+    """A `WrapperPlugin` that opens the inner store and wraps it.
 
     Args:
-        scheme: what stands before the plus, and the name of the entry point.
-        options: the frozen struct of the wrapper's own options.
-        wrap: stands in front of a store; not needed where `connect` is overridden.
+        scheme: The URL prefix before the plus sign. It is also the entry point's name.
+        options: A frozen struct of the wrapper's URL options. All other options go to the inner
+            store.
+        wrap: Creates the wrapper from the inner store and the options. Not needed if `connect` is
+            overridden.
     """
 
     wraps: Final = True
@@ -282,14 +301,14 @@ class Wrapper(Generic[O]):
         self._wrap = wrap
 
     def open(self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes) -> Store:
-        """Opens the store behind and stands in front of it; two openings in one process share both."""
+        """Open the inner store and wrap it. Opening the same URL twice in one process shares both."""
         with ExitStack() as opened:
             inner = open_storage(url, peer=peer, data_dir=data_dir)
             opened.callback(inner.close)
             wrapped = self.connect(inner, options, opened, data_dir=data_dir, peer=peer)
             shared = share(wrapped.key, options, lambda: wrapped, peer=peer)
             if shared.shared is wrapped:
-                opened.pop_all()  # they are closed with it
+                opened.pop_all()  # The wrapper now owns the stores and closes them.
         return shared
 
     def connect(
@@ -301,16 +320,23 @@ class Wrapper(Generic[O]):
         data_dir: Path | None,
         peer: bytes,
     ) -> WrappedStore:
-        """Makes the environment, which owns what it is given unless it turns out that there is one.
+        """Create the wrapper for an open inner store.
+
+        If this process already has the same wrapper open, the new one is discarded and `opened` is
+        unwound.
 
         Args:
-            opened: closes what was opened for it, in that case.
+            inner: The inner store.
+            options: The wrapper's URL options.
+            opened: Register the cleanup of any further resource here.
+            data_dir: The node's data directory, if it has one.
+            peer: The node's peer id.
         """
         del opened, data_dir, peer
         return self._wrap(inner, options) if self._wrap else WrappedStore(self.scheme, inner)
 
     def examine(self, url: StorageURL, *, data_dir: Path | None) -> None:
-        """Looks at the store behind; see `mosaik.storage.examine_storage`."""
+        """Examine the inner store. See `mosaik.storage.examine_storage`."""
         examine_storage(url, data_dir=data_dir)
 
     def __repr__(self) -> str:

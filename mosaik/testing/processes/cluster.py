@@ -1,15 +1,8 @@
-"""Real node processes on this machine: start, kill, restart, pause, and await what happens.
+"""A cluster of real node processes that a test can start, kill, pause and partition.
 
-Each node runs ``mosaik node`` in a process of its own, with its own data directory and store, on
-127.0.0.1. Nothing sleeps: nodes report what happens over a pipe. Whatever becomes of the test, the
-processes end with it; the kernel kills them even when the test itself is killed.
-
-.. code-block:: python
-
-    async with Cluster(tmp_path, nodes=3, storage="sqlite") as cluster:
-        leader = await cluster.leader()
-        await leader.kill()
-        await leader.start()
+Each node runs `mosaik node` in its own process, with its own data directory and store, on
+127.0.0.1. Nodes report events over a pipe, so a test waits for events and never needs to sleep. The
+processes always end with the test: the kernel kills them even if the test process is killed.
 """
 
 from __future__ import annotations
@@ -49,29 +42,48 @@ __all__ = ["Cluster"]
 
 
 class Cluster:
-    """Several nodes of one group.
+    """The node processes of one group.
+
+    Use it as an async context manager: entering starts the nodes, and leaving kills them. Iterating
+    over a cluster yields its nodes.
+
+    ```python
+    async with Cluster(tmp_path, nodes=3, storage="sqlite") as cluster:
+        leader = await cluster.leader()
+        await leader.kill()
+        await leader.start()
+    ```
 
     Args:
-        directory: where everything is kept; a later cluster in it finds the same nodes and stores.
-        nodes: how many.
-        storage: the backend's name, or a URL in which ``{node}`` stands for the node's name.
-        consensus: parameters of the group; ``bootstrap_expect`` is the number of nodes.
-        machine: what makes the state machine, ``package.module:name``; a `Map` of text when not given.
-        result_type: what the machine answers, such as ``Balance | None``; without it answers are what JSON
-            makes of them: a dictionary for a struct, a list for a tuple or a set, text for bytes.
-        network: the network's name.
-        wrapper: stands before each node's command, such as ``strace -D`` with a fault to inject.
-        instrumented: let `partition`, `cut` and `disk` work, and `assert_replicas_agree`: nodes reach
-            each other through a proxy in this process, their stores do what they are told, and each
-            writes down what its machine does. Needs a system on which all of 127.0.0.0/8 is this
-            machine, such as Linux. An error that ends the cluster's block then has a note where the replicas
-            parted, if they did.
-        path: directories in which the nodes find modules beside the usual ones; `containers` has its own.
-        hosts: a host for each node (`Hosts`, `containers`); all are on this one when not given.
+        directory: The directory for all data, configuration and log files. A later cluster in the
+            same directory reuses the node identities and stores.
+        nodes: The number of nodes.
+        storage: A backend name or URL. `{node}` in a URL is replaced with the node's name.
+        consensus: `ConsensusConfig` options. `bootstrap_expect` defaults to the number of nodes.
+        machine: The state machine's class or factory, as `package.module:name`. The default is a
+            `Map` of strings.
+        result_type: The type that results are converted to, such as `Balance | None`. By default
+            results keep their JSON form: a dict for a struct, a list for a tuple or set, a string
+            for bytes.
+        network: The network name.
+        wrapper: A command prefix for each node, such as `strace -D` with a fault to inject.
+        instrumented: Enable `partition`, `cut`, `disk` and `assert_replicas_agree`. The nodes then
+            connect through a proxy in this process, their stores accept injected faults, and they
+            trace every applied command. If the `async with` block raises and the replicas have
+            diverged, a note on the exception says where. Requires that all of 127.0.0.0/8 is local,
+            as on Linux.
+        path: Extra directories from which the nodes import modules. With containers, pass `path` to
+            `containers` instead.
+        hosts: One host per node, from `NetworkNamespaces` or `containers`. By default all nodes run
+            directly on this machine.
 
     Attributes:
-        nodes: the nodes.
-        key: the group's key.
+        nodes: The nodes, named `node-1`, `node-2` and so on.
+        key: The group key.
+
+    Raises:
+        ConfigError: The number of `hosts` differs from `nodes`, or `hosts` is combined with
+            `instrumented`, or containers are combined with `path`.
     """
 
     def __init__(
@@ -90,10 +102,14 @@ class Cluster:
         hosts: Sequence[NetworkNamespace | Container] | None = None,
     ) -> None:
         if hosts is not None and (instrumented or len(hosts) != nodes):
-            raise ConfigError(f"{nodes} nodes need {nodes} hosts, whose wires no instruments hold")
+            raise ConfigError(
+                f"{nodes} nodes need {nodes} hosts, and hosts= cannot be combined with "
+                "instrumented=True"
+            )
         if path and any(isinstance(host, Container) for host in hosts or ()):
             raise ConfigError(
-                "a container sees only what is mounted: write containers(..., path=...)"
+                "a container can import only from mounted directories; use "
+                "containers(..., path=...)"
             )
         self.directory: Final = Path(directory).absolute()
         self.network: Final = network
@@ -111,7 +127,7 @@ class Cluster:
         if hosts is not None:
             addresses = [host.address for host in hosts]
         self.addresses: Final[Sequence[str]] = addresses[:nodes]
-        """What others dial to reach the nodes: what to begin with."""
+        """The addresses at which the nodes can be reached, for use as bootstrap addresses."""
         self._listen_addresses: Final = addresses[nodes:]
         shared: dict[str, Any] = {
             "group": {"key_file": "group.key"} | ({"machine": machine} if machine else {}),
@@ -119,7 +135,8 @@ class Cluster:
         }
         environ = {"PYTHONPATH": _python_path(path)} if path else {}
         if instrumented:
-            # Else a seed in the environment, such as tox puts there, gives sets the same order everywhere.
+            # tox and others fix the hash seed. Every node would then iterate sets in the same
+            # order, which would hide a nondeterministic state machine.
             environ["PYTHONHASHSEED"] = "random"
         self.nodes: Final = tuple(
             self._make_node(number, storage, shared, wrapper, environ, host)
@@ -153,7 +170,7 @@ class Cluster:
         }
         options: list[str] = []
         if self.instrumented:
-            if not is_memory_url(url):  # which has no disk
+            if not is_memory_url(url):  # An in-memory store has no disk to fail.
                 url = f"switched+{url}"
             options = ["--apply-trace"]
             network |= {
@@ -185,21 +202,22 @@ class Cluster:
 
     @property
     def consensus(self) -> ConsensusConfig:
-        """The group's parameters, for a process that wants to join it."""
+        """The group's consensus configuration, for another process that joins the group."""
         return ConsensusConfig.from_mapping(self.settings)
 
     def __iter__(self) -> Iterator[ClusterNode]:
         return iter(self.nodes)
 
     def node_of(self, peer: PeerId) -> ClusterNode | None:
-        """The node with that id, if one of them has it."""
+        """Return the node with the given peer id, or None. All nodes must have been started once."""
         return next((node for node in self.nodes if node.peer == peer), None)
 
     async def start(self) -> None:
-        """Starts every node that is not running.
+        """Start every node that is not running, and wait until each one listens.
 
         Raises:
-            ProcessEnded: one ended instead. ConfigError: this system cannot run an instrumented cluster.
+            ProcessEnded: A node exited during startup.
+            ConfigError: This system cannot run an instrumented cluster.
         """
         if self._proxy is not None and not self._proxy.is_running:
             check_source_addresses(len(self.nodes))
@@ -207,33 +225,42 @@ class Cluster:
         await asyncio.gather(*(node.start() for node in self.nodes if not node.is_running))
 
     async def stop(self) -> None:
-        """Asks every node to end, and waits for all."""
+        """Stop every running node gracefully, and wait for all of them to exit."""
         await asyncio.gather(*(node.stop() for node in self.nodes if node.is_running))
 
     async def kill(self) -> None:
-        """Kills every node at once."""
+        """Kill all nodes at the same time with SIGKILL, and wait for them to exit."""
         await asyncio.gather(*(node.kill() for node in self.nodes))
 
     def kill_remaining(self) -> list[str]:
-        """Ends, without an event loop, what a test left running; answers the names of the nodes that were."""
+        """Kill the nodes that are still running and stop the proxy, without needing an event loop.
+
+        Returns:
+            The names of the nodes that were running.
+        """
         running = [node for node in self.nodes if node.is_running]
         for node in running:
-            with suppress(ProcessLookupError):  # it has ended, and nobody was there to hear of it
+            # The process may have exited while no event loop was watching it.
+            with suppress(ProcessLookupError):
                 node.process.send_signal(signal.SIGKILL)
         if self._proxy is not None:
             self._proxy.close()
         return [node.name for node in running]
 
-    # -- wires and disks ----------------------------------------------------------------------------
+    # Network and disk faults
 
     def partition(self, *sides: Sequence[ClusterNode]) -> None:
-        """Cuts the wires between nodes of different sides; a node of none keeps all of its own.
+        """Partition the network, in both directions, between nodes on different sides.
 
-        Whoever sends something across hears nothing: no error, no end of the connection. Wires that were cut
-        before stay so. One side alone is cut off from all other nodes.
+        Traffic across the partition is held back silently: the sender sees no error and no closed
+        connection. Earlier cuts stay in place until `heal`.
+
+        Args:
+            *sides: The sets of nodes to separate. A node that is in no set keeps all its links. A
+                single set is separated from all other nodes.
 
         Raises:
-            ConfigError: the cluster is not instrumented.
+            ConfigError: The cluster is not instrumented.
         """
         if len(sides) == 1:
             sides = (*sides, [node for node in self.nodes if node not in sides[0]])
@@ -244,55 +271,63 @@ class Cluster:
                     self.cut(another, one)
 
     def cut(self, source: ClusterNode, target: ClusterNode) -> None:
-        """What one node says does not reach another one. New connections need both ways.
+        """Block traffic from `source` to `target`, in that direction only.
+
+        Existing connections still carry traffic the other way. A new connection needs both
+        directions.
 
         Raises:
-            ConfigError: the cluster is not instrumented.
+            ConfigError: The cluster is not instrumented.
         """
         self._require_proxy().cut([(source.name, target.name)])
 
     def heal(self) -> None:
-        """Mends all wires; what was held back arrives.
+        """Remove all partitions and cuts. Traffic that was held back is delivered.
 
         Raises:
-            ConfigError: the cluster is not instrumented.
+            ConfigError: The cluster is not instrumented.
         """
         self._require_proxy().heal()
 
     def disk(self, node: ClusterNode) -> NodeDisk:
-        """The node's disk, which can be told to fail.
+        """Return a handle for injecting faults into a node's disk.
 
         Raises:
-            ConfigError: the cluster is not instrumented, or keeps its stores in memory.
+            ConfigError: The cluster is not instrumented, or the node's store is in memory.
         """
         self._require_proxy()
         if not node.storage.startswith("switched+"):
             raise ConfigError(
-                f"{node.name} keeps its store in memory, and has no disk that could fail"
+                f"{node.name} keeps its store in memory, so it has no disk to inject faults into"
             )
         return NodeDisk(node.data_dir)
 
     def _require_proxy(self) -> ProxyThread:
         if self._proxy is None:
             raise ConfigError(
-                "wires and disks are real here; make it Cluster(..., instrumented=True)"
+                "fault injection is disabled; create the cluster with Cluster(..., "
+                "instrumented=True)"
             )
         return self._proxy
 
-    # -- who leads ----------------------------------------------------------------------------------
+    # Waiting and inspection
 
     async def leader(
         self, *, among: Iterable[ClusterNode] | None = None, timeout: float = DEFAULT_TIMEOUT
     ) -> ClusterNode:
-        """The node that reports that it leads and takes commands; of several the one of the highest term.
+        """Wait until a node reports that it is the leader and online, and return it.
+
+        If several nodes do, return the one with the highest term.
 
         Args:
-            among: the nodes to look at; those that run when not given. A frozen leader still believes
-                that it leads, so name the others to find its successor.
-            timeout: seconds.
+            among: The nodes to consider. The default is all running nodes. A paused or partitioned
+                leader still reports itself as the leader, so pass the other nodes to find its
+                successor.
+            timeout: Seconds to wait for each node's next event.
 
         Raises:
-            NotRunning: none of them runs. ProcessEnded: a node ended, or none reported it in time.
+            NotRunning: None of the nodes is running.
+            ProcessEnded: A node exited, or the timeout expired.
         """
         candidates = _require_running(self.nodes if among is None else among)
         tasks = [asyncio.create_task(node.wait_leader(timeout=timeout)) for node in candidates]
@@ -308,13 +343,17 @@ class Cluster:
         return max(leaders, key=lambda node: node.leader_term or 0)
 
     async def read_logs(self, command_type: Any) -> Mapping[str, list[Entry[Any]]]:
-        """The log of every node, by the node's name; none of them may run.
+        """Read the log of every node. All nodes must be stopped.
 
         Args:
-            command_type: the state machine's.
+            command_type: The state machine's command type, used to decode the commands.
+
+        Returns:
+            The entries of each log, by node name.
 
         Raises:
-            IdentityError: a node runs. CorruptEntry: an entry is damaged or missing.
+            IdentityError: A node is still running.
+            CorruptEntry: An entry is corrupt or missing.
         """
 
         def read(node: ClusterNode) -> list[Entry[Any]]:
@@ -324,11 +363,17 @@ class Cluster:
         return {node.name: log for node, log in zip(self.nodes, logs, strict=True)}
 
     async def wait_online(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
-        """Waits until the last word of every running node is that it is online (`When.online`). One that was
-        just cut off, frozen or given a failing disk may not have noticed yet.
+        """Wait until every running node has reported that it is online (see `When.online`).
+
+        This uses each node's latest report. A node that was just partitioned, paused or given a
+        disk fault may still count as online.
+
+        Args:
+            timeout: Seconds to wait for each node's next event.
 
         Raises:
-            NotRunning: there is none. ProcessEnded: one ended, or the time passed, before that.
+            NotRunning: No node is running.
+            ProcessEnded: A node exited, or the timeout expired.
         """
         await asyncio.gather(
             *(node.wait_online(timeout=timeout) for node in _require_running(self.nodes))
@@ -337,7 +382,7 @@ class Cluster:
     async def __aenter__(self) -> Self:
         try:
             await self.start()
-        except BaseException:  # an interrupted test, too, leaves no process behind
+        except BaseException:  # An interrupted test must not leave processes behind either.
             await self._shut_down()
             raise
         return self
@@ -349,7 +394,7 @@ class Cluster:
         traceback: TracebackType | None,
     ) -> None:
         try:
-            # Not when the test is told to end, or knows it already.
+            # Add no note if the test is being aborted or already reports the divergence.
             needs_no_note = asyncio.CancelledError | KeyboardInterrupt | SystemExit | ReplicasDiffer
             if self.instrumented and error is not None and not isinstance(error, needs_no_note):
                 await note_difference(error, self.nodes)
@@ -363,10 +408,12 @@ class Cluster:
 
 
 def _require_running(nodes: Iterable[ClusterNode]) -> list[ClusterNode]:
-    """Those that run; it is an error when none does, as then nothing could ever happen."""
+    """Return the running nodes. Raise `NotRunning` if there are none, since a wait could never end."""
     running = [node for node in nodes if node.is_running]
     if not running:
-        raise NotRunning("none of these nodes runs; start the cluster by `async with cluster:`")
+        raise NotRunning(
+            "none of these nodes is running; start the cluster with `async with cluster:`"
+        )
     return running
 
 

@@ -1,16 +1,10 @@
-"""Containers as hosts for nodes: each runs in one of its own, on a network of theirs. It needs Docker.
+"""Run each node of a cluster in its own Docker container.
 
-`testcontainers` makes the network and the containers, and removes them. A container idles, as a machine does,
-and outlives the nodes that are killed in it, so that they keep their address. ``docker exec`` starts a node
-there and hands on what it reports and is asked: to a test it is a process like any other. Only signals go
-another way, since nobody can hand on SIGKILL and SIGSTOP.
-
-.. code-block:: python
-
-    with containers(3, tmp_path) as hosts:
-        async with Cluster(tmp_path, hosts=hosts) as cluster:
-            leader = await cluster.leader()
-            await leader.kill()
+testcontainers creates and removes the containers and their network. A container idles like a
+machine and outlives the nodes killed in it, so a restarted node keeps its address. `docker exec`
+starts the node and forwards its standard input and output, so the test sees an ordinary process.
+Signals are the exception: `docker exec` cannot forward SIGKILL or SIGSTOP, so a second `docker
+exec` sends them.
 """
 
 from __future__ import annotations
@@ -32,34 +26,35 @@ from mosaik.testing.processes.namespaces import PORT, run_tool
 
 __all__ = ["Container", "containers"]
 
-_DOCKER_HINT: Final = "containers need the command `docker`, and an engine on this machine"
-#: Where, within its container, a node leaves the number of its process.
+_DOCKER_HINT: Final = "containers need the `docker` command and a Docker engine on this machine"
+#: The file inside the container to which a node writes its process id.
 _PID_FILE: Final = '"${TMPDIR:-/tmp}/mosaik.pid"'
-#: A node cannot see the parent that it is told of; of an option that is given twice the last one counts.
+#: The node cannot see the test process from inside the container, so `--parent` is repeated here.
+#: The last occurrence of an option wins.
 _START: Final = f'echo $$ > {_PID_FILE} && exec "$@" --parent "$PPID"'
 _SIGNAL: Final = f'read pid < {_PID_FILE} && kill "-$1" "$pid"'
 
 
 class Container(NamedTuple):
-    """Where one node runs, however often it is started.
+    """A Docker container that hosts one node across its restarts.
 
     Attributes:
-        id: the container's, as ``docker`` takes it.
-        address: where the node listens.
+        id: The Docker container id.
+        address: The address on which the node listens.
     """
 
     id: str
     address: str
 
     def python_command(self, wrapper: Sequence[str]) -> list[str]:
-        """The command that runs the image's Python for a node, behind a wrapper."""
+        """Return the command that runs the image's Python in the container, prefixed by `wrapper`."""
         return self._shell(_START, *wrapper, "python")
 
     def kill(self, pid: int, signum: signal.Signals) -> None:
-        """Sends a signal to the node, and not to the process ``pid`` that waits for it.
+        """Send a signal to the node in the container. `pid` belongs to `docker exec` and is ignored.
 
         Raises:
-            ProcessLookupError: the node is not there yet, or no more.
+            ProcessLookupError: The node has not started yet or has already exited.
         """
         del pid
         try:
@@ -79,24 +74,35 @@ def containers(
     image: str = f"python:{sys.version_info.major}.{sys.version_info.minor}-slim",
     path: Sequence[str | os.PathLike[str]] = (),
 ) -> Generator[Sequence[Container]]:
-    """So many containers on a network of their own, as long as the block lasts.
+    """Start containers on a private network for the duration of a `with` block.
+
+    ```python
+    with containers(3, tmp_path) as hosts:
+        async with Cluster(tmp_path, hosts=hosts) as cluster:
+            leader = await cluster.leader()
+            await leader.kill()
+    ```
 
     Args:
-        number: of containers.
-        directory: the cluster's, which they share with this machine.
-        image: has this Python; mosaik and what it needs are taken from this machine.
-        path: directories in which the nodes find more modules, such as that of their state machine.
+        number: The number of containers.
+        directory: The cluster's directory. It is mounted into every container.
+        image: An image with the same Python version as this process. mosaik and its dependencies
+            are mounted from this machine.
+        path: Extra directories from which the nodes import modules, such as the state machine's.
+
+    Yields:
+        The containers, to pass to `Cluster` as `hosts`.
 
     Raises:
-        ConfigError: `testcontainers` or ``docker`` is missing, no engine answers, or it refuses.
+        ConfigError: testcontainers or Docker is missing, or a container cannot be started.
     """
     try:
         from docker.errors import DockerException
         from testcontainers.core.container import DockerContainer
         from testcontainers.core.network import Network
     except ImportError as error:
-        raise ConfigError(f"{error}; containers need mosaik's extra `containers`") from error
-    # The command asks first: where nobody answers, Docker's library leaves its socket open.
+        raise ConfigError(f"{error}; install mosaik-raft[containers] to use containers") from error
+    # Probe with the command first. Docker's library leaks its socket if no engine responds.
     run_tool("docker", "version", hint=_DOCKER_HINT)
     shared = os.path.abspath(directory)
     os.makedirs(shared, exist_ok=True)
@@ -114,7 +120,7 @@ def containers(
                 network=network,
                 working_dir=shared,
                 user=user,
-                # Neither remapped users nor SELinux shall stand between a node and our files.
+                # User remapping and SELinux would deny the node access to the mounted files.
                 userns_mode="host",
                 security_opt=["label=disable"],
             )
@@ -126,35 +132,40 @@ def containers(
         try:
             network = cleanup.enter_context(Network())
             hosts = [start(network) for _ in range(number)]
-        except (DockerException, OSError, RuntimeError) as error:  # the last are testcontainers'
+        # testcontainers raises RuntimeError.
+        except (DockerException, OSError, RuntimeError) as error:
             raise ConfigError(
-                f"no container of {image} starts: {error}; if it is the reaper of testcontainers that "
-                "fails, set TESTCONTAINERS_RYUK_DISABLED=true"
+                f"cannot start a container of {image}: {error}. If the testcontainers "
+                "reaper is what fails, set TESTCONTAINERS_RYUK_DISABLED=true."
             ) from error
         yield hosts
 
 
 @contextmanager
 def _lifeline() -> Generator[str]:
-    """A named pipe that ends with this process, however that ends, and so does a container that reads it."""
+    """Create a named pipe that reaches end of file when this process exits for any reason.
+
+    Each container reads the pipe as its main command, so it cannot outlive the test.
+    """
     with tempfile.TemporaryDirectory(prefix="mosaik-") as directory:
         pipe = os.path.join(directory, "lifeline")
         os.mkfifo(pipe)
-        with open(pipe, "r+b", buffering=0):  # for reading too, or it would wait for a reader
+        # A write-only open would block until there is a reader.
+        with open(pipe, "r+b", buffering=0):
             yield pipe
 
 
 def _container_user() -> str:
-    """Who we are within a container: a node refuses keys that are somebody else's."""
+    """Return the container user that maps to this user. A node rejects key files of another owner."""
     security = run_tool("docker", "info", "--format", "{{.SecurityOptions}}", hint=_DOCKER_HINT)
     return "0:0" if "rootless" in security else f"{os.getuid()}:{os.getgid()}"
 
 
 def _module_paths(path: Sequence[str | os.PathLike[str]]) -> list[str]:
-    """The directories of this machine from which a node imports."""
+    """Return the directories on this machine from which a node imports modules."""
     for each in path:
-        if not os.path.isdir(each):  # the engine would make it, as root
-            raise ConfigError(f"containers(path=...) names {each}, which is no directory")
+        if not os.path.isdir(each):  # Docker would create it, owned by root.
+            raise ConfigError(f"containers(path=...): {each} is not a directory")
     installed = sysconfig.get_path("purelib"), sysconfig.get_path("platlib")
     paths = (*path, Path(mosaik.__file__).parents[1], *installed)
     return list(dict.fromkeys(os.path.abspath(each) for each in paths))

@@ -1,4 +1,4 @@
-"""What makes the wires and disks of real nodes fail when a test wants them to."""
+"""Disk fault injection and per-node source addresses for an instrumented cluster."""
 
 from __future__ import annotations
 
@@ -20,11 +20,13 @@ __all__ = ["NodeDisk", "check_source_addresses", "source_address"]
 
 
 class NodeDisk:
-    """What a node's disk is told to do; it holds from the next commit on, also across restarts. A disk may be
-    told several things, and does all of them.
+    """A handle for injecting faults into one node's disk. Get it from `Cluster.disk`.
+
+    A fault takes effect at the node's next commit and persists across restarts. Several faults can
+    be active at once.
 
     Args:
-        data_dir: the node's.
+        data_dir: The node's data directory.
     """
 
     def __init__(self, data_dir: Path) -> None:
@@ -32,45 +34,54 @@ class NodeDisk:
 
     @property
     def failed_syncs(self) -> int:
-        """How many syncs have failed as they were told, so that a test can say that one did."""
+        """The number of injected sync failures so far. Use it to assert that a fault occurred."""
         return read_failed_syncs(self._data_dir)
 
     def fail_sync(self, times: int = 1) -> None:
-        """The next commits are written, and their syncs fail. The node acknowledges nothing that was in one,
-        and opens its store again; after three in a row its group ends, and so does its process."""
+        """Make the sync of the next commits fail after their data has been written.
+
+        The node acknowledges nothing from such a commit, and reopens its store. After three
+        consecutive failures its group terminates and its process exits.
+
+        Args:
+            times: The number of syncs to fail, in addition to any that are still pending.
+        """
         faults = read_faults(self._data_dir)
         until = max(faults.fail_until, self.failed_syncs) + times
         write_faults(self._data_dir, replace(faults, fail_until=until))
 
     def fill(self) -> None:
-        """Nothing more fits, until `heal`."""
+        """Make every commit fail with `StorageFull` until `heal` is called."""
         write_faults(self._data_dir, replace(read_faults(self._data_dir), full=True))
 
     def slow_down(self, seconds: float) -> None:
-        """Each commit takes so much longer, until `heal`.
+        """Delay every commit until `heal` is called.
+
+        Args:
+            seconds: The delay per commit, from 0 to 60.
 
         Raises:
-            ConfigError: nobody waits for more than `LONGEST_DELAY`.
+            ConfigError: The delay is out of range.
         """
         if not 0 <= seconds <= MAX_DELAY:
-            raise ConfigError(f"a commit can take 0 to {MAX_DELAY} s longer, not {seconds}")
+            raise ConfigError(f"the delay must be from 0 to {MAX_DELAY} s, not {seconds}")
         write_faults(self._data_dir, replace(read_faults(self._data_dir), delay=seconds))
 
     def heal(self) -> None:
-        """The disk is well again."""
+        """Remove all faults, including sync failures that are still pending."""
         write_faults(self._data_dir, DiskFaults())
 
 
 def source_address(number: int) -> str:
-    """Where the node of that number dials from."""
+    """Return the loopback address from which node `number` dials. The proxy identifies it by that."""
     return f"127.0.1.{number}"
 
 
 def check_source_addresses(count: int) -> None:
-    """Whether so many nodes can each dial from an address of its own.
+    """Check that the source addresses of `count` nodes can be bound.
 
     Raises:
-        ConfigError: they cannot.
+        ConfigError: This system does not have one of the addresses.
     """
     for number in range(1, count + 1):
         with socket.socket() as probe:
@@ -78,6 +89,7 @@ def check_source_addresses(count: int) -> None:
                 probe.bind((source_address(number), 0))
             except OSError as error:
                 raise ConfigError(
-                    f"an instrumented cluster needs the address {source_address(number)}, which this system does "
-                    f"not have ({error}); on Linux all of 127.0.0.0/8 is there"
+                    f"an instrumented cluster needs the address {source_address(number)}, "
+                    f"which cannot be bound ({error}). Add it to the loopback interface, "
+                    "or run on Linux, where all of 127.0.0.0/8 is local."
                 ) from error

@@ -1,14 +1,7 @@
-"""Hosts of their own for nodes, on one machine: network namespaces of Linux, and wires that can be pulled.
+"""Run each node of a cluster in its own Linux network namespace.
 
-Each host is a network namespace with one interface; a switch, in a namespace of its own, connects them.
-Nothing of it touches the machine's network, and all of it goes when the block ends. It needs root.
-
-.. code-block:: python
-
-    with Hosts(3) as hosts:
-        async with Cluster(tmp_path, hosts=hosts) as cluster:
-            leader = await cluster.leader()
-            hosts.unplug(leader)
+Each namespace has one interface. A bridge in a further namespace connects them, so the machine's
+own network is not touched. This requires root.
 """
 
 from __future__ import annotations
@@ -33,47 +26,54 @@ if TYPE_CHECKING:
 
 __all__ = ["PORT", "NetworkNamespace", "NetworkNamespaces", "run_tool"]
 
-#: A network that exists in these namespaces only, so that it may be in use elsewhere.
+#: The subnet exists only inside the namespaces, so it cannot conflict with a real network.
 _NETWORK: Final = "10.231.77"
-#: Where a node listens that has a host to itself.
+#: The port of a node that has its own host.
 PORT: Final = 4433
-#: Where `ip` keeps them.
+#: The directory in which `ip` lists the namespaces.
 _NAMESPACES: Final = Path("/run/netns")
-#: The names of ours: the process that made them, and what each is.
+#: Matches the namespaces that this module creates, and captures the creator's process id.
 _NAMESPACE_NAME: Final = re.compile(r"mosaik-(\d+)-\d+-(?:\d+|switch)")
-#: Seconds that a program of the system may take.
+#: Seconds that an external command may take.
 _TOOL_TIMEOUT: Final = 30.0
 _serial: Final = count(1)
 
 
 class NetworkNamespace(NamedTuple):
-    """One host.
+    """A network namespace that hosts one node.
 
     Attributes:
-        namespace: its name.
-        address: where a node on it listens.
+        namespace: The name of the namespace.
+        address: The address on which the node listens.
     """
 
     namespace: str
     address: str
 
     def python_command(self, wrapper: Sequence[str]) -> list[str]:
-        """The command that runs Python on it, behind a wrapper."""
+        """Return the command that runs Python in the namespace, prefixed by `wrapper`."""
         return ["ip", "netns", "exec", self.namespace, *wrapper, sys.executable]
 
     def kill(self, pid: int, signum: signal.Signals) -> None:
-        """Sends a signal to a process on it: it has a network of its own, and nothing else."""
+        """Send a signal to a process in the namespace. Process ids are shared with this machine."""
         os.kill(pid, signum)
 
 
 class NetworkNamespaces(Sequence[NetworkNamespace]):
-    """So many hosts on a switch, as long as the block lasts.
+    """Network namespaces connected by a bridge, for the duration of a `with` block.
+
+    ```python
+    with NetworkNamespaces(3) as hosts:
+        async with Cluster(tmp_path, hosts=hosts) as cluster:
+            leader = await cluster.leader()
+            hosts.unplug(leader)
+    ```
 
     Args:
-        number: of hosts.
+        number: The number of namespaces.
 
     Raises:
-        ConfigError: when entered; this system has no network namespaces, or does not allow them.
+        ConfigError: On entry, if this system lacks network namespaces or does not permit them.
     """
 
     def __init__(self, number: int) -> None:
@@ -130,11 +130,11 @@ class NetworkNamespaces(Sequence[NetworkNamespace]):
         self._cleanup.close()
 
     def unplug(self, node: ClusterNode) -> None:
-        """Pulls the wire out of the node's host: nothing comes in or goes out, and nobody is told."""
+        """Disconnect a node from the bridge. Packets are dropped silently in both directions."""
         _ip("-n", self._switch, "link", "set", f"port{self._port_number(node)}", "down")
 
     def plug(self, node: ClusterNode) -> None:
-        """Puts it back."""
+        """Reconnect a node after `unplug`."""
         _ip("-n", self._switch, "link", "set", f"port{self._port_number(node)}", "up")
 
     def _port_number(self, node: ClusterNode) -> int:
@@ -142,7 +142,7 @@ class NetworkNamespaces(Sequence[NetworkNamespace]):
 
 
 def _delete_leftovers() -> None:
-    """Deletes the namespaces of processes that were killed before they could."""
+    """Delete the namespaces left behind by processes that were killed."""
     for path in _NAMESPACES.glob("mosaik-*"):
         match = _NAMESPACE_NAME.fullmatch(path.name)
         if match is not None and not Path("/proc", match[1]).exists():
@@ -158,10 +158,14 @@ def _ip(*arguments: str) -> None:
 
 
 def run_tool(*command: str, hint: str) -> str:
-    """Runs a program of the system, and answers what it printed.
+    """Run an external command and return its standard output.
+
+    Args:
+        *command: The program and its arguments.
+        hint: A remedy to append to the error message.
 
     Raises:
-        ConfigError: it failed, hangs or is not there; says what it needs.
+        ConfigError: The command is missing, failed or timed out.
     """
     try:
         result = subprocess.run(  # noqa: S603  # no shell, and ours
@@ -173,7 +177,7 @@ def run_tool(*command: str, hint: str) -> str:
             timeout=_TOOL_TIMEOUT,
         )
     except FileNotFoundError as error:
-        raise ConfigError(f"there is no command `{command[0]}`; {hint}") from error
+        raise ConfigError(f"command `{command[0]}` not found; {hint}") from error
     except subprocess.TimeoutExpired as error:
         raise ConfigError(f"{error}; {hint}") from error
     if result.returncode != 0:

@@ -1,4 +1,4 @@
-"""One node of a cluster: a real process that a test starts, asks, freezes and kills."""
+"""One node process of a test cluster."""
 
 from __future__ import annotations
 
@@ -17,21 +17,22 @@ from mosaik.testing.processes.process import Process, ProcessEvent, SignalSender
 
 __all__ = ["DEFAULT_TIMEOUT", "ClusterNode"]
 
-#: How long anything that is awaited may take, in seconds.
+#: The default timeout for waits and requests, in seconds.
 DEFAULT_TIMEOUT: Final = 30.0
-#: Events that say whether a node takes commands.
+#: The events that change whether a node is online, and the state after each.
 _ONLINE_EVENTS: Final = {"online": True, "offline": False}
 
 
 class ClusterNode:
-    """One node of a cluster; the same node before and after it was killed.
+    """One node of a `Cluster`. The object and the node's identity persist across restarts.
 
     Attributes:
-        name: ``node-1`` and so on.
-        data_dir: its key, lock and store.
-        address: where it listens.
-        storage: the backend's name or URL that it was given.
-        settings: the sections of its file of settings, which is written at each start.
+        name: `node-1`, `node-2` and so on.
+        data_dir: The directory that holds the node's key, lock file and store.
+        address: The address at which other nodes reach it.
+        storage: The backend name or URL that it is configured with.
+        settings: The sections of its configuration file, which is rewritten at each start.
+        process: The underlying `Process`.
     """
 
     def __init__(
@@ -62,25 +63,28 @@ class ClusterNode:
 
     @property
     def peer(self) -> PeerId:
-        """The node's id; known once it has been started."""
+        """The node's peer id. It is available after the first `start`."""
         assert self._peer is not None, f"{self.name} was never started"
         return self._peer
 
     @property
     def event_count(self) -> int:
-        """How many events its present run has reported: for `until`, to wait for one that comes after."""
+        """The number of events since the node last started.
+
+        Pass it to `wait_for_event` as `after` to ignore the events reported so far.
+        """
         return len(self.process.events)
 
     @property
     def is_running(self) -> bool:
-        """Whether its process is there, stopped or not."""
+        """Whether the process exists. A paused node counts as running."""
         return self.process.is_running
 
     async def start(self) -> None:
-        """Starts the node and returns once it listens.
+        """Start the node and wait until it listens.
 
         Raises:
-            ProcessEnded: it ended instead; the message has what it said.
+            ProcessEnded: The node exited during startup. The message includes the end of its log.
         """
         self._config_file.write_text(_to_toml(self.settings))
         await self.process.start()
@@ -88,24 +92,28 @@ class ClusterNode:
         self._peer = PeerId(event["peer"])
 
     async def kill(self) -> None:
-        """Ends the node with SIGKILL: it does nothing more, and closes nothing."""
+        """Kill the node with SIGKILL, so that it flushes and closes nothing, and wait for it to exit."""
         await self.process.kill()
 
     async def stop(self) -> None:
-        """Asks the node to end, and waits for it."""
+        """Stop the node gracefully with SIGTERM, and wait for it to exit.
+
+        Raises:
+            ProcessEnded: The node did not exit in time and was killed.
+        """
         await self.process.stop(DEFAULT_TIMEOUT)
 
     async def restart(self) -> None:
-        """Kills the node and starts it again."""
+        """Kill the node with SIGKILL and start it again."""
         await self.kill()
         await self.start()
 
     def pause(self) -> None:
-        """Freezes the node (SIGSTOP): it keeps its connections and answers nobody."""
+        """Pause the node with SIGSTOP. Its connections stay open, but it does not respond."""
         self.process.send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Lets a paused node go on (SIGCONT)."""
+        """Resume a paused node with SIGCONT."""
         self.process.send_signal(signal.SIGCONT)
 
     async def wait_for_event(
@@ -115,19 +123,33 @@ class ClusterNode:
         after: int = 0,
         timeout: float = DEFAULT_TIMEOUT,
     ) -> ProcessEvent:
-        """The first event of its present run that is wanted; see `Process.until`.
+        """Return the first matching event since the node last started, waiting for it if necessary.
+
+        Args:
+            match: An event name such as `"online"`, or a predicate on events.
+            after: The number of events to skip. See `event_count`.
+            timeout: Seconds to wait.
 
         Raises:
-            ProcessEnded: the node ended, or the time passed, without it.
+            ProcessEnded: The node exited, or the timeout expired.
         """
         return await self.process.wait_for_event(match, after=after, timeout=timeout)
 
     async def execute(self, command: Any, *, timeout: float = DEFAULT_TIMEOUT) -> tuple[int, Any]:
-        """Executes a command through this node; answers its index and the machine's result.
+        """Execute a command through this node.
+
+        Args:
+            command: The state machine command. It must be convertible to JSON.
+            timeout: Seconds to wait for the reply.
+
+        Returns:
+            The command's log index and the state machine's result.
 
         Raises:
-            RequestFailed: the node answered with an error, which the message names.
-            msgspec.ValidationError: the result is not of the cluster's ``result_type``.
+            RequestFailed: The node replied with an error. `kind` is the name of the error's type.
+            ProcessEnded: The node exited, or the timeout expired. The command may have been
+                applied.
+            msgspec.ValidationError: The result does not match the cluster's `result_type`.
         """
         value = msgspec.to_builtins(command)
         reply = await self.process.request("execute", value=value, timeout=timeout)
@@ -136,43 +158,62 @@ class ClusterNode:
     async def query(
         self, query: Any, *, strong: bool = True, timeout: float = DEFAULT_TIMEOUT
     ) -> Any:
-        """Asks the state machine through this node.
+        """Query the state machine through this node.
+
+        Args:
+            query: The state machine query. It must be convertible to JSON.
+            strong: Make a linearizable read. If false, read the node's local state, which may be
+                stale.
+            timeout: Seconds to wait for the reply.
+
+        Returns:
+            The state machine's result.
 
         Raises:
-            RequestFailed: the node answered with an error, which the message names.
-            msgspec.ValidationError: the answer is not of the cluster's ``result_type``.
+            RequestFailed: The node replied with an error. `kind` is the name of the error's type.
+            ProcessEnded: The node exited, or the timeout expired.
+            msgspec.ValidationError: The result does not match the cluster's `result_type`.
         """
         value = msgspec.to_builtins(query)
         reply = await self.process.request("query", value=value, strong=strong, timeout=timeout)
         return self._convert_result(reply)
 
     def _convert_result(self, reply: Any) -> Any:
-        # A node answers in JSON, whose objects have names of text for keys.
+        # Replies are JSON, in which all object keys are strings.
         return msgspec.convert(reply, self._result_type, str_keys=True)
 
     async def wait_applied(self, index: int, *, timeout: float = DEFAULT_TIMEOUT) -> None:
-        """Waits until this node has applied the log up to an index.
+        """Wait until this node has applied the log up to `index`.
+
+        Args:
+            index: A log index.
+            timeout: Seconds to wait.
 
         Raises:
-            ProcessEnded: it ended, or the time passed, before that.
+            ProcessEnded: The node exited, or the timeout expired.
         """
         await self.process.request("wait_applied", value=index, timeout=timeout)
 
     async def longest_stall(self, seconds: float) -> float:
-        """Watches the node's event loop; the longest time, in seconds, that it did not turn."""
+        """Monitor the node's event loop for `seconds`, and return its longest stall in seconds."""
         stall: float = await self.process.request(
             "measure_stall", value=seconds, timeout=seconds + DEFAULT_TIMEOUT
         )
         return stall
 
     async def status(self) -> Mapping[str, Any]:
-        """Where it stands: ``leader``, ``is_leader``, ``applied`` and ``log_position`` (term, index)."""
+        """Return the node's status.
+
+        Returns:
+            A mapping with `leader` (the leader's peer id), `me` (whether this node is the leader),
+            `committed` (the applied position) and `log` (the last term and index).
+        """
         status: Mapping[str, Any] = await self.process.request("status")
         return status
 
     @property
     def is_online(self) -> bool:
-        """Whether it takes commands, by what it reported last."""
+        """Whether the node accepts commands, according to its latest report."""
         events = reversed(self.process.events)
         return next(
             (
@@ -185,7 +226,7 @@ class ClusterNode:
 
     @property
     def leader_term(self) -> int | None:
-        """The term that it leads, online, by what it reported last; None when it does not."""
+        """The term in which the node is the leader and online, according to its latest report, or None."""
         events = reversed(self.process.events)
         leader = next((event for event in events if event["event"] == "leader"), None)
         if leader is None or not leader["is_leader"] or not self.is_online:
@@ -194,19 +235,25 @@ class ClusterNode:
         return term
 
     async def wait_online(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
-        """Returns once its last word is that it takes commands.
+        """Wait until `is_online` is true.
+
+        Args:
+            timeout: Seconds to wait for the node's next event.
 
         Raises:
-            ProcessEnded: it ended, or was silent for so many seconds, before that.
+            ProcessEnded: The node exited, or the timeout expired.
         """
         while not self.is_online:
             await self.wait_for_event(lambda _: True, after=self.event_count, timeout=timeout)
 
     async def wait_leader(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
-        """Returns once its last word is that it leads and takes commands.
+        """Wait until the node reports that it is the leader and online.
+
+        Args:
+            timeout: Seconds to wait for the node's next event.
 
         Raises:
-            ProcessEnded: it ended, or was silent for so many seconds, before that.
+            ProcessEnded: The node exited, or the timeout expired.
         """
         while self.leader_term is None:
             await self.wait_for_event(lambda _: True, after=self.event_count, timeout=timeout)
@@ -216,7 +263,7 @@ class ClusterNode:
 
 
 def _to_toml(sections: Mapping[str, Mapping[str, Any]]) -> str:
-    # A JSON string, number or list of strings is one of TOML too.
+    # JSON strings, numbers and lists of strings are also valid TOML.
     lines: list[str] = []
     for section, values in sections.items():
         lines += [

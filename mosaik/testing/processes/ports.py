@@ -1,4 +1,4 @@
-"""Ports for processes that must find each other again after a restart."""
+"""Choose ports that a process can bind again after a restart."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from typing import Final
 
 __all__ = ["free_ports"]
 
-#: Below what Linux hands out to outgoing connections (32768 on), so that no connection takes the
-#: port of a process that is being restarted.
+#: Below Linux's ephemeral range (32768 and up), so that an outgoing connection cannot take the port
+#: of a process that is restarting.
 _RANGE: Final = range(20_000, 32_000)
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports on 127.0.0.1 that nobody listens on at this moment."""
+    """Return `count` distinct TCP ports that are currently free on 127.0.0.1. They are not reserved."""
     ports: list[int] = []
     for port in random.SystemRandom().sample(_RANGE, len(_RANGE)):
         if len(ports) == count:

@@ -1,4 +1,4 @@
-"""One real process that tells what happens to it, line by line, so that nobody has to sleep."""
+"""A child process that reports events as JSON lines, so that tests can wait instead of sleeping."""
 
 from __future__ import annotations
 
@@ -16,26 +16,27 @@ from mosaik.errors import MosaikError
 
 __all__ = ["NotRunning", "Process", "ProcessEnded", "ProcessEvent", "RequestFailed", "SignalSender"]
 
-#: What a process reports: ``event`` and whatever belongs to it.
+#: An event reported by a process: its name under the key `event`, plus its own fields.
 ProcessEvent = Mapping[str, Any]
-#: Sends a signal to a process.
+#: A function with the signature of `os.kill`.
 SignalSender = Callable[[int, signal.Signals], None]
 
-#: A longer line is no event. An answer may carry a whole state.
+#: The maximum line length in bytes. It is large because a reply may contain a whole state.
 _MAX_LINE: Final = 256 * 1024 * 1024
-#: How much of what a process said last goes into an error.
+#: The number of bytes from the end of the process's log to include in an error.
 _LOG_TAIL_BYTES: Final = 4000
-#: Seconds after which a signal that found nobody is sent again, and for how long.
+#: Seconds between attempts to signal a process that does not exist yet, and the limit on all
+#: attempts.
 _SIGNAL_RETRY_INTERVAL: Final = 0.05
 _SIGNAL_TIMEOUT: Final = 30.0
 
 
 class ProcessEnded(MosaikError):
-    """A process ended, or stayed silent too long, while something was expected of it."""
+    """A process exited, or a timeout expired, while the caller was waiting for it."""
 
 
 class NotRunning(ProcessEnded):
-    """There was no process to ask: nothing was asked."""
+    """The process is not running, so the request was never sent."""
 
 
 def _has_name(name: str) -> Callable[[ProcessEvent], bool]:
@@ -43,10 +44,10 @@ def _has_name(name: str) -> Callable[[ProcessEvent], bool]:
 
 
 class RequestFailed(MosaikError):
-    """A process answered a request with an error.
+    """A process replied to a request with an error.
 
     Attributes:
-        kind: the name of the error's type, such as ``OutcomeUnknown``.
+        kind: The name of the error's type, such as `OutcomeUnknown`.
     """
 
     def __init__(self, message: str) -> None:
@@ -55,13 +56,14 @@ class RequestFailed(MosaikError):
 
 
 class Process:
-    """A child process whose standard output is a stream of events, one JSON object a line.
+    """A restartable child process that writes events to standard output, one JSON object per line.
 
     Args:
-        command: program and arguments.
-        log: the file that its standard error is added to.
-        environ: variables over this process's own.
-        kill: sends a signal; for a command that only waits for what runs elsewhere.
+        command: The program and its arguments.
+        log: The file to which standard error, and output that is not an event, is appended.
+        environ: Environment variables to set in addition to this process's.
+        kill: The function that sends signals. Override it if the command only launches a process
+            elsewhere, as `docker exec` does.
     """
 
     def __init__(
@@ -82,34 +84,34 @@ class Process:
         self._pending: dict[int, asyncio.Future[Any]] = {}
         self._requests = itertools.count(1)
         self.events: list[ProcessEvent] = []
-        """What the present run has reported so far."""
+        """The events reported since the last `start`."""
 
     @property
     def is_running(self) -> bool:
-        """Whether there is a process, stopped or not."""
+        """Whether the process exists. A stopped (SIGSTOP) process counts as running."""
         return self._child is not None and self._child.returncode is None
 
     @property
     def exit_status(self) -> int | None:
-        """How the last run ended, negative for a signal; None while it runs, or before the first."""
+        """The exit status of the last run, negative for a signal. None until the process has exited."""
         return None if self._child is None else self._child.returncode
 
     @property
     def pid(self) -> int:
-        """The process's id.
+        """The process id.
 
         Raises:
-            ProcessEnded: there is no process.
+            ProcessEnded: The process is not running.
         """
         if self._child is None or self._child.returncode is not None:
             raise ProcessEnded(f"{self._command} is not running")
         return self._child.pid
 
     async def start(self) -> None:
-        """Starts it anew; what the run before reported is forgotten."""
-        assert not self.is_running, "the process is running"
+        """Start the process and discard the events of the previous run."""
+        assert not self.is_running, "the process is already running"
         self.events = []
-        # Of this event loop; the run before may have had another one.
+        # The previous run may have used a different event loop.
         self._event_arrived = asyncio.Condition()
         with self._log.open("ab") as log:
             self._child = await asyncio.create_subprocess_exec(
@@ -129,7 +131,7 @@ class Process:
         while line := await child.stdout.readline():
             event = _parse_event(line)
             if event is None:
-                # The application printed something; it belongs to what the process says to people.
+                # The application printed this line itself.
                 await asyncio.to_thread(self._append_to_log, line)
             elif event["event"] == "response":
                 self._resolve_request(event)
@@ -140,7 +142,7 @@ class Process:
         await child.wait()
         for future in self._pending.values():
             if not future.done():
-                future.set_exception(self._make_error("ended before it answered"))
+                future.set_exception(self._make_error("exited before it replied"))
         async with self._event_arrived:
             self._event_arrived.notify_all()
 
@@ -158,15 +160,21 @@ class Process:
             future.set_result(event["result"])
 
     async def request(self, op: str, *, timeout: float = 30.0, **fields: Any) -> Any:
-        """Asks the process for something over its standard input, and awaits the answer.
+        """Send a request on the process's standard input and return the result from its reply.
+
+        Args:
+            op: The name of the operation.
+            timeout: Seconds to wait for the reply.
+            **fields: The other fields of the request.
 
         Raises:
-            RequestFailed: it answered with an error.
-            ProcessEnded: it ended, or the time passed, without an answer.
-            ValueError: the request has a number that JSON has not, such as infinity.
+            NotRunning: The process is not running.
+            RequestFailed: The process replied with an error.
+            ProcessEnded: The process exited, or the timeout expired.
+            ValueError: The request contains a number that JSON cannot represent, such as infinity.
         """
         if self._child is None or self._child.stdin is None or not self.is_running:
-            raise NotRunning(str(self._make_error(f"is not there to be asked for {op!r}")))
+            raise NotRunning(str(self._make_error(f"is not running, so {op!r} was not sent")))
         request_id = next(self._requests)
         line = json.dumps({"id": request_id, "op": op, **fields}, allow_nan=False)
         future = self._pending[request_id] = asyncio.get_running_loop().create_future()
@@ -175,25 +183,25 @@ class Process:
             async with asyncio.timeout(timeout):
                 return await future
         except TimeoutError as error:
-            raise self._make_error(f"did not answer {op!r} within {timeout} s") from error
+            raise self._make_error(f"did not reply to {op!r} within {timeout} s") from error
         finally:
             del self._pending[request_id]
 
     async def wait_for_event(
         self, match: str | Callable[[ProcessEvent], bool], *, after: int = 0, timeout: float = 30.0
     ) -> ProcessEvent:
-        """The first event that is wanted, of those reported and those to come.
+        """Return the first matching event since the last `start`, waiting for it if necessary.
 
         Args:
-            wanted: the event's name, or what it has to fulfil.
-            after: skip so many of the present run's events.
-            timeout: seconds.
+            match: An event name, or a predicate on events.
+            after: The number of events to skip.
+            timeout: Seconds to wait.
 
         Raises:
-            ProcessEnded: the process ended, or the time passed, without it.
+            ProcessEnded: The process exited, or the timeout expired.
         """
         matches = _has_name(match) if isinstance(match, str) else match
-        description = repr(match) if isinstance(match, str) else "what was waited for"
+        description = repr(match) if isinstance(match, str) else "the expected event"
         position = after
         try:
             async with asyncio.timeout(timeout), self._event_arrived:
@@ -203,32 +211,36 @@ class Process:
                             return event
                     position = max(position, len(self.events))
                     if self._reader is None or self._reader.done() or not self.is_running:
-                        raise self._make_error(f"ended before {description}")
+                        raise self._make_error(f"exited before {description}")
                     await self._event_arrived.wait()
         except TimeoutError as error:
             raise self._make_error(f"did not report {description} within {timeout} s") from error
 
     def send_signal(self, signum: signal.Signals) -> None:
-        """Sends it a signal.
+        """Send a signal to the process.
 
         Raises:
-            ProcessEnded: there is no process. ProcessLookupError: it has just ended, or not begun yet.
+            ProcessEnded: The process is not running.
+            ProcessLookupError: The process has just exited, or has not started yet on its host.
         """
         self._kill(self.pid, signum)
 
     async def kill(self) -> None:
-        """Ends it with SIGKILL and waits until it is gone. Killing twice does nothing.
+        """Kill the process with SIGKILL and wait for it to exit. Do nothing if it is not running.
 
         Raises:
-            ProcessEnded: it runs elsewhere, and no signal gets there.
+            ProcessEnded: The process runs on another host and the signal cannot be delivered.
         """
         await self._end(signal.SIGKILL)
 
     async def stop(self, timeout: float = 30.0) -> int:
-        """Asks it to end, waits, and answers its exit status; kills it when the time has passed.
+        """Stop the process with SIGTERM and return its exit status.
+
+        Args:
+            timeout: Seconds to wait before killing it.
 
         Raises:
-            ProcessEnded: it had to be killed.
+            ProcessEnded: The process did not exit in time and was killed.
         """
         try:
             async with asyncio.timeout(timeout):
@@ -238,7 +250,7 @@ class Process:
             raise self._make_error(f"did not stop within {timeout} s") from error
 
     async def wait(self) -> int:
-        """Waits until it has ended by itself, and answers its exit status."""
+        """Wait for the process to exit, and return its exit status."""
         assert self._child is not None
         assert self._reader is not None
         await asyncio.shield(self._reader)
@@ -248,21 +260,24 @@ class Process:
         if self._child is None:
             return 0
         await self._deliver(signum)
-        # A stopped process takes no other signal than SIGKILL before it goes on.
+        # A stopped process handles no signal except SIGKILL until it is continued.
         if signum is not signal.SIGKILL:
             await self._deliver(signal.SIGCONT)
         return await self.wait()
 
     async def _deliver(self, signum: signal.Signals) -> None:
-        """Sends a signal until it arrives or the process has ended: what runs elsewhere begins later than
-        the command that waits for it."""
+        """Send a signal, retrying until it is delivered or the process has exited.
+
+        A process on another host starts later than the local command that launches it.
+        """
         assert self._reader is not None
         deadline = time.monotonic() + _SIGNAL_TIMEOUT
         while self.is_running:
             try:
                 if self._kill is os.kill:
                     return self.send_signal(signum)
-                # The way is long. Clients go on meanwhile, or the signal would never meet a command.
+                # Remote delivery is slow. It runs in a thread so that clients keep running;
+                # otherwise the signal would never interrupt a command.
                 return await asyncio.to_thread(self._kill, self.pid, signum)
             except ProcessLookupError as error:
                 if time.monotonic() > deadline:
@@ -277,15 +292,15 @@ class Process:
         )
         status = self._child.returncode if self._child else None
         return ProcessEnded(
-            f"{' '.join(self._command)}: {description} (exit status {status}); its last events: "
-            f"{self.events[-5:]}; it said:\n{log_tail}"
+            f"{' '.join(self._command)}: {description} (exit status {status}); last "
+            f"events: {self.events[-5:]}; end of its log:\n{log_tail}"
         )
 
 
 def _parse_event(line: bytes) -> ProcessEvent | None:
-    """The event that a line reports, or None when it reports none."""
+    """Return the event on a line of output, or None if the line is not an event."""
     try:
-        # Not msgspec, which knows neither infinity nor half a character.
+        # msgspec would reject infinity and lone surrogates.
         event: object = json.loads(line)
     except (ValueError, RecursionError):
         return None

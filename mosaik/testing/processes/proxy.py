@@ -1,14 +1,16 @@
-"""A proxy in front of every node, which knows for each connection who dialled it, and can cut it.
+"""A TCP proxy between the nodes of a cluster that can block traffic per pair of nodes.
 
 Theory of operation
 -------------------
-Every node listens on a port of its own that nobody is told, advertises the proxy's port instead, and
-dials out from an address of its own on the loopback network. So the proxy sees of each connection whose it is
-and where it goes. What it holds back stays in order and is handed over when the wire is healed, as TCP
-does it; nobody is told that the wire is cut, and a new connection is answered only by silence. TLS runs end
-to end between the nodes, so that the proxy can only delay.
+Each node listens on a private port, advertises the proxy's port instead, and dials from its own
+loopback address. The proxy therefore knows the source and the target of every connection.
 
-A cluster's proxy runs in a thread: a test that keeps its own event loop busy would else cut all wires.
+While a link is cut, the proxy holds its data back, and delivers it in order when the link heals, as
+TCP would after a partition. Neither end is notified, and a new connection gets no response. TLS
+runs end to end between the nodes, so the proxy can only delay traffic.
+
+A cluster runs its proxy in a thread. Otherwise a test that blocks its own event loop would cut
+every link.
 """
 
 from __future__ import annotations
@@ -26,11 +28,11 @@ _CHUNK: Final = 64 * 1024
 
 
 class Proxy:
-    """Relays connections between nodes that are known by the address from which they dial.
+    """A relay for connections between nodes, which it identifies by their source addresses.
 
     Args:
-        nodes: by name, the address where the proxy listens for it, and the one where it listens itself.
-        sources: names by the address from which a node dials; others' connections are never cut.
+        nodes: For each node name, the proxy's address for that node and the node's own address.
+        sources: Node names by source address. Connections from other addresses are never cut.
     """
 
     def __init__(self, nodes: Mapping[str, tuple[str, str]], sources: Mapping[str, str]) -> None:
@@ -43,27 +45,27 @@ class Proxy:
 
     @property
     def is_running(self) -> bool:
-        """Whether it listens."""
+        """Whether the proxy is listening."""
         return bool(self._servers)
 
     async def start(self) -> None:
-        """Listens for every node.
+        """Listen on the proxy address of every node.
 
         Raises:
-            OSError: it cannot; then it listens for none.
+            OSError: An address cannot be bound. No listener is left open.
         """
-        self._healed = asyncio.Event()  # of this event loop
+        self._healed = asyncio.Event()  # A previous run may have used a different event loop.
         try:
             for name, (address, _) in self._nodes.items():
                 host, _, port = address.rpartition(":")
                 accept = partial(self._accept, name)
                 self._servers.append(await asyncio.start_server(accept, host, int(port)))
-        except BaseException:  # a cancellation, too, leaves no listener
+        except BaseException:  # Close the listeners on cancellation too.
             await self.close()
             raise
 
     async def close(self) -> None:
-        """Ends all connections."""
+        """Close all listeners and connections."""
         for server in self._servers:
             server.close()
         relays = list(self._relays)
@@ -75,11 +77,11 @@ class Proxy:
         self._servers = []
 
     def cut(self, pairs: Iterable[tuple[str, str]]) -> None:
-        """What the first of a pair says does not reach the second one."""
+        """Block traffic from the first node to the second node of each pair."""
         self._cut.update(pairs)
 
     def heal(self) -> None:
-        """Everything passes again; what was held back is delivered."""
+        """Remove all cuts and deliver the data that was held back."""
         self._cut.clear()
         healed, self._healed = self._healed, asyncio.Event()
         healed.set()
@@ -116,7 +118,7 @@ class Proxy:
                 both.create_task(self._pump(source, target, reader, upstream, writer))
                 both.create_task(self._pump(target, source, upstream_reader, writer, upstream))
         except OSError:
-            pass  # the node does not run: who dialled is told below
+            pass  # The target is not running. Closing the connection below tells the source.
         finally:
             for end in (writer, upstream):
                 if end is not None:
@@ -130,8 +132,11 @@ class Proxy:
         writer: asyncio.StreamWriter,
         source_writer: asyncio.StreamWriter,
     ) -> None:
-        """Hands on what the source says. That one side is gone is heard by the other as all else is: not
-        before the wire is mended."""
+        """Forward data from the source to the target.
+
+        A close or reset is held back like data: the other end sees it only once the link has
+        healed.
+        """
         try:
             while data := await reader.read(_CHUNK):
                 await self._wait_until_connected(source, target)
@@ -139,7 +144,7 @@ class Proxy:
                     await self._wait_until_connected(target, source)
                     source_writer.transport.abort()
                     return
-        except OSError:  # the source's end broke
+        except OSError:  # The connection to the source broke.
             await self._wait_until_connected(source, target)
             writer.transport.abort()
             return
@@ -149,7 +154,7 @@ class Proxy:
 
 
 async def _try_send(writer: asyncio.StreamWriter, data: bytes) -> bool:
-    """Whether there was somebody to send it to."""
+    """Send data, and return False if the connection is broken."""
     try:
         writer.write(data)
         await writer.drain()
@@ -159,11 +164,7 @@ async def _try_send(writer: asyncio.StreamWriter, data: bytes) -> bool:
 
 
 class ProxyThread:
-    """A proxy on an event loop of its own.
-
-    Args:
-        proxy: that one.
-    """
+    """A `Proxy` that runs on its own event loop in a background thread."""
 
     def __init__(self, proxy: Proxy) -> None:
         self._proxy: Final = proxy
@@ -171,21 +172,21 @@ class ProxyThread:
 
     @property
     def is_running(self) -> bool:
-        """Whether it listens."""
+        """Whether the proxy is listening."""
         return self._loop is not None
 
     async def start(self) -> None:
-        """Listens for every node.
+        """Start the thread and the proxy.
 
         Raises:
-            OSError: it cannot; then it listens for none.
+            OSError: An address cannot be bound. No listener or thread is left behind.
         """
         self._loop = asyncio.new_event_loop()
         Thread(target=self._run, args=(self._loop,), name="mosaik-proxy", daemon=True).start()
         starting = asyncio.run_coroutine_threadsafe(self._proxy.start(), self._loop)
         try:
             await asyncio.wrap_future(starting)
-        except BaseException:  # a cancellation, too, leaves no thread
+        except BaseException:  # Stop the thread on cancellation too.
             self.close()
             raise
 
@@ -194,7 +195,7 @@ class ProxyThread:
         loop.close()
 
     def close(self) -> None:
-        """Ends all connections."""
+        """Close all connections and stop the thread."""
         loop, self._loop = self._loop, None
         if loop is not None:
             asyncio.run_coroutine_threadsafe(self._proxy.close(), loop).result()
@@ -209,7 +210,7 @@ class ProxyThread:
         self._call_in_loop(self._proxy.heal)
 
     def _call_in_loop(self, action: Callable[..., None], *arguments: Any) -> None:
-        """Does it now: what is sent after a wire was cut must not pass."""
+        """Run `action` on the proxy's loop and wait, so that data sent after a cut cannot slip through."""
 
         async def call() -> None:
             action(*arguments)
