@@ -245,7 +245,7 @@ def _excerpts(part: str, records: Mapping[str, TraceRecord]) -> dict[str, str]:
         for name, record in records.items()
         if record.state is not None and part in record.state
     }
-    common = commonprefix(list(text.values()))  # noqa: RUF071 - of texts, not of paths
+    common = commonprefix(list(text.values()))  # noqa: RUF071 - these are not paths
     start = 0
     if any(len(each) > _MAX_SHOWN for each in text.values()):
         start = common.rfind(", ") + 2 if ", " in common else 0

@@ -239,7 +239,7 @@ def trace_machine(
 def _safe_repr(value: Any, length: int = _MAX_SHOWN) -> str:
     try:
         text = repr(value)
-    except Exception:  # noqa: BLE001 - a class that cannot show itself is no reason to end a node
+    except Exception:  # noqa: BLE001 - a failing repr must not stop the node
         return f"<{type(value).__qualname__}>"
     return text if len(text) <= length else f"{text[:length]}…"
 

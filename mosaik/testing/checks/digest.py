@@ -20,7 +20,7 @@ from __future__ import annotations
 import copyreg
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from copyreg import __newobj__  # type: ignore[attr-defined]  # what an object without ways of its own is made by
+from copyreg import __newobj__  # type: ignore[attr-defined]  # pickle's default constructor
 from hashlib import blake2b
 from threading import Lock, RLock
 from types import BuiltinFunctionType, CellType, FunctionType, MethodType, ModuleType
@@ -127,7 +127,7 @@ class _Digester:
             elif not visits:
                 return _hash("value", [known])
             try:
-                part = visits[-1][1].send(known)  # type: ignore[arg-type]  # None begins a visit
+                part = visits[-1][1].send(known)  # type: ignore[arg-type]  # None starts the generator
                 known = self._known(part)
             except StopIteration as end:
                 address, _ = visits.pop()
@@ -159,7 +159,7 @@ class _Digester:
         digests: list[bytes] = []
         if kind is dict or kind is list or kind is tuple:
             for part in _flatten(value.items()) if kind is dict else value:
-                digests.append((yield part))  # noqa: PERF401 - what is yielded is not what is kept
+                digests.append((yield part))  # noqa: PERF401 - the value sent in is appended
             return _hash(kind.__qualname__, digests)
         if _is_set(value):
             if len(value) > 1:
@@ -207,7 +207,7 @@ def _reduce(value: object) -> tuple[Any, ...]:
     try:
         reduce = copyreg.dispatch_table.get(type(value))
         reduced = value.__reduce_ex__(_PROTOCOL) if reduce is None else reduce(value)
-    except Exception:  # noqa: BLE001 - whatever a class says against it, it has no state to be shown
+    except Exception:  # noqa: BLE001 - any failure means that it cannot be pickled
         return ()
     return (reduced,) if isinstance(reduced, str) else reduced
 

@@ -85,7 +85,7 @@ class NetworkNamespaces(Sequence[NetworkNamespace]):
         ]
         self._cleanup = ExitStack()
 
-    def __getitem__(self, index: int) -> NetworkNamespace:  # type: ignore[override]  # a slice of hosts is no network
+    def __getitem__(self, index: int) -> NetworkNamespace:  # type: ignore[override]  # slices are not supported
         return self._hosts[index]
 
     def __len__(self) -> int:
@@ -168,7 +168,7 @@ def run_tool(*command: str, hint: str) -> str:
         ConfigError: The command is missing, failed or timed out.
     """
     try:
-        result = subprocess.run(  # noqa: S603  # no shell, and ours
+        result = subprocess.run(  # noqa: S603  # fixed commands, no shell
             command,
             stdin=subprocess.DEVNULL,
             capture_output=True,

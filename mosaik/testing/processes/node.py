@@ -205,8 +205,8 @@ class ClusterNode:
         """Return the node's status.
 
         Returns:
-            A mapping with `leader` (the leader's peer id), `me` (whether this node is the leader),
-            `committed` (the applied position) and `log` (the last term and index).
+            A mapping with `leader` (the leader's peer id), `is_leader`, `applied` (the
+            applied index) and `log_position` (the term and index of the last entry).
         """
         status: Mapping[str, Any] = await self.process.request("status")
         return status

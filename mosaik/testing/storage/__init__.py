@@ -1,6 +1,12 @@
-"""A conformance kit for storage backends: rules, a report card, and a pytest class.
+"""The conformance kit, which checks a storage backend against the storage contract.
 
-See ``docs/how-to/write-a-store.md`` for how to write a backend and try it.
+Describe the backend with a `BackendUnderTest`. Then subclass `StorageConformance` to get one pytest
+test per rule, or call `check_backend` to get a `ReportCard`. `mosaik storage check` does the same
+from the command line.
+
+Each `Rule` belongs to a `Guarantee`. The rules kill processes, inject system call errors, simulate
+power failures and corrupt files, always on temporary stores. Those that trace system calls need
+Linux and strace.
 """
 
 from __future__ import annotations

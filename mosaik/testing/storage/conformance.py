@@ -1,14 +1,4 @@
-"""The kit as a pytest class.
-
-A backend's author writes::
-
-    from mosaik.testing.storage import StorageConformance, Subject
-
-    class TestMine(StorageConformance):
-        subject = Subject("mine://{dir}/store")
-
-and has a test for every rule, named by its id: ``pytest -k LOG-07``.
-"""
+"""The conformance kit as a pytest base class."""
 
 from __future__ import annotations
 
@@ -26,19 +16,29 @@ __all__ = ["StorageConformance"]
 
 
 class StorageConformance:
-    """Every rule of the kit as a test of one backend.
+    """A pytest base class with one test per conformance rule.
 
-    Rules of marks that the backend does not declare are tried together: one of them has to be broken,
-    else the backend keeps by accident what it does not promise.
+    ```python
+    from mosaik.testing.storage import BackendUnderTest, StorageConformance
+
+    class TestMine(StorageConformance):
+        backend = BackendUnderTest("mine://{dir}/store")
+    ```
+
+    Tests are named after the rule ids, so `pytest -k LOG-07` runs one rule. Rules that are not
+    applicable or cannot be verified on this machine are skipped.
+
+    The rules of a guarantee that the backend does not claim run as a single test. That test fails
+    if all of them pass, because the backend should then declare the capability.
 
     Attributes:
-        subject: the store.
+        backend: The backend to test.
     """
 
     backend: ClassVar[BackendUnderTest]
 
     def pytest_generate_tests(self, metafunc: pytest.Metafunc) -> None:
-        """Makes a test of each rule."""
+        """Parametrize the tests by rule and by unclaimed guarantee. pytest calls this hook."""
         claims = self.backend.describe().capabilities
         claimed = [m for m in Guarantee if m.capability is None or m.capability in claims]
         if "rule" in metafunc.fixturenames:
@@ -49,6 +49,7 @@ class StorageConformance:
             metafunc.parametrize("unclaimed", others, ids=[guarantee.value for guarantee in others])
 
     def test_rule(self, rule: Rule) -> None:
+        """Check one rule of a required or claimed guarantee."""
         import pytest
 
         result = run_rule(rule, self.backend)
@@ -57,7 +58,8 @@ class StorageConformance:
         assert result.outcome is RuleOutcome.PASSED, f"{rule}\n{result.detail}"
 
     def test_unclaimed_guarantee_is_not_met(self, unclaimed: Guarantee) -> None:
+        """Check that the backend does not pass every rule of a guarantee that it does not claim."""
         outcomes = (run_rule(each, self.backend).outcome for each in rules(unclaimed))
         assert any(
             outcome in {RuleOutcome.FAILED, RuleOutcome.NOT_VERIFIED} for outcome in outcomes
-        ), f"every rule of {unclaimed} is kept; declare it"
+        ), f"the backend passes every {unclaimed} rule; declare that capability"

@@ -1,4 +1,4 @@
-"""The ground on which one rule is tried: a new place, and stores that are closed at the end."""
+"""The resources of one run of a rule: temporary directories, stores and worker processes."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from mosaik.testing.storage.worker.client import WorkerProcess, start_worker
 
 __all__ = ["RuleContext"]
 
-#: A file system in memory, and the bytes that must be free there for it to be used.
+#: A tmpfs mount, and the free space that it needs before the kit uses it.
 _TMPFS: Final = Path("/dev/shm")  # noqa: S108
 _MIN_FREE_BYTES: Final = 1 << 30
-#: Whether the stores of a subject open there: one that bypasses the kernel's cache may not.
+#: Whether each backend can open a store on tmpfs. One that uses direct I/O may not.
 _opens_on_tmpfs: Final[WeakKeyDictionary[BackendUnderTest, bool]] = WeakKeyDictionary()
 
 
 def _has_free_space(path: Path) -> bool:
-    """Whether a store in this directory will not meet a full disk that nobody planned."""
+    """Return True if the directory is writable and has enough free space to rule out a real ENOSPC."""
     try:
         space = os.statvfs(path)
     except OSError:
@@ -35,14 +35,21 @@ def _has_free_space(path: Path) -> bool:
 
 
 class RuleContext:
-    """Where one rule is tried. A context manager: at its end everything is closed and removed.
+    """The argument of a rule's check function, which provides temporary stores and processes.
+
+    Use it as a context manager. On exit it closes all stores, kills all workers and deletes all
+    data.
+
+    Args:
+        backend: The backend under test.
+        seed: The seed for all random choices. The same seed repeats the same choices.
+        thorough: Check every generated crash state instead of a sample.
+        parent: The directory in which to create the temporary directory. The default is the
+            system's.
 
     Attributes:
-        subject: whose store it is.
-        place: a directory of this trial's own.
-        seed: for whatever is drawn at random; the same seed, the same trial.
-        thorough: a rule tries every disk that a power failure may leave, and not only a sample of them.
-        disks: how many of these it has tried so far.
+        directory: The directory of the default store.
+        crash_states: The number of crash states that the rule has checked so far.
     """
 
     def __init__(
@@ -58,42 +65,51 @@ class RuleContext:
         self.thorough = thorough
         self.crash_states = 0
         self._scratch = tempfile.TemporaryDirectory(prefix="mosaik-kit-", dir=parent)
-        self.directory = Path(self._scratch.name).resolve() / "place"
+        self.directory = Path(self._scratch.name).resolve() / "default"
         self.directory.mkdir(mode=0o700)
         self._stores: list[Store] = []
         self._stack = contextlib.ExitStack()
         self._stack.callback(self.close)
 
     def open(self, directory: Path | None = None, *, peer: bytes = PEER) -> Store:
-        """Opens the store of this trial, or of another place; closed at the end if it is open then."""
+        """Open a store. It is closed on exit.
+
+        Args:
+            directory: The directory that identifies the store. The default is `self.directory`.
+            peer: The id of the node that opens it.
+        """
         store = self.backend.open(directory or self.directory, peer=peer)
         self._stores.append(store)
         return store
 
     def open_log(self, name: str = "group") -> GroupLog[Any]:
-        """Opens the store and a log in it."""
+        """Open the default store and return the log with the identity `make_identity(name)`."""
         return self.open().log(make_identity(name))
 
     def close(self) -> None:
-        """Closes every opening of this trial that is open."""
+        """Close every store that was opened through this context."""
         while self._stores:
             self._stores.pop().close()
 
     def reopen(self, name: str = "group") -> GroupLog[Any]:
-        """The same log after its store was closed and opened again."""
+        """Close all stores, reopen the default store, and return the named log."""
         self.close()
         return self.open_log(name)
 
     def make_directory(self, name: str) -> Path:
-        """One more empty directory of this trial."""
+        """Create an empty directory next to `directory`, and return it. `name` must be unique."""
         path = self.directory.parent / name
         path.mkdir(mode=0o700)
         return path
 
     def make_fast_directory(self, name: str) -> Path:
-        """One more empty directory, in memory where there is room and the store opens there: for processes
-        that die by the dozen, and for which it makes no difference what the kernel keeps the files on. Names
-        may recur."""
+        """Create an empty directory, on tmpfs if there is space and the backend works there.
+
+        Use it for rules that kill many processes and do not depend on a real disk.
+
+        Args:
+            name: A label for the directory's name. It need not be unique.
+        """
         if self.backend not in _opens_on_tmpfs:
             _opens_on_tmpfs[self.backend] = _has_free_space(_TMPFS) and self._can_open_under(_TMPFS)
         return self._make_scratch(_TMPFS if _opens_on_tmpfs[self.backend] else None, name)
@@ -105,7 +121,7 @@ class RuleContext:
         return path
 
     def _can_open_under(self, parent: Path) -> bool:
-        """Whether a process can open a new store there."""
+        """Return True if a worker can open a new store below `parent`."""
         directory = self._make_scratch(parent, "try")
         opener = self.start_worker()
         opener.send("open", self.backend.url(directory), str(directory))
@@ -114,13 +130,13 @@ class RuleContext:
         return reply == "opened"
 
     def start_worker(self) -> WorkerProcess:
-        """A process of its own for the store; it is killed at the end."""
+        """Start a worker process for the backend. It is killed on exit."""
         worker = start_worker(self.backend)
         self._stack.callback(worker.close)
         return worker
 
     def make_filled_log(self, count: int, *, size: int = 16) -> GroupLog[Any]:
-        """A log with so many entries, committed ten at a time."""
+        """Open the default log and fill it to `count` entries of `size` bytes, ten per commit."""
         log = self.open_log()
         while log.last_id.index < count:
             log.append(make_entries(min(10, count - log.last_id.index), log.last_id, size=size))

@@ -1,4 +1,4 @@
-"""The report card: every rule tried on a store, and the marks that it has earned."""
+"""Run the conformance rules against a backend and summarize the results in a report card."""
 
 from __future__ import annotations
 
@@ -25,12 +25,19 @@ __all__ = [
     "run_rule",
 ]
 
-#: The detail of rules that were left out.
-NOT_SELECTED: Final = "it was not asked for"
+#: The `detail` of a rule that the caller did not select.
+NOT_SELECTED: Final = "the rule was not selected"
 
 
 class RuleOutcome(StrEnum):
-    """What came of trying a rule."""
+    """The outcome of running one rule.
+
+    Attributes:
+        PASSED: The backend follows the rule.
+        FAILED: The backend violates the rule, or raised an unexpected exception.
+        NOT_VERIFIED: The rule could not be checked here, or was not selected.
+        NOT_APPLICABLE: The rule concerns a feature that the backend does not have.
+    """
 
     PASSED = "passed"
     FAILED = "failed"
@@ -39,26 +46,35 @@ class RuleOutcome(StrEnum):
 
 
 class GuaranteeVerdict(StrEnum):
-    """What came of a mark."""
+    """The verdict on one guarantee, from the outcomes of its rules and the backend's claims.
+
+    Attributes:
+        VERIFIED: The guarantee is claimed or required, and every applicable rule passed.
+        NOT_VERIFIED: No rule failed, but some could not be checked or none was applicable.
+        NOT_CLAIMED: The guarantee is not claimed, and a rule failed. This is not an error.
+        FAILED: The guarantee is claimed or required, and a rule failed.
+        CLAIM_MISSING: Every applicable rule passed, but the backend does not claim the guarantee.
+            It should declare the capability, so that users can rely on it.
+    """
 
     VERIFIED = "verified"
-    #: Every rule that could be tried was kept; some could not be tried here.
     NOT_VERIFIED = "not verified"
-    #: It is not declared, and at least one rule is broken: as it says of itself.
     NOT_CLAIMED = "not claimed"
-    #: It is declared, or owed by all, and a rule is broken.
     FAILED = "failed"
-    #: It is not declared, and yet every rule is kept: nobody can rely on that.
     CLAIM_MISSING = "claim missing"
 
 
 class RuleResult(msgspec.Struct, frozen=True):
-    """One rule, tried.
+    """The result of running one rule.
 
     Attributes:
-        detail: why it is broken, not attested or not applicable.
-        seconds: how long it took.
-        disks: how many disks were tried that a power failure may leave.
+        rule: The rule's id.
+        statement: The rule's statement.
+        guarantee: The guarantee that the rule belongs to.
+        outcome: Whether the backend passed.
+        detail: The reason for any outcome other than `PASSED`.
+        seconds: The running time.
+        crash_states: The number of simulated power failures that were checked.
     """
 
     rule: str
@@ -71,13 +87,13 @@ class RuleResult(msgspec.Struct, frozen=True):
 
 
 class ReportCard(msgspec.Struct, frozen=True):
-    """What a store owes, and what it keeps.
+    """The results of all rules for one backend.
 
     Attributes:
-        url: the template that named the store.
-        engine: what it says of itself.
-        claims: what it declares.
-        results: of every rule.
+        url: The backend's URL template, without a password.
+        engine: The engine's name and version, as the backend reports them.
+        claims: The guarantees that the backend declares as capabilities.
+        results: One result per rule.
     """
 
     url: str
@@ -87,12 +103,14 @@ class ReportCard(msgspec.Struct, frozen=True):
 
     @property
     def verdicts(self) -> dict[Guarantee, GuaranteeVerdict]:
-        """Each mark and what came of it."""
+        """The verdict on each guarantee."""
         return {guarantee: self._verdict(guarantee) for guarantee in Guarantee}
 
     @property
     def passed(self) -> bool:
-        """Nothing that is owed or declared is broken, and nothing is kept by accident."""
+        """Whether no verdict is `FAILED` or `CLAIM_MISSING`. Unverified guarantees do not count
+        against it.
+        """
         return not {GuaranteeVerdict.FAILED, GuaranteeVerdict.CLAIM_MISSING} & set(
             self.verdicts.values()
         )
@@ -109,30 +127,41 @@ class ReportCard(msgspec.Struct, frozen=True):
 
 
 def run_rule(
-    each: Rule, backend: BackendUnderTest, *, seed: int = 0, thorough: bool = False
+    rule: Rule, backend: BackendUnderTest, *, seed: int = 0, thorough: bool = False
 ) -> RuleResult:
-    """Tries one rule on a store of its own; see `check`."""
+    """Run one rule on fresh temporary stores.
+
+    Args:
+        rule: The rule to run.
+        backend: The backend to test.
+        seed: The seed for the rule's random choices.
+        thorough: Check every generated crash state instead of a sample.
+
+    Returns:
+        The result. An exception from the backend is reported as a failure, not raised.
+    """
     started = time.monotonic()
     outcome, detail, crash_states = RuleOutcome.PASSED, "", 0
     try:
         with RuleContext(backend, seed=seed, thorough=thorough) as context:
             try:
-                each.check(context)
+                rule.check(context)
             finally:
                 crash_states = context.crash_states
     except NotApplicable as reason:
         outcome, detail = RuleOutcome.NOT_APPLICABLE, str(reason)
     except NotVerifiable as reason:
         outcome, detail = RuleOutcome.NOT_VERIFIED, str(reason)
-    except Exception as error:  # noqa: BLE001  # whatever a backend raises is its answer
-        notes: list[str] = getattr(error, "__notes__", [])  # where Hypothesis shows the steps
+    except Exception as error:  # noqa: BLE001  # any exception is a failure
+        # Hypothesis lists the failing steps in the notes.
+        notes: list[str] = getattr(error, "__notes__", [])
         outcome, detail = (
             RuleOutcome.FAILED,
             "\n".join([f"{type(error).__name__}: {error}", *notes]),
         )
     seconds = time.monotonic() - started
     return RuleResult(
-        each.id, each.statement, each.guarantee, outcome, detail, round(seconds, 3), crash_states
+        rule.id, rule.statement, rule.guarantee, outcome, detail, round(seconds, 3), crash_states
     )
 
 
@@ -144,13 +173,17 @@ def check_backend(
     only: Sequence[Rule] | None = None,
     progress: Callable[[], None] | None = None,
 ) -> ReportCard:
-    """Tries every rule and fills in the card.
+    """Run the conformance rules against a backend.
 
     Args:
-        thorough: try every disk that a power failure may leave of a history, which takes minutes, and not
-            only a sample of them.
-        only: these; then the card says of the others that they are not attested.
-        progress: is called after each rule.
+        backend: The backend to test.
+        seed: The seed for the rules' random choices.
+        thorough: Check every generated crash state instead of a sample. This takes minutes.
+        only: The rules to run. The others are reported as not verified. By default all rules run.
+        progress: Called after each rule that runs.
+
+    Returns:
+        The report card, with one result per rule.
     """
     results: list[RuleResult] = []
     for each in rules():

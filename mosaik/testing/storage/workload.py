@@ -1,10 +1,13 @@
-"""A run of batches over two logs that anybody can compute anew, and what the logs hold after each.
+"""A deterministic sequence of commits to two logs, and the expected state after each commit.
 
-A process under test writes it, and whoever survives tells from the seed alone what may be there. Steps are
-numbered from 1; the state before the first is number 0. Twelve steps in a row hold every kind of batch:
-appends to one log or both, votes, truncations with and without entries in their place, pruning, and
-entries that fill several pages. A *long* history appends, and the logs grow, for `GROWN` steps; the three
-behind them are a lone vote, truncation and reset, which leave a log no longer than it was.
+A worker process writes the workload. After a crash, another process recomputes it from the seed and
+determines which step's state the store holds. Steps are numbered from 1, and state 0 is the empty
+store.
+
+The standard workload repeats a cycle of twelve steps that covers every kind of batch: appends to
+one or both logs, votes, truncations with and without replacement entries, pruning, and entries that
+span several pages. The *long* workload appends for `GROWTH_STEPS` steps. Its next three steps are a
+lone vote, a truncation and a reset, none of which makes a log longer.
 """
 
 from __future__ import annotations
@@ -40,17 +43,17 @@ __all__ = [
     "read_view",
 ]
 
-#: The logs of a history, by name.
+#: The names of the workload's logs.
 LOG_NAMES: Final = ("a", "b")
-#: Steps of a long history that append.
+#: The number of appending steps in the long workload.
 GROWTH_STEPS: Final = 32
-#: Entries that pruning leaves at most.
+#: The maximum number of entries that remain after a prune step.
 _ENTRIES_AFTER_PRUNE: Final = 12
 _ALL: Final = 1 << 62
 
 
 class LogView(NamedTuple):
-    """What one log shows: all that matters to consensus, and nothing that an opening may change."""
+    """The contents of a log that matter to consensus. Reopening a store must not change them."""
 
     term: int = 0
     voted_for: bytes = b""
@@ -58,24 +61,26 @@ class LogView(NamedTuple):
     entries: tuple[Entry[Any], ...] = ()
 
     @property
-    def tail(self) -> LogId:
-        """Where the log ends."""
+    def last_id(self) -> LogId:
+        """The id of the last entry, or `last_pruned` if the log is empty."""
         if not self.entries:
             return self.last_pruned
         last = self.entries[-1]
         return LogId(last.term, last.index, last.checksum)
 
     def __str__(self) -> str:
-        vote = self.voted_for[:4].decode("ascii", "replace") if self.voted_for else "nobody"
-        return f"{self.last_pruned.index}..{self.tail.index} in term {self.term}, vote for {vote}"
+        vote = self.voted_for[:4].decode("ascii", "replace") if self.voted_for else "none"
+        return (
+            f"{self.last_pruned.index}..{self.last_id.index} in term {self.term}, voted for {vote}"
+        )
 
 
-#: What all logs show.
+#: The contents of all logs, in the order of `LOG_NAMES`.
 WorkloadState = tuple[LogView, ...]
 
 
 class BatchSpec(NamedTuple):
-    """One log's part of a step: a batch, without what only the opened log knows."""
+    """One log's share of a step: a `WriteBatch` that does not depend on the log's store id."""
 
     vote: bytes = b""
     reset_to: LogId | None = None
@@ -84,7 +89,7 @@ class BatchSpec(NamedTuple):
     prune_to: int | None = None
 
     def batch(self, log: GroupLog[Any]) -> WriteBatch[Any]:
-        """The batch for a log that is open."""
+        """Return the batch to write to an open log."""
         state = None
         if self.vote:
             candidate = Replica(self.vote, b"s" * 16, 0)
@@ -99,7 +104,7 @@ class BatchSpec(NamedTuple):
         )
 
     def apply_to(self, view: LogView) -> LogView:
-        """The log afterwards."""
+        """Return the expected contents of a log after this batch."""
         term, vote, last_pruned, entries = view
         if self.vote:
             term, vote = term + 1, self.vote
@@ -112,19 +117,19 @@ class BatchSpec(NamedTuple):
             last_pruned = LogView(
                 last_pruned=last_pruned,
                 entries=tuple(e for e in entries if e.index <= self.prune_to),
-            ).tail
+            ).last_id
             entries = tuple(entry for entry in entries if entry.index > self.prune_to)
         return LogView(term, vote, last_pruned, entries)
 
 
 def encode_spec(spec: BatchSpec) -> str:
-    """A part as text, for another process."""
+    """Encode a batch spec as JSON, for a worker process."""
     sealed = [entry.sealed for entry in spec.entries]
     return msgspec.json.encode(spec._replace(entries=())._asdict() | {"entries": sealed}).decode()
 
 
 def decode_spec(text: str) -> BatchSpec:
-    """What `encode_part` made a text of."""
+    """Decode the output of `encode_spec`."""
     wire = msgspec.json.decode(text, type=_WireSpec)
     run = tuple(unseal(sealed) for sealed in wire.entries)
     return BatchSpec(wire.vote, wire.reset_to, wire.truncate_from, run, wire.prune_to)
@@ -139,22 +144,20 @@ class _WireSpec(msgspec.Struct, frozen=True):
 
 
 def fingerprint(view: LogView) -> str:
-    """A short text that differs when anything does that a log shows; begins with what people ask first."""
+    """Return the index range of a log followed by a digest of its contents."""
     content = join_sealed(view.entries) + repr(view[:3]).encode()
-    return (
-        f"{view.last_pruned.index}-{view.tail.index}:{blake2s(content, digest_size=8).hexdigest()}"
-    )
+    return f"{view.last_pruned.index}-{view.last_id.index}:{blake2s(content, digest_size=8).hexdigest()}"
 
 
-#: One commit: a part for each log that takes part in it.
+#: One commit: a batch spec for each log that it writes, by position in `LOG_NAMES`.
 Step = Mapping[int, BatchSpec]
 
 
 class Workload:
-    """The steps of a seed, computed as they are asked for.
+    """The steps and expected states for one seed, computed on demand.
 
     Args:
-        seed: a number, or a text, for a long history one that begins with ``long``.
+        seed: Any number or string. A string that starts with `long` selects the long workload.
     """
 
     def __init__(self, seed: int | str) -> None:
@@ -165,12 +168,12 @@ class Workload:
         self._states: list[WorkloadState] = [tuple(LogView() for _ in LOG_NAMES)]
 
     def step(self, number: int) -> Step:
-        """What step ``number`` writes."""
+        """Return the batches that step `number` writes."""
         self.state(number)
         return self._steps[number]
 
     def state(self, number: int) -> WorkloadState:
-        """What the logs hold after step ``number``."""
+        """Return the expected contents of the logs after step `number`."""
         while len(self._states) <= number:
             kind = self._kinds[(len(self._states) - 1) % len(self._kinds)]
             before = self._states[-1]
@@ -184,20 +187,22 @@ class Workload:
         return self._states[number]
 
     def commit(self, store: Store, logs: list[GroupLog[Any]], number: int) -> None:
-        """Writes step ``number``; the logs must be as the step before left them."""
+        """Commit step `number`. The logs must be in the state of the previous step."""
         step = self.step(number)
         store.commit(
             [(logs[position], spec.batch(logs[position])) for position, spec in step.items()]
         )
 
-    # -- what the kinds are made of ------------------------------------------------------------------
+    # Batch generators, used by the step tables below
 
     def _make_entries(
         self, after: LogView, *, count: int = 0, size: int = 60
     ) -> tuple[Entry[Any], ...]:
         tag = f"{self.seed}:{len(self._states)}:"
         count = count or self._rng.randint(1, 5)
-        return tuple(make_entries(count, after.tail, term=max(1, after.term), size=size, tag=tag))
+        return tuple(
+            make_entries(count, after.last_id, term=max(1, after.term), size=size, tag=tag)
+        )
 
     def _candidate(self) -> bytes:
         return f"{self._rng.randrange(10_000):04}".encode() * 8
@@ -221,22 +226,22 @@ class Workload:
     def truncate(self, view: LogView) -> BatchSpec:
         first = view.last_pruned.index + 1
         return BatchSpec(
-            truncate_from=self._rng.randint(max(first, view.tail.index - 3), view.tail.index)
+            truncate_from=self._rng.randint(max(first, view.last_id.index - 3), view.last_id.index)
         )
 
     def reset(self, _view: LogView) -> BatchSpec:
         return BatchSpec(reset_to=LogId())
 
     def replace(self, view: LogView) -> BatchSpec:
-        """Another leader's entries take the place of the last ones, and its term comes with them."""
+        """Replace the last entries with those of a new leader, and move to that leader's term."""
         spec = self.truncate(view)._replace(vote=self._candidate())
         return spec._replace(entries=self._make_entries(spec.apply_to(view)))
 
     def prune(self, view: LogView) -> BatchSpec:
         first = (
             view.last_pruned.index + 1
-        )  # goes always, as a step that changes nothing writes nothing
-        return BatchSpec(prune_to=max(first, view.tail.index - _ENTRIES_AFTER_PRUNE))
+        )  # Always prune at least one entry: a store may skip the write for a no-op.
+        return BatchSpec(prune_to=max(first, view.last_id.index - _ENTRIES_AFTER_PRUNE))
 
 
 _A, _B = range(len(LOG_NAMES))
@@ -269,18 +274,34 @@ _LONG_STEPS: Final = (
 )
 
 
+_SUMMARIES: Final = {
+    "state": "the state of step {step}",
+    "suspect": "the state of step {step} with a suspect tail",
+    "different": "a state that matches no step",
+    "refused": "a storage error",
+    "untyped": "an unexpected exception",
+    "crashed": "a crash",
+    "hung": "a hang",
+}
+
+
 class Observation(msgspec.Struct, frozen=True):
-    """What somebody found who opened the store and read everything.
+    """The result of opening a store and reading both workload logs.
 
     Attributes:
-        outcome: ``state``: the logs hold what they held after a step; ``suspect``: the same, but for
-            entries at the end that the store reports as suspect; ``different``: after no step;
-            ``refused``: a typed error; ``untyped``: any other.
-        step: the last step that fits.
-        served: the last step of which nothing is missing or suspected.
-        detail: the error, or what was found.
-        stores: the ids of the logs' stores.
-        each: of each log the last step that fits it alone, or -1.
+        outcome: One of:
+
+            - `state`: the logs match a step.
+            - `suspect`: they match except for trailing entries that the store reports as suspect.
+            - `different`: they match no step.
+            - `refused`: the store raised a `StorageError`.
+            - `untyped`: it raised another exception.
+            - `crashed`, `hung`: the reading process died or timed out.
+        step: The last step that matches, or -1.
+        complete_step: The last step of which no entry is missing or suspect, or -1.
+        detail: The error, or a summary of the logs.
+        store_ids: The store id of each log, in hexadecimal.
+        log_steps: For each log, the last step that matches that log alone, or -1.
     """
 
     outcome: str
@@ -291,16 +312,16 @@ class Observation(msgspec.Struct, frozen=True):
     log_steps: tuple[int, ...] = ()
 
     def __str__(self) -> str:
-        where = f" of step {self.step}" if self.step >= 0 else ""
-        return f"{self.outcome}{where}" + (f": {self.detail}" if self.detail else "")
+        summary = _SUMMARIES[self.outcome].format(step=self.step)
+        return f"{summary}: {self.detail}" if self.detail else summary
 
 
 class InconsistentLog(Exception):
-    """A log tells two things about itself."""
+    """Two ways of reading the same log gave contradictory results."""
 
 
 def observe(open_: Callable[[], Store], workload: Workload, limit: int) -> Observation:
-    """Opens the store and tells which step's state it holds, up to ``limit``."""
+    """Open a store and determine which workload step, up to `limit`, its logs match."""
     try:
         store = open_()
         logs = [store.log(make_identity(name)) for name in LOG_NAMES]
@@ -309,7 +330,7 @@ def observe(open_: Callable[[], Store], workload: Workload, limit: int) -> Obser
         return Observation("refused", detail=f"{type(error).__name__}: {error}")
     except InconsistentLog as error:
         return Observation("different", detail=str(error))
-    except Exception as error:  # noqa: BLE001  # whatever a store raises is its answer
+    except Exception as error:  # noqa: BLE001  # reported to the rule
         return Observation("untyped", detail=f"{type(error).__name__}: {error}")
     store_ids = tuple(log.hard_state.store.hex() for log in logs)
     step = _last_matching_step(
@@ -328,10 +349,10 @@ def observe(open_: Callable[[], Store], workload: Workload, limit: int) -> Obser
         f"{name}: {log.suspect}" for name, log in zip(LOG_NAMES, logs, strict=True) if log.suspect
     ]
     if step < 0:
-        entries = [f"{name}: {view}" for name, view in zip(LOG_NAMES, views, strict=True)]
+        summaries = [f"{name}: {view}" for name, view in zip(LOG_NAMES, views, strict=True)]
         return Observation(
             "different",
-            detail="; ".join([*entries, *suspects]),
+            detail="; ".join([*summaries, *suspects]),
             store_ids=store_ids,
             log_steps=log_steps,
         )
@@ -345,34 +366,32 @@ def observe(open_: Callable[[], Store], workload: Workload, limit: int) -> Obser
 def _last_matching_step(
     workload: Workload, limit: int, matches: Callable[[WorkloadState], bool]
 ) -> int:
-    """The last step up to ``limit`` whose state fits; -1 without one."""
-    return next(
-        (position for position in range(limit, -1, -1) if matches(workload.state(position))), -1
-    )
+    """Return the last step up to `limit` whose state matches, or -1."""
+    return next((step for step in range(limit, -1, -1) if matches(workload.state(step))), -1)
 
 
 def _contains(view: LogView, expected: LogView) -> bool:
-    """Whether all of a state is there, and perhaps more entries."""
+    """Return True if `view` equals `expected`, possibly followed by more entries."""
     return view._replace(entries=view.entries[: len(expected.entries)]) == expected
 
 
 def _matches(log: GroupLog[Any], view: LogView, expected: LogView) -> bool:
-    """Whether a log holds just that, but for an end that it suspects."""
+    """Return True if a log equals `expected`, except for a tail that it reports as suspect."""
     if log.suspect is None:
         return view == expected
     kept = expected._replace(entries=expected.entries[: len(view.entries)])
-    follows = log.suspect.start == view.tail.index + 1
-    return view == kept and follows and log.suspect.end >= expected.tail.index
+    follows = log.suspect.start == view.last_id.index + 1
+    return view == kept and follows and log.suspect.end >= expected.last_id.index
 
 
 def read_view(log: GroupLog[Any]) -> LogView:
-    """Reads a log in every way there is.
+    """Read a whole log and cross-check all of its accessors.
 
     Raises:
-        Contradiction: one way tells something else than another.
-        CorruptEntry: an entry is damaged.
+        InconsistentLog: Two accessors disagree.
+        CorruptEntry: An entry is corrupt.
     """
-    last_pruned, tail, hard_state = log.last_pruned, log.last_id, log.hard_state
+    last_pruned, last_id, hard_state = log.last_pruned, log.last_id, log.hard_state
     entries = tuple(log.get_range(0, _ALL))
     view = LogView(
         hard_state.term,
@@ -380,20 +399,27 @@ def read_view(log: GroupLog[Any]) -> LogView:
         last_pruned,
         entries,
     )
-    if [entry.index for entry in entries] != list(range(last_pruned.index + 1, tail.index + 1)):
+    if [entry.index for entry in entries] != list(range(last_pruned.index + 1, last_id.index + 1)):
         raise InconsistentLog(
-            f"a log from {last_pruned.index} to {tail.index} gives {[entry.index for entry in entries]}"
+            f"get_range returns the indexes {[entry.index for entry in entries]}, but "
+            f"last_pruned is {last_pruned.index} and last_id is {last_id.index}"
         )
-    if view.tail != tail or log.last() != tail.cursor or log.available().end != tail.index:
+    if (
+        view.last_id != last_id
+        or log.last() != last_id.cursor
+        or log.available().end != last_id.index
+    ):
         raise InconsistentLog(
-            f"tail {tail}, last {log.last()}, {log.available()}, entries to {view}"
+            f"the end of the log is inconsistent: last_id {last_id}, last() {log.last()}, "
+            f"available() {log.available()}, entries {view}"
         )
     for entry in entries:
         if log.term_at(entry.index) != entry.term:
             raise InconsistentLog(
-                f"entry {entry.index} has term {entry.term}, and term_at says {log.term_at(entry.index)}"
+                f"entry {entry.index} has term {entry.term}, but term_at returns "
+                f"{log.term_at(entry.index)}"
             )
     for entry in entries[:1] + entries[-1:]:
         if log.get(entry.index) != entry:
-            raise InconsistentLog(f"get({entry.index}) is not what get_range gives")
+            raise InconsistentLog(f"get({entry.index}) and get_range return different entries")
     return view

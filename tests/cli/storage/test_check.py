@@ -24,7 +24,7 @@ def test_check_prints_verdict_for_each_guarantee(capsys: pytest.CaptureFixture[s
         *lines[2].split()[5:],
     ]
     assert lines[3].startswith("kill-safe             not claimed   2 failed")
-    assert "failed: READ-06 · What was written late" in "\n".join(lines)
+    assert "failed: READ-06 · A clean close immediately after" in "\n".join(lines)
     assert "not asked" not in "\n".join(lines)
 
 

@@ -1,4 +1,4 @@
-"""Bytes that change by themselves: which, how, and what a store makes of it."""
+"""Corrupt the files of a store, and classify how the store reacts."""
 
 from __future__ import annotations
 
@@ -31,38 +31,45 @@ __all__ = [
     "random_corruptions",
 ]
 
-#: The history that is stored: about a thousand entries.
+#: The workload that is stored: about a thousand entries.
 SEED: Final = "long 0"
-#: The last of its steps that appends.
+#: Its last appending step.
 LAST_STEP: Final = GROWTH_STEPS
-#: Bytes at a file's beginning that hold headers and meta pages.
+#: The number of bytes at the start of a file that are treated as headers and meta pages.
 HEADER_BYTES: Final = 8192
 
 
 class CorruptionOutcome(StrEnum):
-    """What became of damage."""
+    """How a store reacted to corruption.
+
+    Attributes:
+        DETECTED: The store raised a `StorageError`.
+        HARMLESS: The store served exactly the acknowledged state.
+        SUSPECT: The store reported the affected tail as suspect.
+        DROPPED: The last batch, or one log's share of it, is missing as if it had never been
+            written. Allowed only before the watermark covers the batch.
+        CRASHED: The reading process died or hung, and verifying the store then reported an error.
+        MISSED: Anything else. This violates the rules.
+    """
 
     DETECTED = "detected"
     HARMLESS = "harmless"
     SUSPECT = "suspect"
-    #: The damaged batch, or its part in one log, is not there, as if it had never been written.
     DROPPED = "dropped"
-    #: The process died of it, or did not come to an end; verifying then named it.
     CRASHED = "crashed"
-    #: Any of what must not be.
     MISSED = "missed"
 
 
 class StoreImage(NamedTuple):
-    """A store's files.
+    """A copy of a store's files at one point of the workload.
 
     Attributes:
-        name: when they were taken, for people.
-        tree: the files.
-        before: the files before the last batch was written.
-        last: the last step that is in it.
-        marked: everything in it was acknowledged long ago.
-        stores: the ids of the logs' stores.
+        name: A description of that point, for messages.
+        tree: The files.
+        before: The files before the last batch was written.
+        last: The last step that the image contains.
+        is_watermarked: Whether the watermark covers the last batch.
+        store_ids: The store id of each log.
     """
 
     name: str
@@ -78,17 +85,19 @@ class StoreImage(NamedTuple):
         return {path: content for path, content in self.tree.items() if content}
 
     def changed_offsets(self, path: str) -> list[int]:
-        """The bytes of a file that the last batch changed."""
+        """Return the offsets in a file that the last batch changed."""
         old, new = self.before.get(path) or b"", self.tree[path] or b""
         return [at for at in range(len(new)) if old[at : at + 1] != new[at : at + 1]]
 
 
 class FileCorruption(NamedTuple):
-    """What is done to one file.
+    """A modification of one file.
 
     Attributes:
-        kind: ``flip`` of one bit, ``zero`` of up to a sector, ``cut`` of the rest.
-        amount: which bit, or how many bytes.
+        path: The file, relative to the store's directory.
+        at: The byte offset.
+        kind: `flip` flips one bit, `zero` zeroes up to a sector, and `cut` truncates the file.
+        amount: The bit number for `flip`, or the number of bytes for `zero`.
     """
 
     path: str
@@ -97,7 +106,7 @@ class FileCorruption(NamedTuple):
     amount: int = 0
 
     def apply_to(self, tree: FileTree) -> FileTree:
-        """The files afterwards."""
+        """Return a copy of `tree` with the corruption applied."""
         content = bytearray(tree[self.path] or b"")
         if self.kind == "flip":
             content[self.at] ^= 1 << self.amount
@@ -118,13 +127,15 @@ class FileCorruption(NamedTuple):
 
 
 class StoreImages(NamedTuple):
-    """A store in the states in which damage may meet it.
+    """Images of one store at the points where corruption is injected.
 
     Attributes:
-        killed: its process was killed when all was acknowledged and nothing under way.
-        unmarked: the same, just after one more batch.
-        closed: closed cleanly.
-        ends: killed when all was acknowledged and the last batch was a lone vote, a truncation or a reset.
+        directory: The directory in which the images must be opened.
+        killed: The process was killed while idle, with the watermark up to date.
+        unwatermarked: The process was killed right after one more batch.
+        closed: The store was closed cleanly.
+        metadata_only: The process was killed while idle after a lone vote, a truncation and a
+            reset.
     """
 
     directory: Path
@@ -135,17 +146,17 @@ class StoreImages(NamedTuple):
 
 
 def build_images(context: RuleContext) -> StoreImages:
-    """Writes the history, part of it in an earlier opening.
+    """Write the long workload, reopening the store halfway, and take the images.
 
     Raises:
-        NotApplicable: the store keeps no files here.
+        NotApplicable: The store has no local files.
     """
-    directory = context.make_fast_directory("damage")
+    directory = context.make_fast_directory("corruption")
     url = context.backend.url(directory)
     worker = context.start_worker()
     worker.call("open", url, str(directory))
     if not context.backend.files(directory):
-        raise NotApplicable("the store keeps no files here")
+        raise NotApplicable("the store has no local files")
     worker.run(SEED, 1, LAST_STEP // 2)
     worker.call("close")
     worker.call("open", url, str(directory))
@@ -183,10 +194,12 @@ def build_images(context: RuleContext) -> StoreImages:
 
 
 def random_corruptions(image: StoreImage, rng: random.Random) -> Iterator[FileCorruption]:
-    """Damage without end: in turn at the beginning of a file, in the last batch, and anywhere; of every
-    file that there is as often as of any other."""
+    """Yield random corruptions forever.
+
+    The files take turns. Each is hit in its header, in the bytes of the last batch, and anywhere.
+    """
     contents = image.contents
-    changed = {path: found for path in contents if (found := image.changed_offsets(path))}
+    changed = {path: offsets for path in contents if (offsets := image.changed_offsets(path))}
     while True:
         for path, content in contents.items():
             yield _random_corruption(path, rng.randrange(min(HEADER_BYTES, len(content))), rng)
@@ -205,33 +218,33 @@ def _random_corruption(path: str, at: int, rng: random.Random) -> FileCorruption
 def classify_corruption(
     context: RuleContext, directory: Path, image: StoreImage, tree: FileTree
 ) -> tuple[CorruptionOutcome, Observation]:
-    """What the store makes of these files, which were its image, in a process of its own."""
-    found = Reopener(context, directory, SEED, image.last, isolated=True).observe(tree)
-    if found.outcome == "refused":
-        return CorruptionOutcome.DETECTED, found
-    if found.outcome in {"crashed", "hung"}:
+    """Open `tree`, a corrupt version of `image`, in a new process and classify the result."""
+    observed = Reopener(context, directory, SEED, image.last, isolated=True).observe(tree)
+    if observed.outcome == "refused":
+        return CorruptionOutcome.DETECTED, observed
+    if observed.outcome in {"crashed", "hung"}:
         verdict = _verify(context, directory, tree)
         outcome = (
             CorruptionOutcome.CRASHED if verdict.startswith("refused") else CorruptionOutcome.MISSED
         )
-        detail = f"{found.detail}; and verifying it in another process: {verdict}"
-        return outcome, msgspec.structs.replace(found, detail=detail)
-    if found.store_ids and found.store_ids != image.store_ids:
-        return CorruptionOutcome.MISSED, found
-    if found.outcome == "state" and found.step == image.last:
-        return CorruptionOutcome.HARMLESS, found
-    if found.outcome == "suspect" and found.step == image.last:
-        # What was acknowledged long ago is served, and only what would lie behind it suspected.
-        right = found.complete_step == image.last or not image.is_watermarked
-        return CorruptionOutcome.SUSPECT if right else CorruptionOutcome.MISSED, found
-    if not image.is_watermarked and min(found.log_steps, default=-1) >= image.last - 1:
-        # Each log may have lost its own part of the batch, of which no mark has been made yet.
-        return CorruptionOutcome.DROPPED, found
-    return CorruptionOutcome.MISSED, found
+        detail = f"{observed.detail}; verifying the store in a new process gave: {verdict}"
+        return outcome, msgspec.structs.replace(observed, detail=detail)
+    if observed.store_ids and observed.store_ids != image.store_ids:
+        return CorruptionOutcome.MISSED, observed
+    if observed.outcome == "state" and observed.step == image.last:
+        return CorruptionOutcome.HARMLESS, observed
+    if observed.outcome == "suspect" and observed.step == image.last:
+        # Entries that the watermark covers must be served. Only later ones may be suspect.
+        is_allowed = observed.complete_step == image.last or not image.is_watermarked
+        return CorruptionOutcome.SUSPECT if is_allowed else CorruptionOutcome.MISSED, observed
+    if not image.is_watermarked and min(observed.log_steps, default=-1) >= image.last - 1:
+        # The watermark does not cover the batch yet, so each log may lose its share of it.
+        return CorruptionOutcome.DROPPED, observed
+    return CorruptionOutcome.MISSED, observed
 
 
 def _verify(context: RuleContext, directory: Path, tree: FileTree) -> str:
-    """What a process says that verifies the store."""
+    """Verify `tree` in a new process, and return the final reply or the reason why there was none."""
     write_tree(tree, directory)
     worker = context.start_worker()
     worker.send("verify", context.backend.url(directory), str(directory))

@@ -1,4 +1,4 @@
-"""Which of the many disks that a power failure may leave are tried, and how one is laid out as files."""
+"""Choose which of the many disk states after a power failure to check, and write them as files."""
 
 from __future__ import annotations
 
@@ -20,19 +20,20 @@ __all__ = [
     "write_tree",
 ]
 
-#: Of so many changes in doubt every subset is tried …
+#: With up to this many unsynced changes, every subset is generated.
 _MAX_EXHAUSTIVE: Final = 6
-#: … and of more, so many subsets at random.
+#: With more, this many random subsets are generated.
 _SAMPLES: Final = 200
 
 
 class CrashState(NamedTuple):
-    """A moment, and what of the changes that were in doubt then had reached the disk.
+    """A crash point, and the unsynced changes that had reached the disk when the power failed.
 
     Attributes:
-        kept: their numbers.
-        torn: those of which only some sectors did, or none.
-        holes: a file was made longer before anything was written there; see `Moment.tree`.
+        point: The crash point.
+        kept: The numbers of the changes that reached the disk.
+        torn: For each torn write among them, the sectors that reached the disk.
+        holes: Whether a file's length may reach the disk before its data. See `CrashPoint.tree`.
     """
 
     point: CrashPoint
@@ -42,7 +43,7 @@ class CrashState(NamedTuple):
 
     @property
     def tree(self) -> FileTree:
-        """The files that are found."""
+        """The files found after the reboot."""
         return self.point.tree(self.kept, self.torn, holes=self.holes)
 
     def __str__(self) -> str:
@@ -61,7 +62,7 @@ def _brief(calls: Sequence[str]) -> str:
 
 
 def extreme_states(points: Sequence[CrashPoint]) -> Iterator[CrashState]:
-    """Of each moment the disk that has nothing that it need not have, and the one that has everything."""
+    """Yield, for each crash point, the states with none and with all of the unsynced changes."""
     for point in points:
         yield CrashState(point, frozenset(), {})
         if point.unsynced:
@@ -70,8 +71,11 @@ def extreme_states(points: Sequence[CrashPoint]) -> Iterator[CrashState]:
 
 
 def prefix_states(points: Sequence[CrashPoint]) -> list[CrashState]:
-    """The disks that a machine may leave which writes everything in order, among them the extremes. Each
-    disk is there once, at the last moment that may leave it, of which the most was acknowledged."""
+    """Return the states that a disk could leave if it persisted all changes in order.
+
+    They include the extreme states. Each distinct file tree appears once, at the last crash point
+    that can produce it, because the most steps are acknowledged there.
+    """
     found: dict[int, CrashState] = {}
     for point in points:
         changes = [*point.unsynced, *point.never_synced]
@@ -89,10 +93,12 @@ def prefix_states(points: Sequence[CrashPoint]) -> list[CrashState]:
 def crash_states(
     points: Sequence[CrashPoint], rng: random.Random, *, holes: bool = False
 ) -> Iterator[CrashState]:
-    """Every subset of a few changes in doubt, samples of more, with writes torn here and there.
+    """Yield crash states for subsets of the unsynced changes, with and without a torn write.
 
     Args:
-        holes: see `Moment.possible`.
+        points: The crash points.
+        rng: The source of random subsets and tears.
+        holes: See `CrashPoint.feasible_subset`.
     """
     for point in points:
         seen: set[tuple[frozenset[int], tuple[tuple[int, frozenset[int]], ...]]] = set()
@@ -100,7 +106,7 @@ def crash_states(
             kept = point.feasible_subset(chosen | _prefix(point.never_synced, rng), holes=holes)
             writes = [change for change in point.unsynced if change.number in kept and change.data]
             for torn in ({}, *_tear_one_write(writes, rng, holes=holes)):
-                # What was appended behind a torn write is gone with its end.
+                # Without holes, appends that follow a torn append are lost too.
                 whole = kept if holes else _without_later_appends(point, kept, torn)
                 crash = whole & kept, tuple((n, torn[n]) for n in torn if n in whole)
                 if crash not in seen:
@@ -111,7 +117,7 @@ def crash_states(
 def sample_states(
     crash_states: Iterable[CrashState], count: int, rng: random.Random
 ) -> list[CrashState]:
-    """So many crashes, as evenly as can be from all moments."""
+    """Return `count` random states, spread as evenly as possible over the crash points."""
     by_point: dict[CrashPoint, list[CrashState]] = {}
     for crash in crash_states:
         by_point.setdefault(crash.point, []).append(crash)
@@ -142,8 +148,10 @@ def _prefix(changes: Sequence[DiskChange], rng: random.Random) -> frozenset[int]
 def _tear_one_write(
     writes: Sequence[DiskChange], rng: random.Random, *, holes: bool
 ) -> Iterator[dict[int, frozenset[int]]]:
-    """One write that reached the disk in part, if one has several sectors; with holes perhaps nothing of it
-    but the length that it gave the file."""
+    """Yield a random tear of one multi-sector write, if there is one.
+
+    With holes, an append may also persist only the new file length.
+    """
     torn = [change for change in writes if len(change.sectors) > 1 or (holes and change.grows)]
     if not torn:
         return
@@ -160,13 +168,13 @@ def _tear_one_write(
 def _without_later_appends(
     point: CrashPoint, kept: frozenset[int], torn: Mapping[int, frozenset[int]]
 ) -> frozenset[int]:
-    """What is there, if a write that made its file longer is there in part only."""
+    """Return `kept` without the appends that follow a torn append."""
     short = {n for n in torn if any(c.number == n and c.grows for c in point.unsynced)}
     return point.feasible_subset(kept - short) | short
 
 
 def write_tree(tree: FileTree, directory: Path) -> None:
-    """Makes a directory hold just these files."""
+    """Replace the contents of a directory with `tree`."""
     for path in directory.iterdir():
         if path.is_dir():
             shutil.rmtree(path)

@@ -1,23 +1,29 @@
-"""What a disk may hold after the power failed.
+"""A model of what a disk may hold after a power failure.
 
 Theory of operation
 -------------------
-A file is what is *durable* of it and the changes since, in order, each of them *pending* until a sync of
-that file completes. A directory is the same, with names for bytes: a file that was made, renamed or removed
-is so for certain once its directory was synced. A sync covers the changes that had returned before it
-began. A sync that *failed* leaves changes *doubtful*: the kernel marks their pages clean, so that no later
-sync writes them, and whether they ever reach the disk nobody knows. Names are merely pending then: they are
-in the file system's journal, which stops for good when a write to it fails (``jbd2_journal_abort``), so that
-a later sync either writes them or fails as well.
+A file consists of its *durable* contents and an ordered list of later changes. A change is
+*pending* until a sync of that file completes. A sync covers the changes whose system calls returned
+before the sync began. A directory works the same way, with names instead of bytes: creating,
+renaming or removing a file is durable once the directory has been synced.
 
-A `Moment` is the disk at one time; with any choice of what was not durable then it gives a `Tree` that a
-machine may find when it starts again. Some choices no file system makes, and they are left out: names in one
-directory change in order; nothing is there of a file's changes after a cut that is not; and a file grows
-from its front, so that bytes appended later are not there without those before them. The last of these
-does not hold where a file system writes the length before the bytes: see ``holes``. A write is torn at
-multiples of 512 bytes of the file.
+A *failed* sync makes a file's pending changes *doubtful*. The kernel marks their pages clean, so no
+later sync writes them, and they may or may not be on disk. Directory changes stay pending instead.
+They are in the file system's journal, which is aborted permanently when a journal write fails
+(`jbd2_journal_abort`), so a later sync either persists them or fails too.
 
-`mosaik.testing.storage.harness.replay` makes the changes out of system calls.
+A `CrashPoint` is a snapshot of the model. Together with a subset of the changes that were not
+durable, it gives a `FileTree` that the machine may find after a reboot. Subsets that no file system
+produces are excluded:
+
+- The names in one directory change in order.
+- A change that follows a resize of the same file is not persisted without the resize.
+- A file grows from the front: an append is not persisted without the earlier appends. File systems
+  that persist the length before the data break this rule, and `holes` models them.
+
+A write can be torn at any multiple of 512 bytes in the file.
+
+`mosaik.testing.storage.harness.replay` builds the model from system calls.
 """
 
 from __future__ import annotations
@@ -32,12 +38,12 @@ from typing import Final, NamedTuple
 __all__ = ["SECTOR", "CrashPoint", "DiskChange", "DiskModel", "FileTree", "Inode", "SyncState"]
 
 SECTOR: Final = 512
-#: Paths below the root, and what is there: a file's bytes, or None for a directory.
+#: File contents by path relative to the root. A directory has the value None.
 FileTree = Mapping[str, bytes | None]
 
 
 class SyncState(Enum):
-    """Whether a change is on the disk."""
+    """Whether a change is known to be on disk."""
 
     DURABLE = auto()
     PENDING = auto()
@@ -45,16 +51,18 @@ class SyncState(Enum):
 
 
 class DiskChange(NamedTuple):
-    """One change of a file or of directories.
+    """One change to a file or to directories.
 
     Attributes:
-        number: in the order of all changes.
-        nodes: what it changes.
-        call: what made it, for people.
-        at, data: of a write.
-        size: what a file is cut or lengthened to; None for any other change.
-        names: of a change of directories: directory, name, and the node that it then names, if any.
-        grows: a write that made the file longer.
+        number: The position in the sequence of all changes.
+        nodes: The numbers of the inodes that it changes.
+        call: The system call that made it, for messages.
+        at: The offset of a write.
+        data: The bytes of a write.
+        size: The new length for a resize, and None for any other change.
+        names: For a directory change: the directory, the name, and the inode it now refers to or
+            None.
+        grows: Whether it is a write that extended the file.
     """
 
     number: int
@@ -68,12 +76,12 @@ class DiskChange(NamedTuple):
 
     @property
     def is_barrier(self) -> bool:
-        """Whether later changes of the same nodes are never there without it."""
+        """Whether later changes to the same inodes can reach the disk only after this one."""
         return self.size is not None or bool(self.names)
 
     @property
     def sectors(self) -> list[tuple[int, int]]:
-        """A write's parts that reach the disk each by itself: start and end in its data."""
+        """The pieces of a write that persist independently, as start and end offsets in `data`."""
         end = self.at + len(self.data)
         first = (self.at // SECTOR + 1) * SECTOR
         cuts = [self.at, *range(first, end, SECTOR), end]
@@ -81,7 +89,7 @@ class DiskChange(NamedTuple):
 
 
 class _TrackedChange(NamedTuple):
-    """A change, whether it is on the disk, and when the call that made it returned."""
+    """A change, its sync state, and the position in the trace at which its system call returned."""
 
     change: DiskChange
     state: SyncState
@@ -89,12 +97,12 @@ class _TrackedChange(NamedTuple):
 
 
 class Inode:
-    """A file or directory: what is durable of it, and the changes since.
+    """A file or directory: its durable contents and the changes since.
 
     Attributes:
-        size: of the file as everybody sees it.
-        mapped: somebody writes to it where that cannot be seen.
-        synced: it is synced now and then, so what it holds matters.
+        size: The file's length as processes see it.
+        mapped: Whether it has a writable shared mapping, whose writes cannot be traced.
+        synced: Whether it is ever synced, which suggests that the store relies on its contents.
     """
 
     def __init__(self, number: int, *, directory: bool) -> None:
@@ -108,7 +116,7 @@ class Inode:
         self.synced = directory
 
     def set_state(self, numbers: Collection[int], state: SyncState) -> None:
-        """Says what has become of changes; durable ones at the front become part of what is there."""
+        """Set the state of some changes, and fold leading durable changes into the contents."""
         self.changes = [
             tracked._replace(state=state) if tracked.change.number in numbers else tracked
             for tracked in self.changes
@@ -124,7 +132,7 @@ class Inode:
         del self.changes[:done]
 
     def entries(self) -> dict[str, int]:
-        """What the directory names, as everybody sees it."""
+        """Return the directory's entries as processes see them."""
         return _apply_name_changes(
             self.number, self.names, [tracked.change for tracked in self.changes]
         )
@@ -165,13 +173,13 @@ def _apply_writes(
                 at = change.at + start
                 result.extend(bytes(max(0, at - len(result))))
                 result[at : change.at + end] = change.data[start:end]
-        if holes:  # the length was there first
+        if holes:  # The length was persisted before the data.
             result.extend(bytes(max(0, change.at + len(change.data) - len(result))))
     return bytes(result)
 
 
 class _InodeSnapshot(NamedTuple):
-    """A node as it was at a moment."""
+    """An inode's contents and changes at a crash point."""
 
     node: Inode
     content: bytes
@@ -180,12 +188,12 @@ class _InodeSnapshot(NamedTuple):
 
 
 class CrashPoint:
-    """The disk as it may be found if the power fails just now.
+    """The state of the disk model at a moment when the power may fail.
 
     Attributes:
-        acknowledged: the last step whose acknowledgement had been given; -1 before the store was open.
-        before: what was about to happen.
-        said: the answer that was given just before, if one was.
+        acknowledged: The last acknowledged step, or -1 if the store had not finished opening.
+        before: A description of the next event, for messages.
+        reply: The reply that the worker sent just before this point, if any.
     """
 
     def __init__(
@@ -207,14 +215,14 @@ class CrashPoint:
 
     @cached_property
     def unsynced(self) -> list[DiskChange]:
-        """The changes that need not be there, of files that are synced now and then."""
+        """The changes that are not durable, in files that the store syncs at some time."""
         return [
             tracked.change for tracked in self._undurable if self._is_in_synced_file(tracked.change)
         ]
 
     @cached_property
     def never_synced(self) -> list[DiskChange]:
-        """The same of files that are never synced; what they hold should matter to nobody."""
+        """The changes that are not durable, in files that the store never syncs and must not rely on."""
         return [
             tracked.change
             for tracked in self._undurable
@@ -222,14 +230,15 @@ class CrashPoint:
         ]
 
     def _is_in_synced_file(self, change: DiskChange) -> bool:
-        # Asked late: whether a file is ever synced is known at the end.
+        # Evaluated lazily: whether a file is ever synced is known only at the end of the trace.
         return any(self._nodes[number].node.synced for number in change.nodes)
 
     def feasible_subset(self, chosen: Collection[int], *, holes: bool = False) -> frozenset[int]:
-        """Those of the chosen changes that a file system may have written without the others.
+        """Return the chosen changes that a file system could persist without the unchosen ones.
 
         Args:
-            holes: bytes may be there without others that were appended before them.
+            chosen: Numbers of changes.
+            holes: Allow an append to be persisted without earlier appends.
         """
         blocked: set[int] = set()
         not_grown: set[int] = set()
@@ -247,7 +256,7 @@ class CrashPoint:
         return frozenset(kept)
 
     def is_durable_path(self, path: str) -> bool:
-        """Whether a path names after any crash what it names now."""
+        """Return True if `path` refers to the same inode after any crash at this point."""
         number: int | None = 0
         for name in PurePosixPath(path).parts:
             if number is None:
@@ -267,11 +276,13 @@ class CrashPoint:
         *,
         holes: bool = False,
     ) -> FileTree:
-        """All files, if of the changes in doubt these reached the disk.
+        """Return the files found after a reboot if the given unsynced changes reached the disk.
 
         Args:
-            torn: of which of them only these sectors did.
-            holes: a file is as long as such a write made it, whatever is there of the write.
+            kept: The numbers of those changes.
+            torn: For each torn write, the sectors that reached the disk.
+            holes: A torn append extends the file to its full length, and the missing sectors are
+                zeros.
         """
         result: dict[str, bytes | None] = {}
 
@@ -295,11 +306,11 @@ class CrashPoint:
 
 
 class DiskModel:
-    """Files below a directory that was empty, and all that happened to them.
+    """A directory tree that starts empty, and every change made to it.
 
     Attributes:
-        acknowledged: see `Moment`.
-        moments: those that were noted, in their order.
+        acknowledged: The last acknowledged step, copied into each new crash point.
+        points: The crash points so far, in order.
     """
 
     def __init__(self) -> None:
@@ -309,18 +320,18 @@ class DiskModel:
         self.points: list[CrashPoint] = []
 
     def add_crash_point(self, before: str, reply: str = "") -> CrashPoint:
-        """Keeps the disk as it is now."""
+        """Record the current state as a crash point, and return it."""
         point = CrashPoint(self._nodes, self.acknowledged, before, reply)
         self.points.append(point)
         return point
 
     @property
     def nodes(self) -> Sequence[Inode]:
-        """Every file and directory that there ever was."""
+        """Every inode ever created, by number."""
         return self._nodes
 
     def find(self, path: str) -> Inode | None:
-        """What has this path below the root, as everybody sees it."""
+        """Return the inode that processes see at a path relative to the root, or None."""
         node = self._nodes[0]
         for name in PurePosixPath(path).parts:
             number = node.entries().get(name)
@@ -330,17 +341,17 @@ class DiskModel:
         return node
 
     def make(self, path: str, call: str, ended: int, *, directory: bool) -> Inode:
-        """A file or directory is made."""
+        """Create a file or directory."""
         node = Inode(len(self._nodes), directory=directory)
         self._nodes.append(node)
         self.name([(path, node.number)], call, ended)
         return node
 
     def name(self, names: Sequence[tuple[str, int | None]], call: str, ended: int) -> None:
-        """Paths are given to nodes, or to none, all at once.
+        """Atomically bind paths to inode numbers, or unbind them with None.
 
         Raises:
-            KeyError: a directory on the way is not known.
+            KeyError: A parent directory does not exist.
         """
         changed: list[tuple[int, str, int | None]] = []
         for path, target in names:
@@ -352,7 +363,7 @@ class DiskModel:
         self._add(DiskChange(self._numbers, nodes, call, names=tuple(changed)), ended)
 
     def write(self, node: Inode, at: int, data: bytes, call: str, ended: int) -> DiskChange:
-        """Bytes are written to a file."""
+        """Write bytes to a file."""
         grows = at + len(data) > node.size
         node.size = max(node.size, at + len(data))
         change = DiskChange(self._numbers, (node.number,), call, at, data, grows=grows)
@@ -360,7 +371,7 @@ class DiskModel:
         return change
 
     def resize(self, node: Inode, size: int, call: str, ended: int) -> None:
-        """A file is cut, or lengthened with zeros."""
+        """Truncate a file, or extend it with zeros."""
         if size != node.size:
             node.size = size
             self._add(DiskChange(self._numbers, (node.number,), call, size=size), ended)
@@ -371,10 +382,13 @@ class DiskModel:
             self._nodes[number].changes.append(_TrackedChange(change, SyncState.PENDING, ended))
 
     def sync(self, synced: Sequence[Inode], began: int, state: SyncState) -> None:
-        """A sync of files or directories has completed, or failed.
+        """Record a sync of some inodes.
 
         Args:
-            began: only what had returned before is covered.
+            synced: The inodes.
+            began: The position in the trace at which the sync began. It covers only earlier
+                changes.
+            state: `DURABLE` if the sync succeeded, `DOUBTFUL` if it failed.
         """
         done = {
             tracked.change.number
@@ -388,7 +402,7 @@ class DiskModel:
             node.synced = True
 
     def set_state(self, numbers: Collection[int], state: SyncState) -> None:
-        """Says what has become of changes."""
-        for node in self._nodes:  # a rename is in two directories
+        """Set the sync state of the changes with the given numbers."""
+        for node in self._nodes:  # A rename may belong to two directories.
             if any(tracked.change.number in numbers for tracked in node.changes):
                 node.set_state(numbers, state)

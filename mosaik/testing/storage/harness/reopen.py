@@ -1,4 +1,4 @@
-"""Opening what is left of a store, over and over, in processes that may die of it."""
+"""Open a store on many different file trees, in worker processes that may crash."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ from mosaik.testing.storage.workload import Observation
 
 __all__ = ["Reopener", "read_tree"]
 
-#: Seconds in which a small store is opened and read, or is taken to hang.
+#: Seconds for opening and reading a small store before the worker is considered hung.
 _READ_TIMEOUT: Final = 10.0
-#: Bytes of a store that can be laid out again and again.
+#: The maximum size of a store whose files the kit copies repeatedly.
 _MAX_STORE_BYTES: Final = 64 << 20
 
 
 def read_tree(directory: Path) -> FileTree:
-    """What lies in a directory: what a process leaves that is killed now.
+    """Return the files in a directory, which is what killing the process now would leave.
 
     Raises:
-        NotAttested: it is too much to be laid out again and again.
+        NotVerifiable: The files are too large to copy repeatedly.
     """
     size = sum(path.stat().st_size for path in directory.rglob("*") if path.is_file())
     if size > _MAX_STORE_BYTES:
         raise NotVerifiable(
-            f"a small store takes {size} bytes on the disk, too many to try it hundreds of times; give the "
-            f"kit a URL with options that keep it small"
+            f"a small store takes {size} bytes on disk, too much to copy hundreds of "
+            "times; add URL options that keep it small"
         )
     return {
         str(path.relative_to(directory)): path.read_bytes() if path.is_file() else None
@@ -40,14 +40,16 @@ def read_tree(directory: Path) -> FileTree:
 
 
 class Reopener:
-    """Reads stores at one place, each time with other files there.
+    """Opens the store in one directory repeatedly, each time with different files.
 
-    A process reads several of them, as long as they open; the next one after any trouble has another.
+    One worker is reused while the store opens successfully. After any failure a new one is started.
 
     Args:
-        seed: of the history that was written.
-        limit: the last step of it that there can be.
-        alone: every reading has a process of its own.
+        context: The rule's context.
+        directory: The directory that identifies the store. Its contents are replaced.
+        seed: The seed of the workload that was written.
+        limit: The last workload step that the store may hold.
+        isolated: Use a new worker for every observation.
     """
 
     def __init__(
@@ -68,25 +70,25 @@ class Reopener:
         self._worker: WorkerProcess | None = None
 
     def observe(self, tree: FileTree) -> Observation:
-        """What the store holds if these are its files. It stays open if it could be opened."""
+        """Replace the store's files with `tree`, then open and read it. The store is left open."""
         self.close()
         write_tree(tree, self._directory)
         return self._read()
 
     def observe_after_kill(self) -> Observation:
-        """What it holds if the process is killed now, and the store opened again."""
+        """Open and read the files that killing the worker now would leave."""
         tree = read_tree(self._directory)
         self.close()
         write_tree(tree, self._directory)
         return self._read()
 
     def reopen(self) -> Observation:
-        """What it holds as it lies there."""
+        """Close the store cleanly, then open and read it again."""
         self.close()
         return self._read()
 
     def close(self) -> None:
-        """Closes the store."""
+        """Close the store."""
         if self._worker is not None and self._worker.request("close") != "closed":
             self._discard_worker()
 

@@ -1,8 +1,9 @@
-"""From recorded system calls to a `Disk`.
+"""Build a `DiskModel` from traced system calls.
 
-What is written through a shared mapping cannot be seen. Unless such a file is synced its mapped content need
-never reach the disk, so that nothing is assumed of it; if it is synced, nobody can say what the disk holds.
-Whatever cannot be followed raises `NotAttested`, so that no verdict rests on half a recording.
+Writes through a shared memory mapping cannot be traced. If a mapped file is never synced, its
+contents need not reach the disk, so the model assumes nothing about them. If it is synced, the
+disk's contents are unknown. That case, and any other call that the model cannot follow, raises
+`NotVerifiable`, so that no verdict is based on an incomplete trace.
 """
 
 from __future__ import annotations
@@ -17,13 +18,13 @@ from mosaik.testing.storage.harness.strace import SYNCS, Descriptor, Syscall
 
 __all__ = ["SyscallReplay"]
 
-#: Calls that write where nothing shows what.
+#: Calls that submit writes which strace cannot see.
 _INVISIBLE_WRITES: Final = frozenset({"io_uring_enter", "io_submit"})
 _UNSUPPORTED: Final = frozenset({"sendfile", "copy_file_range", "splice", "openat2"})
 
 
 class _OpenFile:
-    """An open file description: a node and a position in it."""
+    """An open file description: an inode and a file offset."""
 
     def __init__(self, node: Inode, flags: str) -> None:
         self.node: Final = node
@@ -33,13 +34,15 @@ class _OpenFile:
 
 
 class SyscallReplay:
-    """Makes a disk of what processes did, one after the other, each of which opened all its files itself.
+    """Replays the system calls of consecutive processes into one `DiskModel`.
+
+    Each process must have opened all of its files while it was traced.
 
     Args:
-        root: the directory that is looked at, empty at first.
+        root: The directory to model. It must have been empty at the start.
 
     Attributes:
-        disk: what there is now.
+        disk: The model.
     """
 
     def __init__(self, root: Path) -> None:
@@ -49,20 +52,21 @@ class SyscallReplay:
         self._unnoticed_failure: Syscall | None = None
 
     def add_process(self, calls: Iterable[Syscall]) -> Self:
-        """Follows another process, from before it opened the store.
+        """Replay the calls of a new process, traced from before it opened the store.
 
         Raises:
-            NotAttested: something happened that cannot be followed.
+            NotVerifiable: The model cannot follow a call.
         """
         self._files = {}
         return self.add_calls(calls)
 
     def add_calls(self, calls: Iterable[Syscall], unnoticed_failure: Syscall | None = None) -> Self:
-        """Follows the same process further.
+        """Replay more calls of the current process.
 
         Args:
-            unheard: one of the calls, of which it is assumed that it made nothing durable, but failed, and
-                that the process died before it could act on that.
+            calls: The calls.
+            unnoticed_failure: One of the calls, to be treated as a sync that failed just before the
+                process died, so that the process could not react.
         """
         self._unnoticed_failure = unnoticed_failure
         for call in calls:
@@ -70,7 +74,7 @@ class SyscallReplay:
                 self._follow(call)
             except KeyError as error:
                 raise NotVerifiable(
-                    f"{call} uses what was never seen to be made: {error}"
+                    f"{call} uses a file whose creation was not traced: {error}"
                 ) from error
         return self
 
@@ -78,7 +82,7 @@ class SyscallReplay:
         if call.reply:
             self._on_reply(call.reply)
         elif call.name in _INVISIBLE_WRITES:
-            raise NotVerifiable(f"the store uses {call.name}, which writes where it cannot be seen")
+            raise NotVerifiable(f"the store uses {call.name}, whose writes cannot be traced")
         elif call.result >= 0 or call.name in SYNCS:
             getattr(self, f"_do_{call.name}", self._other)(call)
 
@@ -89,39 +93,41 @@ class SyscallReplay:
         elif word == "opened":
             self.disk.acknowledged = max(self.disk.acknowledged, 0)
         if word in {"ack", "opened"}:
-            self.disk.add_crash_point(f"anything after {reply!r}", reply)
+            self.disk.add_crash_point(f"the first call after {reply!r}", reply)
 
-    # -- names and files ------------------------------------------------------------------------------
+    # Paths and file descriptors
 
     def _relative(self, path: str) -> str | None:
-        """A path below the root; None for one that lies elsewhere."""
+        """Return a path relative to the root, or None if it is outside the root."""
         path = str(Path(path))
         if path == self._root:
             return ""
         return path.removeprefix(f"{self._root}/") if path.startswith(f"{self._root}/") else None
 
     def _path(self, call: Syscall, at: int = 0) -> str | None:
-        """The ``at``-th path among the arguments, below the root."""
+        """Return path argument number `at` relative to the root, or None if it is outside the root."""
         path = call.strings[at].decode(errors="surrogateescape")
         opened = call.descriptors
         if not path.startswith("/"):
             if at >= len(opened):
                 raise NotVerifiable(
-                    f"{call.name} uses a path relative to a place that is not known"
+                    f"{call.name} uses a relative path whose base directory is unknown"
                 )
             path = f"{opened[at].path}/{path}"
         return self._relative(path)
 
     def _file(self, opened: Descriptor) -> _OpenFile | None:
-        """The file of a descriptor, if it lies below the root."""
+        """Return the open file for a descriptor, or None if it is outside the root."""
         return None if self._relative(opened.path) is None else self._files[opened.number]
 
     def _other(self, call: Syscall) -> None:
-        """A call that changes nothing, or cannot be followed."""
+        """Ignore a call that changes nothing, and reject one that the model cannot follow."""
         if call.name in _UNSUPPORTED and any(
             self._relative(each.path) is not None for each in call.descriptors
         ):
-            raise NotVerifiable(f"the store uses {call.name}, which is not followed")
+            raise NotVerifiable(
+                f"the store uses {call.name}, which the disk model does not support"
+            )
 
     def _do_openat(self, call: Syscall) -> None:
         opened = call.opened
@@ -132,7 +138,9 @@ class SyscallReplay:
             self._files.pop(opened.number, None)
             return
         if opened.deleted:
-            raise NotVerifiable("the store makes files without a name")
+            raise NotVerifiable(
+                "the store creates unnamed files, which the disk model does not support"
+            )
         node = self.disk.find(path)
         if node is None:
             node = self.disk.make(path, str(call), call.ended, directory=False)
@@ -163,7 +171,9 @@ class SyscallReplay:
             return
         node = self.disk.find(old) if old else None
         if node is None or not old or not new or "RENAME_EXCHANGE" in call.text:
-            raise NotVerifiable(f"the store renames {old} to {new}, which is not followed")
+            raise NotVerifiable(
+                f"the store renames {old} to {new} in a way that the disk model does not support"
+            )
         self.disk.name([(old, None), (new, node.number)], str(call), call.ended)
 
     _do_rename = _do_renameat = _do_renameat2
@@ -174,7 +184,9 @@ class SyscallReplay:
             return
         node = self.disk.find(old) if old else None
         if node is None or not new:
-            raise NotVerifiable(f"the store gives {old} the name {new}, which is not followed")
+            raise NotVerifiable(
+                f"the store links {old} to {new} in a way that the disk model does not support"
+            )
         self.disk.name([(new, node.number)], str(call), call.ended)
 
     _do_link = _do_linkat
@@ -185,7 +197,7 @@ class SyscallReplay:
 
     _do_unlink = _do_rmdir = _do_unlinkat
 
-    # -- content --------------------------------------------------------------------------------------
+    # File contents
 
     def _do_read(self, call: Syscall) -> None:
         file = self._files.get(int(call.text.partition(",")[0], 0))
@@ -205,7 +217,7 @@ class SyscallReplay:
             return
         data = b"".join(call.strings)[: call.result]
         if len(data) < call.result:
-            raise NotVerifiable(f"a write of {call.result} bytes is too long to be recorded")
+            raise NotVerifiable(f"a write of {call.result} bytes is too long to trace")
         offset = self._offset(call)
         at = file.position if offset is None else offset
         if file.append or "RWF_APPEND" in call.flags:
@@ -220,10 +232,11 @@ class SyscallReplay:
 
     @staticmethod
     def _offset(call: Syscall) -> int | None:
-        """Where in its file it writes; None where the last write ended."""
+        """Return the explicit offset of a write, or None if it uses the file offset."""
         if not call.name.startswith("p"):
             return None
-        # Behind the offset of a `pwritev2` stand its flags: by their names, or the number 0.
+        # The flags of `pwritev2` follow the offset. strace prints them as names, or as the number
+        # 0.
         nameless = call.name == "pwritev2" and "RWF" not in call.flags
         offset = call.numbers[-2 if nameless else -1]
         return None if offset == -1 else offset
@@ -246,7 +259,9 @@ class SyscallReplay:
         if file is None or "KEEP_SIZE" in call.text:
             return
         if "FALLOC_FL" in call.text:
-            raise NotVerifiable("the store uses fallocate to do more than to make room")
+            raise NotVerifiable(
+                "the store uses a fallocate mode that the disk model does not support"
+            )
         size = max(file.node.size, sum(call.numbers[-2:]))
         self.disk.resize(file.node, size, str(call), call.ended)
 
@@ -256,14 +271,15 @@ class SyscallReplay:
             if file is not None:
                 file.node.mapped = True
 
-    # -- syncs ----------------------------------------------------------------------------------------
+    # Syncs
 
     def _do_fsync(self, call: Syscall) -> None:
         file = self._file(call.descriptors[0])
         if file is not None:
             if file.node.mapped:
                 raise NotVerifiable(
-                    "the store syncs a file that it writes to through a mapping, which cannot be seen"
+                    "the store syncs a file that it writes through a memory mapping, "
+                    "which cannot be traced"
                 )
             self._sync([file.node], call)
 
@@ -275,10 +291,11 @@ class SyscallReplay:
     _do_syncfs = _do_sync
 
     def _do_msync(self, call: Syscall) -> None:
-        # An address says nothing of the file; without a mapping that can be written to it is none of ours.
+        # The address does not identify the file. If no file of the store has a writable mapping,
+        # the call is unrelated.
         del call
         if any(node.mapped for node in self.disk.nodes):
-            raise NotVerifiable("the store writes through a mapping, and that cannot be seen")
+            raise NotVerifiable("the store writes through a memory mapping, which cannot be traced")
 
     def _sync(self, nodes: list[Inode], call: Syscall) -> None:
         self.disk.add_crash_point(f"the end of {call}")

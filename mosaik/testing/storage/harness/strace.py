@@ -1,4 +1,4 @@
-"""What a worker asked of the kernel, by strace, and what the kernel is made to answer it."""
+"""Trace a worker's system calls with strace, and inject errors and signals into them."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ __all__ = [
 ]
 
 WRITES: Final = ("write", "writev", "pwrite64", "pwritev", "pwritev2")
-#: Syncs that tell when they fail; ``sync`` does not.
+#: The sync calls that can report a failure. `sync` cannot.
 FAILING_SYNCS: Final = ("fsync", "fdatasync", "msync", "syncfs")
 SYNCS: Final = (*FAILING_SYNCS, "sync")
 _SYNCS_ALL: Final = ("syncfs", "sync")
-#: What refuses when there is no room.
+#: The calls that can fail with ENOSPC.
 ALLOCATING_CALLS: Final = (*WRITES, "ftruncate", "fallocate")
-#: Everything that changes files, names or positions, and ``sendto``, by which a worker answers. What a
-#: machine's kernel has not got is marked as optional.
+#: Every call that changes a file, a name or a file offset, plus `sendto`, which carries the
+#: worker's replies. A leading `?` marks a call that some architectures lack.
 _TRACED: Final = (
     *WRITES,
     *SYNCS,
@@ -46,11 +46,11 @@ _TRACED: Final = (
     *("?rename", "?renameat", "renameat2", "unlinkat", "?unlink", "?rmdir", "linkat", "?link"),
     *("?io_uring_enter", "io_submit", "?sendfile", "copy_file_range", "splice", "sendto"),
 )
-#: A longer write is recorded up to here, and then noticed to be incomplete.
+#: Longer writes are recorded incompletely, which the replay detects.
 _MAX_RECORDED_BYTES: Final = 16 * 1024 * 1024
-#: Enough for what a worker says.
+#: Enough for a worker's replies.
 _MAX_REPLY_BYTES: Final = 256
-#: Seconds in which a tracer attaches.
+#: Seconds for the check that strace works.
 _PROBE_TIMEOUT: Final = 10
 
 _LINE: Final = re.compile(r"(\d+) +(\w+)\((.*)\) += (-?\d+|0x[0-9a-f]+|\?)(.*)")
@@ -58,17 +58,17 @@ _BEGUN: Final = re.compile(r"(\d+) +(\w+)\((.*) <unfinished \.\.\.>")
 _RESUMED: Final = re.compile(r"(\d+) +<\.\.\. (\w+) resumed>(.*)")
 _DESCRIPTOR: Final = re.compile(r"(-?\d+|AT_FDCWD)<((?:\\x[0-9a-f]{2})*)>(\(deleted\))?")
 _STRING: Final = re.compile(r'"((?:\\x[0-9a-f]{2})*)"')
-_QUOTED: Final = re.compile(r'"[^"]*"')  # all in hexadecimal, so that no quote stands within
+_QUOTED: Final = re.compile(r'"[^"]*"')  # Strings are hex-escaped, so they contain no quotes.
 _NUMBER: Final = re.compile(r"(?<![\w.])(?:0x[0-9a-f]+|-?\d+)\b")
 
 
 class Descriptor(NamedTuple):
-    """A descriptor as it stands among a call's arguments, with the file that it is of.
+    """A file descriptor in a traced call.
 
     Attributes:
-        number: the descriptor; -1 for the working directory.
-        path: of the file at that time.
-        deleted: whether the file has no name any more.
+        number: The descriptor, or -1 for the working directory.
+        path: The file's path at the time of the call.
+        deleted: Whether the file had been unlinked.
     """
 
     number: int
@@ -77,16 +77,17 @@ class Descriptor(NamedTuple):
 
 
 class Syscall(NamedTuple):
-    """One system call that came back.
+    """A completed system call.
 
     Attributes:
-        thread: who called.
-        name: of the call.
-        text: its arguments, as they were written down.
-        result: what it returned; negative when it failed.
-        opened: what descriptor it gave, if it gave one.
-        injected: the answer was made up by the tracer; the kernel has not been asked.
-        began, ended: where in the order of all calls it did so.
+        thread: The id of the calling thread.
+        name: The name of the call.
+        text: The arguments as strace printed them.
+        result: The return value, negative on failure.
+        opened: The descriptor that the call returned, if any.
+        injected: Whether strace faked the result without calling the kernel.
+        began: The position in the trace at which the call began.
+        ended: The position in the trace at which it returned.
     """
 
     thread: int
@@ -100,44 +101,46 @@ class Syscall(NamedTuple):
 
     @property
     def descriptors(self) -> Sequence[Descriptor]:
-        """Those among the arguments, in their order."""
+        """The descriptor arguments, in order."""
         return [_parse_descriptor(found) for found in _DESCRIPTOR.finditer(self._bare)]
 
     @property
     def strings(self) -> Sequence[bytes]:
-        """The strings and buffers among the arguments, in their order."""
+        """The string and buffer arguments, in order."""
         return [_parse_bytes(found[1]) for found in _STRING.finditer(self.text)]
 
     @property
     def numbers(self) -> Sequence[int]:
-        """The plain numbers among the arguments, in their order."""
+        """The numeric arguments other than descriptors, in order."""
         return [_parse_number(found) for found in _NUMBER.findall(_DESCRIPTOR.sub("", self._bare))]
 
     @property
     def flags(self) -> str:
-        """What stands behind the last string: the flags of an opening and of a ``pwritev2``."""
+        """The text after the last string argument, which holds the flags of `open` and `pwritev2`."""
         return self.text.rpartition('"')[2]
 
     @property
     def synchronous(self) -> bool:
-        """Whether it is a write that returns when the disk has it, or opens a file for such writes."""
+        """Whether this is a synchronous write, or opens a file for synchronous writes."""
         return "SYNC" in self.flags
 
     def syncs(self, path: str) -> bool:
-        """Whether it is a sync of this file. ``sync`` and ``syncfs`` are taken for syncs of all files, as a
-        store lies on one file system."""
+        """Return True if this is a successful sync of `path`.
+
+        `sync` and `syncfs` count for every file, because a store is on a single file system.
+        """
         if self.result < 0 or self.name not in SYNCS:
             return False
         return self.name in _SYNCS_ALL or any(each.path == path for each in self.descriptors)
 
     @property
     def _bare(self) -> str:
-        """The arguments without the content of strings, which may be long."""
+        """The arguments with the possibly long strings emptied."""
         return _QUOTED.sub('""', self.text)
 
     @property
     def reply(self) -> str:
-        """What a worker answers with it; empty when it is no answer."""
+        """The worker's reply that this call sends, or an empty string."""
         return self.strings[0].decode() if self.name == "sendto" and self.result >= 0 else ""
 
     def __str__(self) -> str:
@@ -146,7 +149,7 @@ class Syscall(NamedTuple):
 
 
 def _parse_number(text: str) -> int:
-    octal = len(text) > 1 and text[0] == "0" and text.isdigit()  # as modes are written
+    octal = len(text) > 1 and text[0] == "0" and text.isdigit()  # File modes are printed in octal.
     return int(text, 8 if octal else 0)
 
 
@@ -162,7 +165,7 @@ def _parse_descriptor(found: re.Match[str]) -> Descriptor:
 
 
 def synchronous_descriptors(calls: Iterable[Syscall]) -> set[tuple[int, str]]:
-    """Descriptors and paths whose writes return when the disk has them."""
+    """Return the descriptor and path of every file that was opened for synchronous writes."""
     return {
         (call.opened.number, call.opened.path)
         for call in calls
@@ -173,8 +176,18 @@ def synchronous_descriptors(calls: Iterable[Syscall]) -> set[tuple[int, str]]:
 def call_numbers(
     calls: Iterable[Syscall], names: Collection[str], directory: Path
 ) -> Mapping[tuple[str, str], Sequence[int]]:
-    """The calls of these names that concern a place: of each name and file the numbers by which a tracer
-    counts them, which does so by thread and name, wherever a call goes."""
+    """Return the `when=` numbers with which strace can inject faults into calls on a store's files.
+
+    strace counts calls per thread and call name, whatever file they act on.
+
+    Args:
+        calls: The calls of a run without faults.
+        names: The call names of interest.
+        directory: The store's directory.
+
+    Returns:
+        The numbers, by call name and path.
+    """
     counts: Counter[tuple[int, str]] = Counter()
     found: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
     for call in calls:
@@ -189,9 +202,9 @@ def call_numbers(
 @cache
 def _unavailable_reason() -> str:
     if shutil.which("strace") is None:
-        return "strace is not installed, so nothing can be seen of what a store asks of the kernel"
+        return "strace is not installed, so the store's system calls cannot be checked"
     done = subprocess.run(
-        ["strace", "-qq", "-o", "/dev/null", "-e", "trace=none", "true"],  # noqa: S607  # whatever strace the user has
+        ["strace", "-qq", "-o", "/dev/null", "-e", "trace=none", "true"],  # noqa: S607  # strace is found on PATH
         capture_output=True,
         text=True,
         check=False,
@@ -201,10 +214,10 @@ def _unavailable_reason() -> str:
 
 
 def require_strace() -> None:
-    """Stops a rule that cannot be tried here.
+    """Check that strace is available.
 
     Raises:
-        NotAttested: there is no strace, or it may not trace.
+        NotVerifiable: strace is not installed or is not permitted to trace.
     """
     if missing := _unavailable_reason():
         raise NotVerifiable(missing)
@@ -214,21 +227,26 @@ def require_strace() -> None:
 def trace_syscalls(
     worker: WorkerProcess, *inject: str, content: bool = True
 ) -> Generator[list[Syscall]]:
-    """Traces all threads of a worker; the list is filled when the block has ended.
+    """Trace all threads of a worker for the duration of a `with` block.
 
     Args:
-        inject: what is done to calls, as in ``fdatasync:error=EIO:when=1``. Each thread's calls are
-            counted, from here on.
-        content: what is written is recorded, too; of much that takes long.
+        worker: The process to trace.
+        *inject: strace fault specifications, such as `fdatasync:error=EIO:when=1`. Calls are
+            counted per thread from the start of the block.
+        content: Record the written data too. This is slow for large writes.
+
+    Yields:
+        A list that is filled with the calls when the block ends.
 
     Raises:
-        NotAttested: it cannot be traced.
+        NotVerifiable: The worker cannot be traced.
     """
     require_strace()
     worker.request("traceable")
     found: list[Syscall] = []
     with tempfile.NamedTemporaryFile("r", prefix="mosaik-trace-") as report:
-        # All strings in hexadecimal, and `read` without its buffer: only its length is of interest.
+        # Print strings in hexadecimal. Print `read` without its buffer, since only the length
+        # matters.
         command = [
             "strace",
             "-f",
@@ -257,7 +275,7 @@ def trace_syscalls(
 
 
 def _parse_calls(lines: Iterable[str]) -> Generator[Syscall]:
-    """The calls in the order in which they came back."""
+    """Parse strace's output, and yield the calls in the order in which they returned."""
     begun: dict[int, tuple[str, int]] = {}
     for number, line in enumerate(lines):
         began = number
@@ -266,9 +284,9 @@ def _parse_calls(lines: Iterable[str]) -> Generator[Syscall]:
             continue
         if resumed := _RESUMED.match(line):
             text, began = begun.pop(int(resumed[1]), ("", number))
-            line = text + resumed[3]  # noqa: PLW2901  # from here on the line is whole
+            line = text + resumed[3]  # noqa: PLW2901  # join the two halves
         if not (call := _LINE.match(line)) or call[4] == "?":
-            continue  # a signal, an end, or a call that never came back
+            continue  # A signal, an exit, or a call that never returned.
         opened = _DESCRIPTOR.match(call[4] + call[5])
         yield Syscall(
             thread=int(call[1]),

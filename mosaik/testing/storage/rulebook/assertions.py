@@ -1,4 +1,4 @@
-"""What a log shows, held against what it should hold."""
+"""Assertions on the contents and behaviour of a log, shared by the rules."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ __all__ = [
 ORIGIN = LogId()
 
 
-def last_id_of(run: Sequence[Entry[Any]], otherwise: LogId = ORIGIN) -> LogId:
-    """Where a log ends whose last entries these are."""
-    return LogId(run[-1].term, run[-1].index, run[-1].checksum) if run else otherwise
+def last_id_of(run: Sequence[Entry[Any]], default: LogId = ORIGIN) -> LogId:
+    """Return the id of the last entry, or `default` if there is none."""
+    return LogId(run[-1].term, run[-1].index, run[-1].checksum) if run else default
 
 
 def term_starts_of(expected: Sequence[Entry[Any]]) -> list[tuple[int, int]]:
-    """The first index and the term of each run of equal terms."""
+    """Return the first index and the term of each run of entries with the same term."""
     starts: list[tuple[int, int]] = []
     for entry in expected:
         if not starts or starts[-1][1] != entry.term:
@@ -40,10 +40,10 @@ def term_starts_of(expected: Sequence[Entry[Any]]) -> list[tuple[int, int]]:
 
 
 def view_of(log: GroupLog[Any]) -> LogView:
-    """All that a log shows.
+    """Return the contents of a log.
 
     Raises:
-        Broken: it contradicts itself.
+        RuleViolation: The log's accessors contradict each other.
     """
     try:
         return read_view(log)
@@ -54,10 +54,16 @@ def view_of(log: GroupLog[Any]) -> LogView:
 def assert_entries(
     log: GroupLog[Any], expected: Sequence[Entry[Any]], when: str, last_pruned: LogId = ORIGIN
 ) -> None:
-    """The log holds these entries after this anchor, and says so in every way it can be asked.
+    """Assert that every accessor of a log reports exactly the expected entries.
+
+    Args:
+        log: The log to check.
+        expected: The entries that it must hold.
+        when: A description of the situation, which starts the failure message.
+        last_pruned: The id that must precede the first entry.
 
     Raises:
-        Broken: it does not.
+        RuleViolation: The log holds or reports something else.
     """
     view = view_of(log)
     if (view.last_pruned, [e.sealed for e in view.entries]) != (
@@ -65,46 +71,48 @@ def assert_entries(
         [e.sealed for e in expected],
     ):
         wanted = LogView(view.term, view.voted_for, last_pruned, tuple(expected))
-        raise RuleViolation(f"{when} the log should hold {wanted}, and shows {view}")
+        raise RuleViolation(f"{when}: expected the log to hold {wanted}, observed {view}")
     if list(log.term_starts) != term_starts_of(expected):
         raise RuleViolation(
-            f"{when} the terms begin at {term_starts_of(expected)}, and it says {log.term_starts}"
+            f"{when}: expected term_starts {term_starts_of(expected)}, observed {log.term_starts}"
         )
     around = {
         last_pruned.index: last_pruned.term,
         last_pruned.index - 1: None,
-        view.tail.index + 1: None,
+        view.last_id.index + 1: None,
     }
     for index, term in {**around, 0: 0}.items():
         if log.term_at(index) != term and index >= 0:
-            raise RuleViolation(f"{when} term_at({index}) is {log.term_at(index)} and not {term}")
-    for index in (0, last_pruned.index, view.tail.index + 1):
+            raise RuleViolation(
+                f"{when}: expected term_at({index}) to return {term}, observed {log.term_at(index)}"
+            )
+    for index in (0, last_pruned.index, view.last_id.index + 1):
         if log.get(index) is not None:
-            raise RuleViolation(f"{when} get({index}) gives an entry, where there is none")
+            raise RuleViolation(f"{when}: get({index}) returned an entry, expected None")
 
 
 @contextmanager
 def assert_raises(kind: type[Exception], what: str) -> Generator[None]:
-    """Something that has to raise an error of this type, and no other."""
+    """Assert that the block raises `kind`. `what` describes the operation in the failure message."""
     try:
         yield
     except kind:
         return
-    except Exception as error:  # any other error is what the rule looks for
+    except Exception as error:  # Any other exception is a violation.
         raise RuleViolation(
-            f"{what} should raise {kind.__name__}, and raised {type(error).__name__}: {error}"
+            f"{what} should raise {kind.__name__}, but raised {type(error).__name__}: {error}"
         ) from error
-    raise RuleViolation(f"{what} should raise {kind.__name__}, and was done")
+    raise RuleViolation(f"{what} should raise {kind.__name__}, but succeeded")
 
 
 def assert_rejected(log: GroupLog[Any], batch: WriteBatch[Any], what: str) -> None:
-    """A batch that does not fit, and leaves the log as it was.
+    """Assert that writing a batch raises `InvalidBatch` and leaves the log unchanged.
 
     Raises:
-        Broken: it was taken, or left something behind.
+        RuleViolation: The batch was accepted, or changed the log.
     """
     before = (view_of(log), log.hard_state)
     with assert_raises(InvalidBatch, f"a batch with {what}"):
         log.write(batch)
     if (view_of(log), log.hard_state) != before:
-        raise RuleViolation(f"a batch with {what} was refused, and yet changed the log")
+        raise RuleViolation(f"a batch with {what} was rejected, but changed the log")

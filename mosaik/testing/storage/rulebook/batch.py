@@ -1,4 +1,4 @@
-"""BATCH: a commit is done whole, or refused whole."""
+"""BATCH rules: a commit is applied or rejected as a whole."""
 
 from __future__ import annotations
 
@@ -21,12 +21,15 @@ from mosaik.testing.storage.rulebook.assertions import (
 
 __all__: list[str] = []
 
-#: Commits of a kind whose syncs are counted.
-_COUNTED: Final = 6
+#: The number of commits over which syncs are counted.
+_COUNTED_COMMITS: Final = 6
 
 
-@rule("BATCH-01", "The parts of a batch are applied in their order: state, cut, entries, pruning.")
-def in_order(context: RuleContext) -> None:
+@rule(
+    "BATCH-01",
+    ("The parts of a batch are applied in this order: hard state, truncation, entries, pruning."),
+)
+def order_of_parts(context: RuleContext) -> None:
     log, expected = context.open_log(), make_entries(10)
     log.append(expected)
     tail = make_entries(6, last_id_of(expected[:4]), term=2)
@@ -40,22 +43,33 @@ def in_order(context: RuleContext) -> None:
             snapshot=ref,
         )
     )
-    assert_entries(log, [expected[3], *tail], "after all parts at once", last_id_of(expected[:3]))
+    assert_entries(
+        log, [expected[3], *tail], "after a batch with all parts", last_id_of(expected[:3])
+    )
     if (log.hard_state.term, log.snapshot) != (2, ref):
-        raise RuleViolation(f"after all parts at once: term {log.hard_state.term}, {log.snapshot}")
+        raise RuleViolation(
+            f"after a batch with all parts: observed term {log.hard_state.term} and snapshot "
+            f"{log.snapshot}, expected term 2 and {ref}"
+        )
     more = make_entries(4, log.last_id, term=2)
-    log.write(WriteBatch(entries=more, prune_to=more[1].index))  # what it adds itself, too
-    assert_entries(log, more[2:], "pruned into the same batch", last_id_of(more[:2]))
+    # A batch can prune its own entries.
+    log.write(WriteBatch(entries=more, prune_to=more[1].index))
+    assert_entries(log, more[2:], "after a batch that prunes its own entries", last_id_of(more[:2]))
     log.write(WriteBatch(truncate_from=more[3].index, prune_to=more[2].index))
-    assert_entries(log, [], "cut and pruned at once", last_id_of(more[:3]))
+    assert_entries(log, [], "after a batch that truncates and prunes", last_id_of(more[:3]))
     last_pruned = LogId(5, 50, 1)
     run = make_entries(3, last_pruned, term=5)
     log.write(WriteBatch(reset_to=last_pruned, entries=run, prune_to=51))
-    assert_entries(log, run[1:], "reset, appended and pruned at once", last_id_of(run[:1]))
+    assert_entries(
+        log, run[1:], "after a batch that resets, appends and prunes", last_id_of(run[:1])
+    )
 
 
-@rule("BATCH-02", "Batches of several logs are committed together, and refused together.")
-def together(context: RuleContext) -> None:
+@rule(
+    "BATCH-02",
+    "A commit of batches for several logs is atomic: if one batch is invalid, no log changes.",
+)
+def atomic_commit(context: RuleContext) -> None:
     store = context.open()
     logs = [store.log(make_identity(name)) for name in "abc"]
     runs = [make_entries(5, tag=name) for name in "abc"]
@@ -64,7 +78,7 @@ def together(context: RuleContext) -> None:
         assert_entries(log, run, "after a commit of three logs")
     before = [view_of(log) for log in logs]
     gap = make_entries(2, last_id_of(runs[2]))[1:]
-    with assert_raises(InvalidBatch, "a commit of two good batches and one with a gap"):
+    with assert_raises(InvalidBatch, "a commit of two valid batches and one with a gap"):
         store.commit(
             [
                 (logs[0], WriteBatch(entries=make_entries(1, last_id_of(runs[0])))),
@@ -73,66 +87,78 @@ def together(context: RuleContext) -> None:
             ]
         )
     if [view_of(log) for log in logs] != before:
-        raise RuleViolation("a commit was refused for one of its batches, and yet changed a log")
+        raise RuleViolation("a commit was rejected because of one batch, but changed a log")
 
 
-@rule("BATCH-03", "A commit takes one batch of a log, and only logs of its own store.")
-def own_logs_once(context: RuleContext) -> None:
+@rule(
+    "BATCH-03",
+    (
+        "A commit raises `InvalidBatch` if it has two batches for one log, or a batch for "
+        "another store's log."
+    ),
+)
+def invalid_commit(context: RuleContext) -> None:
     store = context.open()
     log, run = store.log(make_identity()), make_entries(2)
-    with assert_raises(InvalidBatch, "a commit of two batches of one log"):
+    with assert_raises(InvalidBatch, "a commit of two batches for one log"):
         store.commit([(log, WriteBatch(entries=run[:1])), (log, WriteBatch(entries=run[1:]))])
-    elsewhere = context.open(context.make_directory("elsewhere"))
-    other: GroupLog[Any] = elsewhere.log(make_identity("other"))
-    with assert_raises(InvalidBatch, "a commit of another store's log"):
+    other_store = context.open(context.make_directory("elsewhere"))
+    other: GroupLog[Any] = other_store.log(make_identity("other"))
+    with assert_raises(InvalidBatch, "a commit to another store's log"):
         store.commit([(log, WriteBatch(entries=run)), (other, WriteBatch(entries=run))])
-    assert_entries(log, [], "after refusals")
-    assert_entries(other, [], "after a refusal of its neighbour")
+    assert_entries(log, [], "after rejected commits")
+    assert_entries(other, [], "the other store's log, after a rejected commit")
 
 
-@rule("BATCH-04", "An empty batch and an empty commit are no mistake, and change nothing.")
-def nothing_to_do(context: RuleContext) -> None:
+@rule("BATCH-04", "An empty batch and an empty commit succeed and change nothing.")
+def empty_commit(context: RuleContext) -> None:
     log, expected = context.open_log(), make_entries(3)
     log.append(expected)
     log.append([])
     log.write(WriteBatch())
     log.store.commit([])
-    assert_entries(log, expected, "after batches of nothing")
+    assert_entries(log, expected, "after empty batches")
 
 
 @rule(
     "BATCH-05",
-    "A store that declares shared-sync syncs a commit of many logs no more often than one of a single "
-    "log; one that does not, does not.",
+    (
+        "A backend that syncs declares `shared-sync` if and only if a commit to several logs "
+        "needs no more syncs than a commit to one log."
+    ),
 )
 def shared_sync(context: RuleContext) -> None:
     try:
-        syncs = _syncs(context)
-    except NotVerifiable as reason:  # what costs time, and nothing else, leaves no mark open
+        syncs = _count_syncs(context)
+    # This rule is only about performance, so it must not leave the guarantee unverified.
+    except NotVerifiable as reason:
         raise NotApplicable(str(reason)) from reason
     shares = Capability.SHARED_SYNC in context.backend.describe().capabilities
-    reported = f"{_COUNTED} commits of one log made {syncs[1]} syncs, of two logs {syncs[2]}"
+    reported = (
+        f"{_COUNTED_COMMITS} commits made {syncs[1]} syncs with one log and {syncs[2]} with "
+        "two logs"
+    )
     if shares and syncs[2] > syncs[1]:
-        raise RuleViolation(f"it declares shared-sync, and {reported}")
+        raise RuleViolation(f"the backend declares shared-sync, but {reported}")
     if not shares and syncs[1] and syncs[2] <= syncs[1]:
         raise RuleViolation(f"{reported}; declare shared-sync")
 
 
-def _syncs(context: RuleContext) -> dict[int, int]:
-    """How often a store syncs for the same number of commits, by the number of logs in each.
+def _count_syncs(context: RuleContext) -> dict[int, int]:
+    """Return the number of syncs for a fixed number of commits, by the number of logs per commit.
 
     Raises:
-        NotAttested: they cannot be counted.
+        NotVerifiable: The syncs cannot be traced.
     """
     directory = context.make_fast_directory("sync")
     worker = context.start_worker()
     worker.call("open", context.backend.url(directory), str(directory))
     if not context.backend.files(directory):
-        raise NotVerifiable("the store keeps no files here whose syncs could be counted")
+        raise NotVerifiable("the store has no local files, so its syncs cannot be counted")
     worker.run(context.seed, 1, 1)
     syncs: dict[int, int] = {}
     for logs in (1, 2):
         with trace_syscalls(worker) as calls:
-            worker.call("append", context.seed, logs, _COUNTED)
+            worker.call("append", context.seed, logs, _COUNTED_COMMITS)
         syncs[logs] = sum(call.name in SYNCS for call in calls)
     return syncs

@@ -1,8 +1,8 @@
-"""CORR: bytes that changed by themselves are never served, and nothing is quietly left out for them.
+"""CORR rules: corrupt data is never served and never silently dropped.
 
-Each trial opens a damaged store in a process of its own and reads everything. *Detected* is a typed error,
-*absent* that all is as it was; a process that dies has detected nothing, and then verifying the store has to
-name the damage.
+Each trial opens a corrupt store in a new process and reads everything. The corruption is *detected*
+if the store raises a `StorageError`, and *harmless* if the contents are unchanged. A crash does not
+count as detection: verifying the store must then report the corruption.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from mosaik.testing.storage.worker.client import WorkerDied, WorkerTimeout
 
 __all__ = ["check_corruption"]
 
-#: Trials of each state of the store.
+#: The number of trials per store image.
 _TRIALS: Final = 50
 _TAIL_TRIALS: Final = 40
 _END_TRIALS: Final = 8
@@ -40,11 +40,13 @@ _SERVER_TRIALS: Final = 3
 
 @rule(
     "CORR-01",
-    "Damage to what was acknowledged, in whatever file, is detected or absent: no answer differs, and "
-    "nothing is left out.",
+    (
+        "Corruption of acknowledged data, in any file, is either detected or harmless. The "
+        "store never returns different data and never omits any."
+    ),
     Guarantee.CORRUPTION_DETECTING,
 )
-def damaged(context: RuleContext) -> None:
+def corrupt_data(context: RuleContext) -> None:
     images = build_images(context)
     rng = random.Random(context.seed)
     for image in (images.killed, images.closed):
@@ -55,29 +57,32 @@ def damaged(context: RuleContext) -> None:
 def check_corruption(
     context: RuleContext, directory: Path, image: StoreImage, corruption: FileCorruption
 ) -> CorruptionOutcome:
-    """Opens the damaged store.
+    """Open the image with a corruption applied, and return how the store reacted.
 
     Raises:
-        Broken: it serves something else, or less, and says nothing.
+        RuleViolation: The store silently served wrong or incomplete data.
     """
     outcome, observed = classify_corruption(
         context, directory, image, corruption.apply_to(image.tree)
     )
     if outcome is CorruptionOutcome.MISSED:
         raise RuleViolation(
-            f"{image.name}; {corruption}: step {image.last} was acknowledged; it gives: {observed}"
+            f"{image.name}; {corruption}: step {image.last} was acknowledged, but "
+            f"observed {observed}"
         )
     return outcome
 
 
 @rule(
     "CORR-02",
-    "Damage to a batch that was only just acknowledged is detected, absent, or reported as suspect, which "
-    "lasts until it is overwritten; or, as long as no mark has been made of the batch, a log's part of it is "
-    "gone whole. It is never served.",
+    (
+        "Corruption of the most recent batch is never served. It is detected, harmless, or "
+        "reported as a suspect tail that stays suspect until it is overwritten. Until the "
+        "watermark covers the batch, a log may instead lose its whole share of the batch."
+    ),
     Guarantee.CORRUPTION_DETECTING,
 )
-def damaged_end(context: RuleContext) -> None:
+def corrupt_last_batch(context: RuleContext) -> None:
     images = build_images(context)
     image, rng = images.unwatermarked, random.Random(context.seed)
     changed = [(path, at) for path in image.contents for at in image.changed_offsets(path)]
@@ -94,13 +99,15 @@ def damaged_end(context: RuleContext) -> None:
 def _check_suspect_range(
     context: RuleContext, directory: Path, image: StoreImage, corruption: FileCorruption
 ) -> None:
-    """A suspicion outlives an opening, and ends with what is written over it."""
+    """Check that a suspect tail survives reopening and is cleared by overwriting it."""
     url = context.backend.url(directory)
     reopener = Reopener(context, directory, SEED, LAST_STEP, isolated=True)
     first = reopener.observe(corruption.apply_to(image.tree))
     second = reopener.observe_after_kill()
     if second != first:
-        raise RuleViolation(f"{corruption}: opened once it gives {first}, opened again {second}")
+        raise RuleViolation(
+            f"{corruption}: the first open gave {first}, but the second gave {second}"
+        )
     worker = context.start_worker()
     worker.call("open", url, str(directory))
     worker.call("repair", SEED, LAST_STEP)
@@ -109,57 +116,64 @@ def _check_suspect_range(
     for observed in (repaired, reopener.reopen()):
         if (observed.outcome, observed.step) != ("state", LAST_STEP):
             raise RuleViolation(
-                f"{corruption}: suspected and then overwritten, it gives {observed}"
+                f"{corruption}: after the suspect tail was overwritten, observed {observed}"
             )
 
 
 @rule(
     "CORR-03",
-    "A file that is gone is noticed, unless nothing depended on it.",
+    (
+        "A missing file is detected, unless no data depended on it or the store comes back "
+        "empty with new store ids."
+    ),
     Guarantee.CORRUPTION_DETECTING,
 )
-def file_gone(context: RuleContext) -> None:
+def missing_file(context: RuleContext) -> None:
     images = build_images(context)
     for image in (images.killed, images.closed):
         for missing in image.contents:
             tree = {path: content for path, content in image.tree.items() if path != missing}
             outcome, observed = classify_corruption(context, images.directory, image, tree)
-            new = observed.outcome == "state" and not set(observed.store_ids) & set(image.store_ids)
-            if outcome is CorruptionOutcome.MISSED and not (new and observed.step == 0):
-                raise RuleViolation(f"{image.name}, without {missing}: it gives {observed}")
+            is_new = observed.outcome == "state" and not set(observed.store_ids) & set(
+                image.store_ids
+            )
+            if outcome is CorruptionOutcome.MISSED and not (is_new and observed.step == 0):
+                raise RuleViolation(f"{image.name}, with {missing} deleted: observed {observed}")
 
 
 @rule(
     "CORR-04",
-    "Damage to what a server holds is detected.",
+    "Corruption of data on a server is detected.",
     Guarantee.CORRUPTION_DETECTING,
 )
-def damaged_server(context: RuleContext) -> None:
+def corrupt_server(context: RuleContext) -> None:
     for number in range(_SERVER_TRIALS):
         directory = context.make_directory(f"server{number}")
         url = context.backend.url(directory)
         worker = context.start_worker()
         worker.call("open", url, str(directory))
         if context.backend.files(directory):
-            raise NotApplicable("the store is in files, which other rules damage")
+            raise NotApplicable("the store has local files, which the other CORR rules cover")
         worker.run(SEED, 1, LAST_STEP)
         worker.call("idle")
         worker.call("close")
         corruption = context.backend.corrupt(directory, context.seed + number)
         if corruption is None:
-            raise NotVerifiable("nobody has told the kit how to damage what is not in files here")
+            raise NotVerifiable("the store has no local files; implement BackendUnderTest.corrupt")
         observed = context.start_worker().read(SEED, LAST_STEP, url, directory)
         if observed.outcome not in {"refused", "suspect"}:
-            raise RuleViolation(f"{corruption}: it gives {observed}")
+            raise RuleViolation(f"{corruption}: observed {observed}")
 
 
 @rule(
     "CORR-05",
-    "A refused opening, and verifying, leave what is not damaged: once the damaged bytes are as they were, "
-    "all that was acknowledged is there.",
+    (
+        "Failing to open or verify a corrupt store destroys no intact data. Once the corrupt "
+        "bytes are restored, all acknowledged data is readable."
+    ),
     Guarantee.CORRUPTION_DETECTING,
 )
-def damage_undone(context: RuleContext) -> None:
+def intact_data_is_kept(context: RuleContext) -> None:
     images = build_images(context)
     for image in (images.killed, images.closed):
         for path, content in image.contents.items():
@@ -171,7 +185,7 @@ def damage_undone(context: RuleContext) -> None:
 def _check_reversible(
     context: RuleContext, directory: Path, image: StoreImage, corruption: FileCorruption
 ) -> None:
-    """Opens the damaged store, verifies it, closes it both times, and undoes the damage."""
+    """Open and verify the corrupt store, restore the corrupt byte, and check that no data was lost."""
     url, original = (
         context.backend.url(directory),
         (image.tree[corruption.path] or b"")[corruption.at],
@@ -187,7 +201,7 @@ def _check_reversible(
             if "refused" not in reply:
                 return
     except (WorkerDied, WorkerTimeout):
-        return  # a process that dies of damage is another rule's business
+        return  # CORR-01 covers crashes.
     remaining = read_tree(directory)
     content = bytearray(remaining.get(corruption.path) or b"")
     if corruption.at < len(content) and content[corruption.at] == original ^ 1:
@@ -200,22 +214,25 @@ def _check_reversible(
         image.store_ids,
     ):
         raise RuleViolation(
-            f"{image.name}; {corruption}: it was refused, and with that byte as it was it gives: {observed}"
+            f"{image.name}; {corruption}: the store reported the corruption, but after "
+            f"the byte was restored, observed {observed}"
         )
 
 
 @rule(
     "CORR-06",
-    "A vote, a truncation and a reset are not taken back by damage either, though without them the log is as "
-    "long as with them, or longer.",
+    (
+        "Corruption cannot silently undo an acknowledged vote, truncation or reset, even "
+        "though losing one does not make the log shorter."
+    ),
     Guarantee.CORRUPTION_DETECTING,
 )
-def damaged_record(context: RuleContext) -> None:
+def corrupt_metadata(context: RuleContext) -> None:
     images = build_images(context)
     rng = random.Random(context.seed)
     for image in images.metadata_only:
         changed = {
-            path: observed for path in image.contents if (observed := image.changed_offsets(path))
+            path: offsets for path in image.contents if (offsets := image.changed_offsets(path))
         }
         for _ in range(_END_TRIALS):
             path = rng.choice(sorted(changed))

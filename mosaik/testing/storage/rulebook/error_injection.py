@@ -1,8 +1,8 @@
-"""Commits that meet an error of the system: prepared, struck, and looked at if the power then fails.
+"""Inject system call errors into a commit, and simulate power failures afterwards.
 
-Engines put off some of their work until there is enough of it, such as writing a log back into a database. To
-strike that, the commit comes behind a large one. Whichever of the two did it, a store that heard of the error
-has to say so by the end of the second.
+Engines defer some work, such as checkpointing a write-ahead log, until enough data has accumulated.
+To inject errors into that work, a large commit can precede the commit under test. Whichever of the
+two hits the error, the store must report it by the end of the second.
 """
 
 from __future__ import annotations
@@ -39,26 +39,27 @@ __all__ = [
     "observe_store",
 ]
 
-#: The step whose commit meets the error: it appends to one log, and truncates the other.
+#: The workload step that gets the fault. It appends to one log and truncates the other.
 STEP: Final = 9
-#: Disks that are tried after each fault.
+#: The number of crash states checked after each fault.
 _CRASH_STATES: Final = 12
-#: Bytes of the large commit: more than engines put off.
+#: The size of the large commit, which exceeds the thresholds at which engines do deferred work.
 _LARGE_COMMIT_BYTES: Final = 5 << 20
-#: Calls of a name on a file that are struck, beside the last.
+#: For each call name and file, faults go into this many initial calls and the last call.
 _FIRST_CALLS: Final = 2
 
 
 class FaultedCommit(NamedTuple):
-    """A commit that met an error.
+    """A commit into which a fault was injected.
 
     Attributes:
-        worker: who made it, and is still there.
-        said: what it said of it.
-        place: where the store is.
-        before, struck: the calls until then, and of the commit, which has no content behind a large one.
-        fault: what was done, for people.
-        unheard: see `Replay.more`.
+        worker: The process that made the commit.
+        reply: The worker's `ack` or `failed` reply.
+        directory: The store's directory.
+        before: The system calls before the commit.
+        faulted: The system calls of the commit. After a large commit their data is not recorded.
+        fault: A description of the fault, for messages.
+        unnoticed_failure: See `SyscallReplay.add_calls`.
     """
 
     worker: WorkerProcess
@@ -71,11 +72,11 @@ class FaultedCommit(NamedTuple):
 
     @property
     def acknowledged(self) -> int:
-        """The last step that was acknowledged."""
+        """The last acknowledged step."""
         return STEP - 1 if self.unnoticed_failure else last_step([self.reply], "ack", STEP - 1)
 
     def replay(self) -> SyscallReplay:
-        """The disk after it."""
+        """Return a replay of all calls up to the end of the commit."""
         replay = (
             SyscallReplay(self.directory)
             .add_process(self.before)
@@ -86,26 +87,26 @@ class FaultedCommit(NamedTuple):
 
 
 def _prepare_store(context: RuleContext) -> tuple[WorkerProcess, Path, list[Syscall]]:
-    """A store of its own, just before the step."""
+    """Write a new store up to the step before `STEP`. Return the worker, directory and calls."""
     directory = context.make_fast_directory("error")
     worker = context.start_worker()
     with trace_syscalls(worker) as calls:
         worker.call("open", context.backend.url(directory), str(directory))
         if not context.backend.files(directory):
             raise NotApplicable(
-                "the store keeps no files here for which the system could refuse a call"
+                "the store has no local files, so system call errors cannot be injected"
             )
         worker.run(context.seed, 1, STEP - 1)
-        worker.call("idle")  # so that the truncation has a mark to lower
+        worker.call("idle")  # Write the watermark, so that the truncation has to lower it.
     return worker, directory, calls
 
 
 def _run_step(context: RuleContext, worker: WorkerProcess, *, large: bool) -> str:
-    """Makes the step's commit, behind a large one if asked; answers what was said of it."""
+    """Commit `STEP`, after a large commit if requested, and return the worker's reply for it."""
     if large:
         worker.request(
             "fill", _LARGE_COMMIT_BYTES
-        )  # it may be this one that fails; the next one shows that
+        )  # If this commit fails, the next one must fail too.
     worker.send("run", context.seed, STEP, 1)
     return worker.receive_until("ran")[-2]
 
@@ -113,8 +114,7 @@ def _run_step(context: RuleContext, worker: WorkerProcess, *, large: bool) -> st
 def _list_faults(
     context: RuleContext, names: Sequence[str], error: str, *, large: bool
 ) -> Iterator[str]:
-    """Faults of the calls that the step's commit makes on the store's files: of each name and file the first
-    ones and the last."""
+    """Yield strace fault specifications for the calls that the commit makes on the store's files."""
     worker, directory, _ = _prepare_store(context)
     with trace_syscalls(worker, content=False) as calls:
         _run_step(context, worker, large=large)
@@ -130,28 +130,33 @@ def _list_faults(
 def inject_faults(
     context: RuleContext, names: Sequence[str], error: str, *, large: bool = False
 ) -> Iterator[FaultedCommit]:
-    """A commit on a store of its own for each of the faults, one by one.
+    """Yield one faulted commit per injection point, each on a new store.
 
     Args:
-        large: there is another commit before it, large enough to have the engine do what it puts off.
+        context: The rule's context.
+        names: The system calls to fail.
+        error: The errno name, such as `EIO`.
+        large: Make a large commit first, to trigger the engine's deferred work.
 
     Raises:
-        NotApplicable: the store keeps no files here.
-        NotAttested: a commit makes none of these calls, or cannot be watched.
+        NotApplicable: The store has no local files.
+        NotVerifiable: The commit makes none of these calls, or cannot be traced.
     """
     for fault in _list_faults(context, names, error, large=large):
         worker, directory, before = _prepare_store(context)
         with trace_syscalls(worker, fault, content=not large) as faulted:
             reply = _run_step(context, worker, large=large)
         if not any(call.injected for call in faulted):
-            raise NotVerifiable(f"{fault} did not happen")
+            raise NotVerifiable(f"the fault {fault} was never triggered")
         yield FaultedCommit(worker, reply, directory, before, faulted, fault)
         worker.close()
 
 
 def crash_after_failed_sync(context: RuleContext) -> FaultedCommit:
-    """A commit whose last sync failed, and killed the process before it could act on that: the kernel shows
-    what was written, and holds it for clean."""
+    """Simulate a commit whose last sync failed just as the process was killed.
+
+    The written data stays visible in the page cache and is marked clean, but may not be on disk.
+    """
     worker, directory, before = _prepare_store(context)
     with trace_syscalls(worker) as faulted:
         worker.run(context.seed, STEP, 1)
@@ -163,13 +168,13 @@ def crash_after_failed_sync(context: RuleContext) -> FaultedCommit:
             continue
         waits = call.synchronous or opened[0][:2] in sync_descriptors
         if call.name in SYNCS or (call.name in WRITES and waits):
-            fault = f"a {call} that failed and a kill in the same moment"
+            fault = f"a failed {call} followed immediately by a kill"
             return FaultedCommit(worker, f"ack {STEP}", directory, before, faulted, fault, call)
-    raise NotVerifiable("a commit makes no sync that could be seen")
+    raise NotVerifiable("a commit makes no sync that can be traced")
 
 
 def observe_store(context: RuleContext, directory: Path) -> Observation:
-    """What another process finds in the store."""
+    """Open and read the store in a new process."""
     reader = context.start_worker()
     observed = reader.read(context.seed, STEP + 1, context.backend.url(directory), directory)
     reader.close()
@@ -183,14 +188,14 @@ def check_power_loss(
     served: Observation,
     minimum: int,
 ) -> None:
-    """At some of these moments the power fails."""
+    """Check that sampled crash states hold at least step `minimum` and keep their store ids."""
     reopener = Reopener(context, commit.directory, context.seed, STEP)
     rng = random.Random(context.seed)
     states = [*extreme_states(points), *crash_states(points, rng)]
     for crash in sample_states(states, _CRASH_STATES, rng):
         observed = reopener.observe(crash.tree)
-        when = f"after {commit.fault} and an opening that gave {served}, {crash}"
+        when = f"after {commit.fault} and an open that gave {served}, {crash}"
         expect_step(observed, minimum, STEP, when)
         if observed.store_ids != served.store_ids:
-            raise RuleViolation(f"{when}: the logs have other store ids, as if they were new")
+            raise RuleViolation(f"{when}: the store ids changed, as if the logs were new")
     reopener.close()

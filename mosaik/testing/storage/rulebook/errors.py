@@ -1,4 +1,4 @@
-"""ERR: what the system refuses, a store neither hides nor makes worse."""
+"""ERR rules: a store neither hides an operating system error nor loses data because of it."""
 
 from __future__ import annotations
 
@@ -30,21 +30,21 @@ from mosaik.testing.storage.rulebook.kill import expect_step, last_step, require
 
 __all__: list[str] = []
 
-#: A file descriptor more each time, until the store opens.
+#: The limit on open files is raised one at a time, up to this, until the store opens.
 _MAX_DESCRIPTORS: Final = 64
 
 
 def _require_poisoned_commit(context: RuleContext, commit: FaultedCommit) -> None:
-    """The commit failed and ended the opening; what it wrote is there wholly or not at all."""
+    """Check that the commit poisoned the store, and that its batch is wholly present or absent."""
     if not commit.reply.startswith(f"failed {STEP} StoragePoisoned"):
-        raise RuleViolation(f"after {commit.fault}: {commit.reply}")
-    require_poisoned(commit.worker, context.seed, STEP + 1)
-    complete_step = commit.worker.read(context.seed, STEP, "", commit.directory)
-    if not (
-        complete_step.outcome == "refused" and complete_step.detail.startswith("StoragePoisoned")
-    ):
         raise RuleViolation(
-            f"after {commit.fault} the poisoned opening still serves: {complete_step}"
+            f"after {commit.fault}: expected StoragePoisoned, observed {commit.reply}"
+        )
+    require_poisoned(commit.worker, context.seed, STEP + 1)
+    observed = commit.worker.read(context.seed, STEP, "", commit.directory)
+    if not (observed.outcome == "refused" and observed.detail.startswith("StoragePoisoned")):
+        raise RuleViolation(
+            f"after {commit.fault}: the poisoned store still serves reads: {observed}"
         )
     commit.worker.kill()
     expect_step(observe_store(context, commit.directory), STEP - 1, STEP, f"after {commit.fault}")
@@ -52,8 +52,10 @@ def _require_poisoned_commit(context: RuleContext, commit: FaultedCommit) -> Non
 
 @rule(
     "ERR-01",
-    "A sync that fails poisons: that batch is not acknowledged, nothing is afterwards, and opened again "
-    "the store holds the batch wholly or not at all.",
+    (
+        "A failed sync poisons the store: neither that batch nor any later one is "
+        "acknowledged. After reopening, the batch is wholly present or wholly absent."
+    ),
     Guarantee.POWER_SAFE,
 )
 def sync_fails(context: RuleContext) -> None:
@@ -66,10 +68,13 @@ def sync_fails(context: RuleContext) -> None:
 
 @rule(
     "ERR-02",
-    "What a store shows after a failed sync is on the disk, though the kernel holds it for written.",
+    (
+        "Whatever a store serves when it is reopened after a failed sync is durable, even "
+        "though the kernel has marked the unwritten pages clean."
+    ),
     Guarantee.POWER_SAFE,
 )
-def shown_after_failed_sync(context: RuleContext) -> None:
+def served_after_failed_sync(context: RuleContext) -> None:
     for commit in inject_faults(context, FAILING_SYNCS, "EIO"):
         commit.worker.kill()
         _check_served_state_is_durable(context, commit)
@@ -77,7 +82,7 @@ def shown_after_failed_sync(context: RuleContext) -> None:
 
 
 def _check_served_state_is_durable(context: RuleContext, commit: FaultedCommit) -> None:
-    """What the next opening shows outlives a loss of power, and so does what was acknowledged before."""
+    """Check that the acknowledged steps, and whatever the next open serves, survive a power failure."""
     minimum = commit.acknowledged
     reader = context.start_worker()
     with trace_syscalls(reader) as reading:
@@ -88,14 +93,16 @@ def _check_served_state_is_durable(context: RuleContext, commit: FaultedCommit) 
     expect_step(served, minimum, STEP, f"after {commit.fault}")
     replay = commit.replay()
     known = len(replay.disk.points)
-    end = replay.add_process(reading).disk.add_crash_point("anything after the store was read")
+    end = replay.add_process(reading).disk.add_crash_point(
+        "the first call after the store was read"
+    )
     check_power_loss(context, commit, replay.disk.points[known:-1], served, minimum)
     check_power_loss(context, commit, [end], served, served.step)
 
 
 @rule(
     "ERR-03",
-    "A write that fails poisons, too, unless the batch did not need it.",
+    "A failed write poisons the store, unless the batch did not depend on that write.",
     Guarantee.POWER_SAFE,
 )
 def write_fails(context: RuleContext) -> None:
@@ -111,8 +118,10 @@ def write_fails(context: RuleContext) -> None:
 
 @rule(
     "ERR-04",
-    "A full disk refuses a batch before anything of it is written, and it may be tried again, or poisons; it "
-    "is never acknowledged without being there.",
+    (
+        "On a full disk a commit either raises `StorageFull`, writes nothing and can be "
+        "retried, or poisons the store. A batch that was not stored is never acknowledged."
+    ),
     Guarantee.POWER_SAFE,
 )
 def disk_full(context: RuleContext) -> None:
@@ -123,17 +132,23 @@ def disk_full(context: RuleContext) -> None:
         if commit.reply.startswith(f"failed {STEP} StorageFull"):
             url = context.backend.url(commit.directory)
             observed = commit.worker.read(context.seed, STEP, url, commit.directory)
-            expect_step(observed, STEP - 1, STEP - 1, f"refused after {commit.fault}")
+            expect_step(observed, STEP - 1, STEP - 1, f"StorageFull after {commit.fault}")
             commit.worker.run(context.seed, STEP, 1)
         elif commit.reply != f"ack {STEP}":
-            raise RuleViolation(f"after {commit.fault}: {commit.reply}")
+            raise RuleViolation(
+                f"after {commit.fault}: expected StorageFull or StoragePoisoned, observed "
+                f"{commit.reply}"
+            )
         commit.worker.kill()
         expect_step(observe_store(context, commit.directory), STEP, STEP, f"after {commit.fault}")
 
 
 @rule(
     "ERR-05",
-    "Where a file may not grow any further nothing is acknowledged that is not there afterwards.",
+    (
+        "When a file reaches its size limit, no batch is acknowledged that is missing after "
+        "reopening."
+    ),
     Guarantee.KILL_SAFE,
 )
 def file_too_large(context: RuleContext) -> None:
@@ -144,27 +159,32 @@ def file_too_large(context: RuleContext) -> None:
     worker.run(seed, 1, 12)
     sizes = [path.stat().st_size for path in context.backend.files(directory)]
     if not sizes:
-        raise NotApplicable("the store keeps no files here that could grow")
+        raise NotApplicable("the store has no local files")
     worker.call("file_size", max(sizes))
     worker.send("run", seed, 13, steps)
-    reply = worker.receive_until("ran")
-    failed = reply[-2] if reply[-2].startswith("failed") else ""
+    replies = worker.receive_until("ran")
+    failed = replies[-2] if replies[-2].startswith("failed") else ""
     if failed and failed.split()[2].rstrip(":") not in {"StorageFull", "StoragePoisoned"}:
-        raise RuleViolation(f"a file could not grow: {failed}")
+        raise RuleViolation(
+            f"at the file size limit: expected StorageFull or StoragePoisoned, observed {failed}"
+        )
     worker.kill()
-    minimum, maximum = last_step(reply, "ack", 12), last_step(reply, "begin", 12)
+    minimum, maximum = last_step(replies, "ack", 12), last_step(replies, "begin", 12)
     reader = context.start_worker()
     expect_step(
         reader.read(seed, maximum, url, directory),
         minimum,
         maximum,
-        f"a file could not grow: {reply[-2]}",
+        f"at the file size limit, after {replies[-2]}",
     )
     if not failed:
-        raise NotApplicable(f"{steps} commits make no file longer than the longest was")
+        raise NotApplicable(f"no file reached the size limit within {steps} commits")
 
 
-@rule("ERR-06", "Too many open files make an opening fail with a typed error, and do no harm.")
+@rule(
+    "ERR-06",
+    "Opening a store at the limit on open files raises a `StorageError` and loses no data.",
+)
 def too_many_files(context: RuleContext) -> None:
     directory, seed, steps = context.make_fast_directory("descriptors"), context.seed, 12
     url = context.backend.url(directory)
@@ -172,7 +192,7 @@ def too_many_files(context: RuleContext) -> None:
     writer.call("open", url, str(directory))
     writer.run(seed, 1, steps)
     if not context.backend.files(directory):
-        raise NotApplicable("the store keeps no files here")
+        raise NotApplicable("the store has no local files")
     writer.call("close")
     for limit in range(_MAX_DESCRIPTORS):
         opener = context.start_worker()
@@ -182,22 +202,32 @@ def too_many_files(context: RuleContext) -> None:
         if reply == "opened":
             break
         if not reply.startswith("refused"):
-            raise RuleViolation(f"with room for {limit} open files: {reply}")
+            raise RuleViolation(
+                f"with {limit} file descriptors available: expected a StorageError, observed "
+                f"{reply}"
+            )
     reader = context.start_worker()
-    expect_step(reader.read(seed, steps, url, directory), steps, steps, "after too many open files")
+    expect_step(
+        reader.read(seed, steps, url, directory),
+        steps,
+        steps,
+        "after opening at the limit on open files",
+    )
 
 
-@rule("ERR-07", "A directory or files without permission to write are refused with a typed error.")
+@rule(
+    "ERR-07", "Opening a store without write permission raises a `StorageError` and loses no data."
+)
 def no_permission(context: RuleContext) -> None:
     directory, seed, steps = context.make_fast_directory("permission"), context.seed, 12
-    created, empty = directory / "made", directory / "empty"
+    created, empty = directory / "existing", directory / "empty"
     for path in (created, empty):
         path.mkdir()
     writer = context.start_worker()
     writer.call("open", context.backend.url(created), str(created))
     writer.run(seed, 1, steps)
     if not context.backend.files(created):
-        raise NotApplicable("the store keeps no files here")
+        raise NotApplicable("the store has no local files")
     writer.call("close")
     modes = {path: path.stat().st_mode for path in [directory, *directory.rglob("*")]}
     for path, mode in modes.items():
@@ -207,29 +237,35 @@ def no_permission(context: RuleContext) -> None:
             opener = context.start_worker()
             user = opener.request("drop_privileges")
             if user == "user 0" or not user.startswith("user"):
-                raise NotVerifiable(f"nobody else can be become here: {user}")
+                raise NotVerifiable(f"cannot switch to an unprivileged user: {user}")
             reply = opener.request("open", context.backend.url(path), str(path))
             if not reply.startswith("refused"):
-                raise RuleViolation(f"without permission to write in {path.name}: {reply}")
+                raise RuleViolation(
+                    f"opening the {path.name} directory without write permission: expected a "
+                    f"StorageError, observed {reply}"
+                )
             opener.close()
     finally:
         for path, mode in modes.items():
             path.chmod(mode)
     reader = context.start_worker()
     observed = reader.read(seed, steps, context.backend.url(created), created)
-    expect_step(observed, steps, steps, "after it was opened without permission")
+    expect_step(observed, steps, steps, "after opening without write permission")
 
 
 @rule(
     "ERR-08",
-    "A map that is full refuses a batch, keeps what there is, and serves again when it may grow.",
+    (
+        "A store with a `map_size` option raises `StorageFull` when its map is full, keeps "
+        "its data, and accepts writes again once the map may grow."
+    ),
 )
 def map_full(context: RuleContext) -> None:
     small = "map_size=1MiB&max_map_size=1MiB"
     try:
         store = context.backend.open(context.directory, query=small)
     except ConfigError as error:
-        raise NotApplicable(f"the store has no map: {error}") from error
+        raise NotApplicable(f"the store has no map_size option: {error}") from error
     try:
         log = store.log(make_identity())
         try:
@@ -238,42 +274,42 @@ def map_full(context: RuleContext) -> None:
         except StorageFull:
             pass
         else:
-            raise RuleViolation("64 entries of 50,000 bytes fit into a map of one MiB")
-        kept = log.get_range(1, log.last_id.index)
+            raise RuleViolation("64 entries of 50,000 bytes were accepted into a map of 1 MiB")
+        acknowledged = log.get_range(1, log.last_id.index)
     finally:
         store.close()
     log = context.open_log()
-    if not kept or log.get_range(1, log.last_id.index) != kept:
+    if not acknowledged or log.get_range(1, log.last_id.index) != acknowledged:
         raise RuleViolation(
-            f"{len(kept)} entries were acknowledged, and the log ends at {log.last()}"
+            f"{len(acknowledged)} entries were acknowledged, but the reopened log ends at {log.last()}"
         )
     log.append(make_entries(1, log.last_id, size=50_000))
 
 
 @rule(
     "ERR-09",
-    "An opening in which a sync fails is refused with a typed error, or what it shows is on the disk; the "
-    "next one shows all that was acknowledged.",
+    (
+        "If a sync fails while a store is being opened, the open raises a `StorageError` or "
+        "serves only durable data. The next open serves all acknowledged batches."
+    ),
     Guarantee.POWER_SAFE,
 )
 def opening_fails_to_sync(context: RuleContext) -> None:
-    commit = crash_after_failed_sync(
-        context
-    )  # so that there is something that is not yet on the disk
+    commit = crash_after_failed_sync(context)  # This leaves data that is not on disk yet.
     tree = read_tree(commit.directory)
-    tried = 0
+    injected = 0
     for name in FAILING_SYNCS:
         for number in count(1):
             write_tree(tree, commit.directory)
             if not _open_with_fault(context, commit, f"{name}:error=EIO:when={number}"):
                 break
-            tried += 1
-    if not tried:
-        raise NotApplicable("an opening makes no sync that could fail")
+            injected += 1
+    if not injected:
+        raise NotApplicable("opening the store makes no sync that could fail")
 
 
 def _open_with_fault(context: RuleContext, commit: FaultedCommit, fault: str) -> bool:
-    """Opens the store with a fault, and then without; answers whether the fault happened."""
+    """Open the store with a fault and then without it. Return False if the fault was not triggered."""
     opener, reader, minimum = context.start_worker(), context.start_worker(), commit.acknowledged
     url = context.backend.url(commit.directory)
     with trace_syscalls(opener, fault) as opening:
@@ -286,12 +322,20 @@ def _open_with_fault(context: RuleContext, commit: FaultedCommit, fault: str) ->
     if served.outcome != "refused":
         expect_step(served, minimum, STEP, f"after {commit.fault}")
         check_power_loss(
-            context, commit, [replay.disk.add_crash_point("anything after it")], served, served.step
+            context,
+            commit,
+            [replay.disk.add_crash_point("the first call after the open")],
+            served,
+            served.step,
         )
     with trace_syscalls(reader) as reading:
         second = reader.read(context.seed, STEP, url, commit.directory)
         reader.kill()
-    expect_step(second, max(minimum, served.step), STEP, f"after {commit.fault}, opened again")
-    end = replay.add_process(reading).disk.add_crash_point("anything after the store was read")
+    expect_step(
+        second, max(minimum, served.step), STEP, f"after {commit.fault}, on the second open"
+    )
+    end = replay.add_process(reading).disk.add_crash_point(
+        "the first call after the store was read"
+    )
     check_power_loss(context, commit, [end], second, second.step)
     return True

@@ -1,4 +1,4 @@
-"""GROUP: the logs of several groups in one store know nothing of each other."""
+"""GROUP rules: the logs of different groups in one store are independent."""
 
 from __future__ import annotations
 
@@ -13,8 +13,11 @@ from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_ra
 __all__: list[str] = []
 
 
-@rule("GROUP-01", "What one log appends, cuts, prunes or resets does not change another.")
-def apart(context: RuleContext) -> None:
+@rule(
+    "GROUP-01",
+    "Appending to, truncating, pruning or resetting one log does not change another log.",
+)
+def independent_logs(context: RuleContext) -> None:
     store = context.open()
     a, b, c = (store.log(make_identity(name)) for name in "abc")
     expected = make_entries(60, size=3_000)
@@ -22,34 +25,43 @@ def apart(context: RuleContext) -> None:
         log.append(expected)
     others = make_entries(60, size=3_000, tag="b")
     b.write(WriteBatch(truncate_from=1, entries=others))
-    assert_entries(a, expected, "another log was overwritten, and")
+    assert_entries(a, expected, "after another log was overwritten")
     b.prune_prefix(31)
     a.truncate(30)
     c.reset_to(LogId(4, 9, 9))
     a.write(WriteBatch(hard_state=make_hard_state(a, term=9)))
-    assert_entries(a, expected[:29], "others were pruned and reset, and")
+    assert_entries(a, expected[:29], "after other logs were pruned and reset")
     assert_entries(
-        b, others[31:], "others were cut and reset, and", LogId(1, 31, others[30].checksum)
+        b,
+        others[31:],
+        "after other logs were truncated and reset",
+        LogId(1, 31, others[30].checksum),
     )
-    assert_entries(c, [], "others were cut and pruned, and", LogId(4, 9, 9))
+    assert_entries(c, [], "after other logs were truncated and pruned", LogId(4, 9, 9))
     if (b.hard_state.term, c.hard_state.term) != (0, 0):
-        raise RuleViolation("one log's term has become another's")
+        raise RuleViolation("changing one log's term changed the term of another log")
 
 
-@rule("GROUP-02", "A store names the logs that it holds, each with the identity it was made with.")
-def named(context: RuleContext) -> None:
+@rule(
+    "GROUP-02", "`logs()` lists every log in the store, each with the identity it was created with."
+)
+def list_logs(context: RuleContext) -> None:
     store = context.open()
     created = [make_identity(name, machine="counter", term=name) for name in "abc"]
     for each in created:
         store.log(each)
     if sorted(store.logs(), key=lambda each: each.group) != created:
-        raise RuleViolation(f"three logs were made, and it names {store.logs()}")
+        raise RuleViolation(f"three logs were created, but logs() returns {store.logs()}")
 
 
 @rule(
-    "GROUP-03", "A retired log is forgotten, alone; opened again it is new, with another store id."
+    "GROUP-03",
+    (
+        "Deleting a log removes only that log. Opening it again creates an empty log with a "
+        "new store id."
+    ),
 )
-def retired(context: RuleContext) -> None:
+def delete_log(context: RuleContext) -> None:
     store = context.open()
     log, other = store.log(make_identity("a")), store.log(make_identity("b"))
     expected = make_entries(30, size=3_000)
@@ -57,22 +69,25 @@ def retired(context: RuleContext) -> None:
     other.append(expected)
     store_id = log.hard_state.store
     log.delete()
-    with assert_raises(StorageClosed, "an append to a retired log"):
+    with assert_raises(StorageClosed, "an append to a deleted log"):
         log.append(make_entries(1, log.last_id))
     if store.logs() != [make_identity("b")]:
-        raise RuleViolation(f"a log was retired, and the store names {store.logs()}")
+        raise RuleViolation(f"after one of two logs was deleted, logs() returns {store.logs()}")
     log = store.log(make_identity("a"))
-    assert_entries(log, [], "retired and made anew,")
+    assert_entries(log, [], "after the log was deleted and created again")
     if log.hard_state.store == store_id:
         raise RuleViolation(
-            "a log that was retired came back with the same store id, and has forgotten all"
+            "a deleted log was created again with the same store id, although it has lost its state"
         )
-    assert_entries(other, expected, "its neighbour was retired, and")
+    assert_entries(other, expected, "after another log was deleted")
 
 
 @rule(
     "GROUP-04",
-    "Each log is there again, as itself, when the store is opened again.",
+    (
+        "After the store is reopened, every log has the same identity, entries and store id, "
+        "and deleted logs stay deleted."
+    ),
     Guarantee.KILL_SAFE,
 )
 def reopen(context: RuleContext) -> None:
@@ -87,9 +102,11 @@ def reopen(context: RuleContext) -> None:
     context.close()
     store = context.open()
     if sorted(store.logs(), key=lambda each: each.group) != [*created.values()]:
-        raise RuleViolation(f"opened again, the store names {store.logs()}")
+        raise RuleViolation(f"after reopening, logs() returns {store.logs()}")
     for name, store_id in store_ids.items():
         log = store.log(created[name])
-        assert_entries(log, runs[name], f"opened again, log {name}:")
+        assert_entries(log, runs[name], f"log {name} after reopening")
         if log.hard_state.store != store_id:
-            raise RuleViolation(f"opened again, log {name} has another store id, as if it were new")
+            raise RuleViolation(
+                f"log {name} has a different store id after reopening, as if it were new"
+            )

@@ -1,4 +1,4 @@
-"""IDENT: whose a store is, who has it open, and whether it is the one that it was."""
+"""IDENT rules: locking, ownership and identity of a store and its logs."""
 
 from __future__ import annotations
 
@@ -31,18 +31,22 @@ from mosaik.testing.storage.workload import LOG_NAMES
 
 __all__: list[str] = []
 
-#: Another node than the kit's own.
+#: A peer id other than the kit's.
 _OTHER_PEER: Final = b"x" * 32
 
 
 def _require_files(context: RuleContext, directory: Path, what: str) -> None:
     if not context.backend.files(directory):
-        raise NotApplicable(f"the store keeps no files here that could be {what}")
+        raise NotApplicable(f"the store has no local files that could be {what}")
 
 
 @rule(
     "IDENT-01",
-    "While a process has the store open another one gets StorageLocked, at once, and disturbs nothing.",
+    (
+        "While one process has a store open, opening it from another process raises "
+        "`StorageLocked` immediately and has no effect. Closing the store or killing the "
+        "process releases the lock."
+    ),
     Guarantee.KILL_SAFE,
 )
 def one_opener(context: RuleContext) -> None:
@@ -51,20 +55,26 @@ def one_opener(context: RuleContext) -> None:
     url, directory = context.backend.url(context.directory), str(context.directory)
     reply = context.start_worker().request("open", url, directory)
     if not reply.startswith("refused StorageLocked"):
-        raise RuleViolation(f"a process has the store open, and another one was told: {reply}")
+        raise RuleViolation(
+            "a second process opened a store that was in use: expected StorageLocked, "
+            f"observed {reply}"
+        )
     more = make_entries(2, log.last_id)
     log.append(more)
-    assert_entries(log, [*expected, *more], "after another process asked for it")
+    assert_entries(log, [*expected, *more], "after another process tried to open the store")
     context.close()
     worker = context.start_worker()
-    worker.call("open", url, directory)  # now it is free …
+    worker.call("open", url, directory)  # Closing the store releases the lock.
     worker.kill()
-    context.start_worker().call("open", url, directory)  # … and again when its holder has died
+    context.start_worker().call("open", url, directory)  # So does the death of the process.
 
 
 @rule(
     "IDENT-02",
-    "A store belongs to the node that made it; another one gets StorageMismatch.",
+    (
+        "A store belongs to the node that created it. Opening it as another node raises "
+        "`StorageMismatch`."
+    ),
     Guarantee.KILL_SAFE,
 )
 def one_owner(context: RuleContext) -> None:
@@ -74,52 +84,63 @@ def one_owner(context: RuleContext) -> None:
         context.open(peer=_OTHER_PEER).log(make_identity(peer=_OTHER_PEER))
 
 
-@rule("IDENT-03", "A log is not opened for another node than the one that opened the store.")
+@rule(
+    "IDENT-03",
+    ("Opening a log for a node other than the one that opened the store raises `StorageMismatch`."),
+)
 def own_logs(context: RuleContext) -> None:
     store = context.open()
     with assert_raises(StorageMismatch, "opening a log for another node"):
         store.log(make_identity(peer=_OTHER_PEER))
     if store.logs():
-        raise RuleViolation(f"a log was refused, and yet made: {store.logs()}")
+        raise RuleViolation(f"opening a log failed, but created it: {store.logs()}")
 
 
 @rule(
     "IDENT-04",
-    "The log of a key is not opened under other parameters; the error names the one that differs.",
+    (
+        "Opening the log of a group key with different group id components raises "
+        "`StorageMismatch`, which names the component that differs."
+    ),
 )
 def same_parameters(context: RuleContext) -> None:
     store = context.open()
     created = make_identity("a", machine="counter", pace="0.5")
     store.log(created).append(make_entries(3))
     changed = msgspec.structs.replace(
-        created, group=b"n" * 32, parts={"machine": "counter", "pace": "0.25"}
+        created, group=b"n" * 32, components={"machine": "counter", "pace": "0.25"}
     )
-    with assert_raises(StorageMismatch, "opening a key's log under other parameters"):
+    with assert_raises(StorageMismatch, "opening a key's log with different components"):
         store.log(changed)
     try:
         store.log(changed)
     except StorageMismatch as error:
         if error.part != "pace" or "0.5" not in str(error) or "0.25" not in str(error):
-            raise RuleViolation(f"pace was 0.5 and is 0.25, and the error says: {error}") from error
+            raise RuleViolation(
+                f"the component pace changed from 0.5 to 0.25, but the error says: {error}"
+            ) from error
     if store.logs() != [created]:
-        raise RuleViolation(f"a log was refused, and the store now names {store.logs()}")
+        raise RuleViolation(f"opening a log failed, but logs() now returns {store.logs()}")
 
 
-@rule("IDENT-05", "The log of a group is not opened under another key.")
+@rule("IDENT-05", "Opening the log of a group with a different group key raises `StorageMismatch`.")
 def same_key(context: RuleContext) -> None:
     store = context.open()
     created = make_identity("a")
     store.log(created).append(make_entries(3))
-    with assert_raises(StorageMismatch, "opening a group's log under another key"):
+    with assert_raises(StorageMismatch, "opening a group's log with a different key"):
         store.log(msgspec.structs.replace(created, key=b"x" * 32))
 
 
 @rule(
     "IDENT-06",
-    "The files of another node's store in place of its own are refused, not served.",
+    (
+        "If a store's files are replaced with those of another node's store, opening it "
+        "raises `StorageMismatch`."
+    ),
     Guarantee.KILL_SAFE,
 )
-def swapped(context: RuleContext) -> None:
+def swapped_files(context: RuleContext) -> None:
     context.make_filled_log(10)
     context.close()
     _require_files(context, context.directory, "exchanged")
@@ -130,22 +151,27 @@ def swapped(context: RuleContext) -> None:
     shutil.rmtree(context.directory)
     foreign.rename(context.directory)
     foreign.mkdir()
-    with assert_raises(StorageMismatch, "opening a store in whose place another node's files lie"):
+    with assert_raises(
+        StorageMismatch, "opening a store that was replaced with another node's files"
+    ):
         context.open_log()
 
 
 @rule(
     "IDENT-07",
-    "An older copy of the data under the newer mark of what was acknowledged is refused: nothing "
-    "acknowledged disappears.",
+    (
+        "If the data files are replaced with an older copy and the watermark is kept, "
+        "opening the log raises `CorruptEntry`. Acknowledged entries never disappear "
+        "silently."
+    ),
     Guarantee.CORRUPTION_DETECTING,
 )
-def restored(context: RuleContext) -> None:
-    """A copy that is older as a whole looks like a store that was never newer; peers find that out."""
+def stale_copy(context: RuleContext) -> None:
+    """Only a partial rollback can be detected locally. Peers detect a rollback of the whole store."""
     log = context.make_filled_log(10)
     context.close()
     _require_files(context, context.directory, "restored")
-    backup = context.make_directory("kept")
+    backup = context.make_directory("backup")
     shutil.copytree(context.directory, backup, dirs_exist_ok=True)
     log = context.open_log()
     for _ in range(3):
@@ -156,7 +182,7 @@ def restored(context: RuleContext) -> None:
         path for path in context.backend.files(context.directory) if "watermark" in path.name
     ]
     if not watermarks:
-        raise NotApplicable("the store keeps no watermark apart from its data")
+        raise NotApplicable("the store has no separate watermark file")
     for path in context.backend.files(context.directory):
         if path not in watermarks:
             path.unlink()
@@ -169,24 +195,24 @@ def restored(context: RuleContext) -> None:
         return
     except StorageError as error:
         raise RuleViolation(
-            f"it should be refused with CorruptEntry, and was with: {error!r}"
+            f"opening a stale copy should raise CorruptEntry, but raised {error!r}"
         ) from error
     if view_of(log).entries != tuple(expected):
         raise RuleViolation(
-            f"40 entries were acknowledged; of an older copy it serves {view_of(log)}"
+            f"40 entries were acknowledged, but a stale copy was served: {view_of(log)}"
         )
 
 
 @rule(
     "IDENT-08",
-    "A store that a newer mosaik wrote is refused, and left as it is.",
+    ("Opening a store of a newer format raises `StorageFormatTooNew` and does not modify it."),
     Guarantee.KILL_SAFE,
 )
 def newer_format(context: RuleContext) -> None:
     with _patched(metadata, "FORMAT", metadata.FORMAT + 1):
         store = context.open()
         if not isinstance(_innermost(store), EngineStore):
-            raise NotApplicable("the store keeps its records in a way of its own")
+            raise NotApplicable("the store does not use mosaik's record format")
         store.log(make_identity()).append(make_entries(3))
         context.close()
     with assert_raises(StorageFormatTooNew, "opening a store of a newer format"):
@@ -195,24 +221,27 @@ def newer_format(context: RuleContext) -> None:
         assert_entries(
             context.open_log(),
             make_entries(3),
-            "refused by an older mosaik, and opened by a newer one,",
+            "after an older version refused to open the store",
         )
 
 
 @rule(
     "IDENT-09",
-    "With sync=os, after the machine has restarted under an open store its logs are empty under new ids: "
-    "nobody votes who may have forgotten.",
+    (
+        "With `sync=os`, a store that was open when the machine rebooted comes back with "
+        "empty logs and new store ids, so that a replica that may have lost writes cannot "
+        "vote as before."
+    ),
     Guarantee.KILL_SAFE,
 )
-def restarted(context: RuleContext) -> None:
+def reboot(context: RuleContext) -> None:
     directory = context.make_fast_directory("boot")
     url = context.backend.url(directory, "sync=os")
     try:
         context.backend.open(directory, query="sync=os").close()
     except ConfigError as error:
-        raise NotApplicable(f"the store has no such option: {error}") from error
-    _require_files(context, directory, "lost with the machine's memory")
+        raise NotApplicable(f"the store has no sync=os option: {error}") from error
+    _require_files(context, directory, "lost in a reboot")
     worker = context.start_worker()
     worker.call("open", url, str(directory))
     worker.run(context.seed, 1, 6)
@@ -222,11 +251,9 @@ def restarted(context: RuleContext) -> None:
         store = context.backend.open(directory, query="sync=os")
         logs = [store.log(make_identity(name)) for name in LOG_NAMES]
         for log, store_id in zip(logs, observed.store_ids, strict=True):
-            assert_entries(log, [], "after the machine restarted")
+            assert_entries(log, [], "after a reboot")
             if log.hard_state.store.hex() == store_id:
-                raise RuleViolation(
-                    "after the machine restarted an unsynced log has kept its store id"
-                )
+                raise RuleViolation("after a reboot, an unsynced log kept its store id")
         store.close()
 
 

@@ -1,4 +1,4 @@
-"""KILL: what was acknowledged outlives the process, however it ends."""
+"""KILL rules: acknowledged writes survive the death of the process."""
 
 from __future__ import annotations
 
@@ -31,29 +31,29 @@ from mosaik.testing.storage.workload import Observation, Workload
 
 __all__ = ["expect_step", "last_step", "require_poisoned"]
 
-#: Steps of a history after which it begins anew with batches of the same kinds.
+#: The number of steps in one cycle of the workload.
 _CYCLE_LENGTH: Final = 12
-#: A step that appends to one log, and truncates the other.
+#: A step that appends to one log and truncates the other.
 _TWO_LOG_STEP: Final = 9
-#: Kills in the middle of writing, and how many where no call can be chosen for them.
+#: The number of kills at random times. Without strace, many more replace the targeted kills.
 _RANDOM_KILLS: Final = 5
 _RANDOM_KILLS_WITHOUT_STRACE: Final = 60
 _KILLS_WHILE_OPENING: Final = 6
-#: More steps than a process writes before it is killed.
+#: More steps than a worker can write before it is killed.
 _ENDLESS: Final = 1_000_000
 
 
 def last_step(lines: Sequence[str], word: str, default: int) -> int:
-    """The number of the last line that begins with a word."""
+    """Return the step number in the last reply that starts with `word`, or `default`."""
     numbers = [int(line.split()[1]) for line in lines if line.startswith(word)]
     return numbers[-1] if numbers else default
 
 
 def expect_step(observed: Observation, minimum: int, maximum: int, when: str) -> int:
-    """The step that was found.
+    """Assert that the store holds a step from `minimum` to `maximum`, and return that step.
 
     Raises:
-        Broken: it is none from ``least`` to ``most``.
+        RuleViolation: It holds something else. `when` starts the message.
     """
     is_valid = (
         observed.outcome in {"state", "suspect"}
@@ -63,38 +63,42 @@ def expect_step(observed: Observation, minimum: int, maximum: int, when: str) ->
         wanted = (
             f"step {minimum}" if minimum == maximum else f"one of the steps {minimum} to {maximum}"
         )
-        raise RuleViolation(f"{when}: {wanted} should be there, and the store gives: {observed}")
+        raise RuleViolation(f"{when}: expected {wanted}, observed {observed}")
     return observed.step
 
 
 def require_poisoned(writer: WorkerProcess, seed: int, step: int) -> None:
-    """A commit has failed; this opening may acknowledge nothing more."""
+    """Assert that a store whose commit failed acknowledges no further commit."""
     writer.send("run", seed, step, 1)
-    reply = writer.receive_until("ran")
-    if not reply[-2].startswith((f"failed {step} StoragePoisoned", f"failed {step} StorageLost")):
+    replies = writer.receive_until("ran")
+    if not replies[-2].startswith((f"failed {step} StoragePoisoned", f"failed {step} StorageLost")):
         raise RuleViolation(
-            f"a commit had failed with its outcome unknown, and the next one: {reply[-2]}"
+            "after a commit with an unknown outcome, the next commit should raise "
+            f"StoragePoisoned or StorageLost, observed {replies[-2]}"
         )
 
 
 @rule(
     "KILL-01",
-    "After a SIGKILL all acknowledged batches are there, and at most the one that was under way, whole.",
+    (
+        "After SIGKILL, all acknowledged batches are present. The commit in progress is "
+        "wholly present or wholly absent."
+    ),
     Guarantee.KILL_SAFE,
 )
 def killed_while_writing(context: RuleContext) -> None:
     _kill_at_random(context, _RANDOM_KILLS)
     try:
         _kill_at_every_call(context)
-    except NotVerifiable:  # then it takes many more to meet what a commit leaves for a moment only
+    except NotVerifiable:  # It takes many random kills to hit a short window within a commit.
         _kill_at_random(context, _RANDOM_KILLS_WITHOUT_STRACE)
 
 
 def _kill_at_every_call(context: RuleContext) -> None:
-    """Kills at each write and each sync of a commit for two logs.
+    """Kill the writer at each write and each sync of a commit to two logs.
 
     Raises:
-        NotAttested: there is no tracer, or there are no files, or no such calls.
+        NotVerifiable: strace is missing, the store has no local files, or it makes no such call.
     """
     require_strace()
     directory, seed = context.make_fast_directory("call"), context.seed
@@ -102,12 +106,10 @@ def _kill_at_every_call(context: RuleContext) -> None:
     writer = context.start_worker()
     writer.call("open", url, str(directory))
     writer.run(seed, 1, _TWO_LOG_STEP - 1)
-    writer.call("idle")  # so that the truncation has a mark to lower
+    writer.call("idle")  # Write the watermark, so that the truncation has to lower it.
     writer.kill()
     if not context.backend.files(directory):
-        raise NotVerifiable(
-            "the store keeps no files here that could be as they were for each kill"
-        )
+        raise NotVerifiable("the store has no local files that could be restored before each kill")
     before = read_tree(directory)
 
     def commit(*inject: str) -> tuple[Sequence[Syscall], Sequence[str]]:
@@ -116,28 +118,29 @@ def _kill_at_every_call(context: RuleContext) -> None:
         worker.call("open", url, str(directory))
         with trace_syscalls(worker, *inject, content=False) as calls:
             worker.send("run", seed, _TWO_LOG_STEP, 1)
-            reply = worker.drain()
-            worker.kill()  # before the tracer is told to leave, which it cannot while threads die
+            replies = worker.drain()
+            # Kill it before strace detaches, which it cannot do while threads are exiting.
+            worker.kill()
         worker.close()
-        return calls, reply
+        return calls, replies
 
     calls, _ = commit()
     killed = False
     for (name, path), numbers in call_numbers(calls, (*WRITES, *SYNCS), directory).items():
         for when in numbers:
-            _, reply = commit(f"{name}:signal=KILL:when={when}")
-            killed = killed or "ran" not in reply
+            _, replies = commit(f"{name}:signal=KILL:when={when}")
+            killed = killed or "ran" not in replies
             reader = context.start_worker()
             observed = reader.read(seed, _TWO_LOG_STEP, url, directory)
             reader.close()
-            at = f"killed at {name}({Path(path).name}), in the middle of a batch for two logs"
-            expect_step(observed, last_step(reply, "ack", _TWO_LOG_STEP - 1), _TWO_LOG_STEP, at)
+            at = f"killed at {name}({Path(path).name}) during a commit to two logs"
+            expect_step(observed, last_step(replies, "ack", _TWO_LOG_STEP - 1), _TWO_LOG_STEP, at)
     if not killed:
         raise NotVerifiable("a commit makes no call at which it could be killed")
 
 
 def _kill_at_random(context: RuleContext, rounds: int, query: str = "") -> None:
-    """Kills after a batch of each kind, and then in the middle of many."""
+    """Kill the writer after each kind of batch, and then `rounds` times during a commit."""
     rng = random.Random(f"{context.seed} {query}")
     directory = context.make_fast_directory("kill")
     url, seed = context.backend.url(directory, query), context.seed
@@ -145,39 +148,45 @@ def _kill_at_random(context: RuleContext, rounds: int, query: str = "") -> None:
     store_ids: tuple[str, ...] = ()
     minimum = maximum = 0
     for number in range(_CYCLE_LENGTH + rounds):
-        # Who reads what the last one left goes on writing, and is killed in turn.
+        # Each worker reads what the previous one left, continues writing, and is killed in turn.
         worker = context.start_worker()
         observed = worker.read(seed, maximum, url, directory)
         step = expect_step(
             observed, minimum, maximum, f"killed after step {minimum} was acknowledged"
         )
         if store_ids and observed.store_ids != store_ids:
-            raise RuleViolation("after a kill the logs have other store ids, as if they were new")
+            raise RuleViolation("the store ids changed after a kill, as if the logs were new")
         store_ids = observed.store_ids
         worker.call("open", url, str(directory))
-        if number < _CYCLE_LENGTH:  # after a batch of each kind …
+        if number < _CYCLE_LENGTH:  # First, kill after each kind of batch.
             worker.run(seed, step + 1, 1)
             minimum = maximum = step + 1
             worker.close()
             continue
-        both = [n for n in range(step + 2, step + 2 + _CYCLE_LENGTH) if len(workload.step(n)) > 1]
-        last, started = rng.choice(both), time.monotonic()
-        worker.send("run", seed, step + 1, _ENDLESS)  # … and in the middle of one for two logs
-        reply = worker.receive_until(f"begin {last}", "ran", "untyped")
-        # It has begun, and says nothing before its end: any moment of it is as good.
+        two_log_steps = [
+            n for n in range(step + 2, step + 2 + _CYCLE_LENGTH) if len(workload.step(n)) > 1
+        ]
+        last, started = rng.choice(two_log_steps), time.monotonic()
+        worker.send("run", seed, step + 1, _ENDLESS)  # Then kill during a commit to two logs.
+        replies = worker.receive_until(f"begin {last}", "ran", "untyped")
+        # The commit has begun and sends nothing until it ends. Wait a random part of its duration.
         time.sleep(rng.random() * (time.monotonic() - started) / (last - step))
         worker.kill()
-        reply += worker.drain()  # what it said before it died counts, read or not
-        if failed := [line for line in reply if line.startswith(("failed", "untyped"))]:
-            raise RuleViolation(f"in the middle of many batches: {failed[0]}")
-        minimum, maximum = last_step(reply, "ack", step), last_step(reply, "begin", step)
+        # Replies that were sent before the kill count, even if they had not been received.
+        replies += worker.drain()
+        if failed := [line for line in replies if line.startswith(("failed", "untyped"))]:
+            raise RuleViolation(f"a commit failed before the kill: {failed[0]}")
+        minimum, maximum = last_step(replies, "ack", step), last_step(replies, "begin", step)
     observed = context.start_worker().read(seed, maximum, url, directory)
     expect_step(observed, minimum, maximum, f"killed after step {minimum} was acknowledged")
 
 
 @rule(
     "KILL-02",
-    "A process killed while it opens or makes a store leaves it as it was, and it opens again.",
+    (
+        "Killing a process while it opens or creates a store loses no data, and the store "
+        "can be opened again."
+    ),
     Guarantee.KILL_SAFE,
 )
 def killed_while_opening(context: RuleContext) -> None:
@@ -186,23 +195,23 @@ def killed_while_opening(context: RuleContext) -> None:
     writer = context.start_worker()
     started = time.monotonic()
     writer.call("open", url, str(directory))
-    took = time.monotonic() - started
+    open_seconds = time.monotonic() - started
     writer.run(seed, 1, steps)
     writer.kill()
     for number in range(_KILLS_WHILE_OPENING):
-        _kill_while_opening(context, url, directory, took * number / _KILLS_WHILE_OPENING)
+        _kill_while_opening(context, url, directory, open_seconds * number / _KILLS_WHILE_OPENING)
         reader = context.start_worker()
         observed = reader.read(seed, steps, url, directory)
         reader.close()
-        expect_step(observed, steps, steps, "killed while it opened the store")
+        expect_step(observed, steps, steps, "killed while opening the store")
         new = context.make_fast_directory("make")
         _kill_while_opening(
-            context, context.backend.url(new), new, took * number / _KILLS_WHILE_OPENING
+            context, context.backend.url(new), new, open_seconds * number / _KILLS_WHILE_OPENING
         )
         reader = context.start_worker()
         observed = reader.read(seed, 0, context.backend.url(new), new)
         reader.close()
-        expect_step(observed, 0, 0, "killed while it made the store")
+        expect_step(observed, 0, 0, "killed while creating the store")
 
 
 def _kill_while_opening(context: RuleContext, url: str, directory: Path, seconds: float) -> None:
@@ -215,10 +224,13 @@ def _kill_while_opening(context: RuleContext, url: str, directory: Path, seconds
 
 @rule(
     "KILL-03",
-    "What a store shows after a kill, and acknowledges then, is still there when the power fails, too.",
+    (
+        "Whatever a store serves or acknowledges after recovering from a kill also survives "
+        "a later power failure."
+    ),
     Guarantee.POWER_SAFE,
 )
-def nothing_read_is_gone(context: RuleContext) -> None:
+def power_loss_after_kill(context: RuleContext) -> None:
     writer, directory, _ = _prepare_writer(context)
     with trace_syscalls(writer, content=False) as calls:
         writer.run(context.seed, _TWO_LOG_STEP, 1)
@@ -234,50 +246,55 @@ def nothing_read_is_gone(context: RuleContext) -> None:
 
 
 def _prepare_writer(context: RuleContext) -> tuple[WorkerProcess, Path, Sequence[Syscall]]:
-    """A process that has written all steps before the one for two logs, where, and by which calls."""
+    """Write the steps before `_TWO_LOG_STEP`. Return the worker, the directory and the calls."""
     directory = context.make_fast_directory("read")
     writer = context.start_worker()
     with trace_syscalls(writer) as calls:
         writer.call("open", context.backend.url(directory), str(directory))
         if not context.backend.files(directory):
-            raise NotVerifiable("the store keeps no files here whose loss could be tried")
+            raise NotVerifiable(
+                "the store has no local files, so a power failure cannot be simulated"
+            )
         writer.run(context.seed, 1, _TWO_LOG_STEP - 1)
         writer.call("idle")
     return writer, directory, calls
 
 
 def _kill_read_lose_power(context: RuleContext, kill: str) -> bool:
-    """Kills a process when it is about to make something durable: a written batch, or what comes before it.
-    The next one reads, and goes on with that batch if it is not there. Answers whether there was a kill."""
+    """Kill a writer at a sync, recover and commit in a new process, then simulate power failures.
+
+    Returns:
+        True if the kill was triggered.
+    """
     writer, directory, calls = _prepare_writer(context)
     seed, steps, url = context.seed, _TWO_LOG_STEP, context.backend.url(directory)
     with trace_syscalls(writer, kill) as last_calls:
         writer.send("run", seed, steps, 1)
-        reply = writer.drain()
+        replies = writer.drain()
         writer.kill()
     reader = context.start_worker()
     with trace_syscalls(reader) as reading:
         observed = reader.read(seed, steps, url, directory)
-    expect_step(observed, last_step(reply, "ack", steps - 1), steps, "killed before a sync")
+    expect_step(observed, last_step(replies, "ack", steps - 1), steps, "killed before a sync")
     with trace_syscalls(reader) as writing:
         reader.call("open", url, str(directory))
         reader.run(seed, observed.step + 1, 1)
         reader.kill()
     replay = SyscallReplay(directory).add_process(calls).add_calls(last_calls).add_process(reading)
-    read = replay.disk.add_crash_point("anything after the store was read")
-    written = replay.add_calls(writing).disk.add_crash_point("anything after the next batch")
-    _check_power_loss(context, directory, read, observed, f"the store then gave: {observed}")
+    read = replay.disk.add_crash_point("the first call after the store was read")
+    written = replay.add_calls(writing).disk.add_crash_point("the first call after the next commit")
+    _check_power_loss(context, directory, read, observed, f"the store then served {observed}")
     continued = msgspec.structs.replace(observed, step=observed.step + 1)
     _check_power_loss(
-        context, directory, written, continued, f"step {continued.step} was acknowledged then"
+        context, directory, written, continued, f"step {continued.step} was then acknowledged"
     )
-    return "ran" not in reply
+    return "ran" not in replies
 
 
 def _check_power_loss(
     context: RuleContext, directory: Path, point: CrashPoint, observed: Observation, situation: str
 ) -> None:
-    """What was found at that moment is found on every disk that it may leave."""
+    """Check that sampled crash states at `point` give the same step and store ids as `observed`."""
     reopener = Reopener(context, directory, context.seed, observed.step)
     rng = random.Random(context.seed)
     states = list(crash_states([point], rng))
@@ -289,16 +306,18 @@ def _check_power_loss(
             observed.store_ids,
         ):
             raise RuleViolation(
-                f"a process was killed before a sync; {situation}; after the power failed, too, it gives: {second} "
-                f"({crash})"
+                f"a process was killed before a sync; {situation}; but after a power "
+                f"failure, observed {second} ({crash})"
             )
     reopener.close()
 
 
 @rule(
     "KILL-04",
-    "When the server that holds the data is killed, all acknowledged batches are there afterwards, and "
-    "the opening that lost it acknowledges nothing more.",
+    (
+        "If the server that holds the data is killed, all acknowledged batches survive, and "
+        "the store that lost its connection acknowledges nothing more."
+    ),
     Guarantee.KILL_SAFE,
 )
 def killed_server(context: RuleContext) -> None:
@@ -308,16 +327,19 @@ def killed_server(context: RuleContext) -> None:
         writer = context.start_worker()
         writer.call("open", url, str(context.directory))
         if context.backend.files(context.directory):
-            raise NotApplicable("the data is in files, and held by no server that could be killed")
+            raise NotApplicable("the store has local files and no server")
         writer.send("run", seed, step + 1, _ENDLESS)
-        reply = [writer.receive() for _ in range(20)]
+        replies = [writer.receive() for _ in range(20)]
         if not context.backend.kill_server():
-            raise NotVerifiable("nobody has told the kit how to kill what holds the data")
-        reply += writer.receive_until("ran", timeout=60)
-        minimum, maximum = last_step(reply, "ack", step), last_step(reply, "begin", step)
-        if "untyped" in reply[-2]:
+            raise NotVerifiable(
+                "the store has no local files; implement BackendUnderTest.kill_server"
+            )
+        replies += writer.receive_until("ran", timeout=60)
+        minimum, maximum = last_step(replies, "ack", step), last_step(replies, "begin", step)
+        if "untyped" in replies[-2]:
             raise RuleViolation(
-                f"the server was killed, and a commit ended without a typed error: {reply[-2]}"
+                "after the server was killed, a commit should raise a StorageError, "
+                f"observed {replies[-2]}"
             )
         require_poisoned(writer, seed, maximum)
         writer.close()
@@ -331,7 +353,7 @@ def killed_server(context: RuleContext) -> None:
 
 @rule(
     "KILL-05",
-    "With sync=os a kill takes as little as without it, where a store has that option.",
+    "With `sync=os`, acknowledged batches still survive SIGKILL.",
     Guarantee.KILL_SAFE,
 )
 def killed_while_writing_unsynced(context: RuleContext) -> None:
@@ -339,5 +361,5 @@ def killed_while_writing_unsynced(context: RuleContext) -> None:
     try:
         context.backend.open(directory, query="sync=os").close()
     except ConfigError as error:
-        raise NotApplicable(f"the store has no such option: {error}") from error
+        raise NotApplicable(f"the store has no sync=os option: {error}") from error
     _kill_at_random(context, _RANDOM_KILLS, "sync=os")

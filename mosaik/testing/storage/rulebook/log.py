@@ -1,4 +1,4 @@
-"""LOG: entries are read as they were written, and nothing else is."""
+"""LOG rules: appending, reading, truncating and pruning entries."""
 
 from __future__ import annotations
 
@@ -20,40 +20,55 @@ from mosaik.testing.storage.rulebook.assertions import (
 
 __all__: list[str] = []
 
-#: Far beyond what 32 bits hold.
-_FAR: Final = 1 << 40
+#: An index that does not fit in 32 bits.
+_LARGE_INDEX: Final = 1 << 40
 _ALL: Final = 1 << 62
-#: Bytes of the largest payload that an entry holds.
-_LARGEST: Final = MAX_ENTRY_SIZE - HEADER_SIZE
+#: The largest payload of an entry, in bytes.
+_MAX_PAYLOAD: Final = MAX_ENTRY_SIZE - HEADER_SIZE
 
 
-@rule("LOG-01", "A new log is empty: nothing to read, both ends at zero, a store id of its own.")
+@rule(
+    "LOG-01",
+    (
+        "A new log has no entries and no snapshot, its last index is 0, and it has its own "
+        "random store id."
+    ),
+)
 def empty(context: RuleContext) -> None:
     log = context.open_log()
-    assert_entries(log, [], "new,")
+    assert_entries(log, [], "in a new log")
     if tuple(log.last()) != (0, 0) or log.snapshot is not None or log.suspect is not None:
-        raise RuleViolation(f"a new log: last {log.last()}, {log.snapshot}, suspect {log.suspect}")
+        raise RuleViolation(
+            f"a new log is not empty: last() {log.last()}, snapshot {log.snapshot}, suspect "
+            f"{log.suspect}"
+        )
     if len(log.hard_state.store) != 16 or not any(log.hard_state.store):
         raise RuleViolation(
-            f"a new log has the store id {log.hard_state.store!r}, not 16 random bytes"
+            f"a new log has the store id {log.hard_state.store!r}, expected 16 random bytes"
         )
     if log.store.log(make_identity("other")).hard_state.store == log.hard_state.store:
         raise RuleViolation("two new logs have the same store id")
 
 
-@rule("LOG-02", "Appended entries are read back, byte for byte, as soon as append has returned.")
-def appended(context: RuleContext) -> None:
+@rule("LOG-02", "Appended entries can be read back, byte for byte, as soon as `append` returns.")
+def append(context: RuleContext) -> None:
     log, written = context.open_log(), make_entries(25)
     for first, last in ((0, 1), (1, 2), (2, 9), (9, 25)):
         log.append(written[first:last])
-        assert_entries(log, written[:last], f"after {last} entries")
+        assert_entries(log, written[:last], f"after appending {last} entries")
     for entry in written:
         if (observed := log.get(entry.index)) is None or observed.sealed != entry.sealed:
-            raise RuleViolation(f"get({entry.index}) gives {observed}")
+            raise RuleViolation(f"get({entry.index}) returned {observed}, not the appended entry")
 
 
-@rule("LOG-03", "A range is clamped to what is there; an empty or reversed one gives nothing.")
-def clamped(context: RuleContext) -> None:
+@rule(
+    "LOG-03",
+    (
+        "`get_range` clamps the range to the available entries. An empty or reversed range "
+        "returns no entries."
+    ),
+)
+def range_bounds(context: RuleContext) -> None:
     log, written = context.open_log(), make_entries(20)
     log.append(written)
     log.prune_prefix(5)
@@ -68,148 +83,181 @@ def clamped(context: RuleContext) -> None:
         (0, 5),
         (9, 3),
     ):
-        is_valid = [entry for entry in written[5:] if first <= entry.index <= last]
-        if log.get_range(first, last) != is_valid:
+        expected = [entry for entry in written[5:] if first <= entry.index <= last]
+        if log.get_range(first, last) != expected:
             raise RuleViolation(
-                f"get_range({first}, {last}) of 6 to 20: {log.get_range(first, last)}"
+                f"get_range({first}, {last}) on a log with entries 6 to 20 returned "
+                f"{log.get_range(first, last)}"
             )
 
 
-@rule("LOG-04", "A range stops once so many bytes were collected, after at least one entry.")
-def paged(context: RuleContext) -> None:
+@rule(
+    "LOG-04",
+    (
+        "`get_range` stops as soon as it has collected `limit` bytes, but returns at least one "
+        "entry."
+    ),
+)
+def range_limit(context: RuleContext) -> None:
     log, written = context.open_log(), make_entries(400, size=700)
     log.append(written)
     size = len(written[0].sealed)
     for limit in (0, 1, size - 1, size, size + 1, 10 * size, 333 * size):
-        got: list[int] = []
-        while page := log.get_range(len(got) + 1, _ALL, limit=limit):
-            bytes_ = sum(len(entry.sealed) for entry in page)
-            early = bytes_ < limit and page[-1] != written[-1]
-            if early or (len(page) > 1 and bytes_ - len(page[-1].sealed) >= limit):
+        indexes: list[int] = []
+        while page := log.get_range(len(indexes) + 1, _ALL, limit=limit):
+            page_bytes = sum(len(entry.sealed) for entry in page)
+            early = page_bytes < limit and page[-1] != written[-1]
+            if early or (len(page) > 1 and page_bytes - len(page[-1].sealed) >= limit):
                 raise RuleViolation(
-                    f"with limit={limit} a page of {len(page)} entries has {bytes_} bytes"
+                    f"with limit={limit} a page of {len(page)} entries has {page_bytes} bytes"
                 )
             if [entry.sealed for entry in page] != [
-                entry.sealed for entry in written[len(got) : len(got) + len(page)]
+                entry.sealed for entry in written[len(indexes) : len(indexes) + len(page)]
             ]:
                 raise RuleViolation(
-                    f"with limit={limit} a page from {len(got) + 1} on is not what is there"
+                    f"with limit={limit} the page from entry {len(indexes) + 1} has the wrong entries"
                 )
-            got += [entry.index for entry in page]
-            if limit < size and len(got) == 5:
-                break  # one at a time is slow, and all the same
+            indexes += [entry.index for entry in page]
+            if limit < size and len(indexes) == 5:
+                break  # Reading one entry per call is slow, and more calls would show nothing new.
         else:
-            if len(got) != len(written):
-                raise RuleViolation(f"with limit={limit} the pages end at entry {len(got)} of 400")
+            if len(indexes) != len(written):
+                raise RuleViolation(
+                    f"with limit={limit} the pages end at entry {len(indexes)} of 400"
+                )
 
 
-@rule("LOG-05", "Entries of no bytes and of the largest size are kept, alone and side by side.")
+@rule(
+    "LOG-05",
+    (
+        "Entries of any size, from the smallest to the maximum, are stored correctly, alone or "
+        "mixed in one batch."
+    ),
+)
 def sizes(context: RuleContext) -> None:
     log = context.open_log()
     expected: list[Entry[Any]] = []
-    for size in (0, 1, SEGMENT_SIZE - 100, SEGMENT_SIZE, SEGMENT_SIZE + 1, 0, _LARGEST, 3, 3):
+    for size in (0, 1, SEGMENT_SIZE - 100, SEGMENT_SIZE, SEGMENT_SIZE + 1, 0, _MAX_PAYLOAD, 3, 3):
         run = make_entries(2, last_id_of(expected), size=size)
         log.append(run)
         expected += run
-    assert_entries(log, expected, "after entries of every size")
+    assert_entries(log, expected, "after appending entries of many sizes")
     log.truncate(1)
     mixed: list[Entry[Any]] = []
     for size in (5, 200_000, 0, 70_000, 5):
         mixed += make_entries(1, last_id_of(mixed), size=size)
     log.append(mixed)
-    assert_entries(log, mixed, "after one batch of entries of several sizes")
+    assert_entries(log, mixed, "after one batch of mixed sizes")
     log.prune_prefix(1)
     log.truncate(5)
     assert_entries(
-        log, mixed[1:4], "after small ones were cut off around large ones", last_id_of(mixed[:1])
+        log,
+        mixed[1:4],
+        "after removing the small entries next to large ones",
+        last_id_of(mixed[:1]),
     )
     log.prune_prefix(2)
     log.truncate(4)
-    assert_entries(log, mixed[2:3], "after large ones were cut off", last_id_of(mixed[:2]))
+    assert_entries(log, mixed[2:3], "after removing the large entries", last_id_of(mixed[:2]))
 
 
-@rule("LOG-06", "The terms of all entries are known, and change with every append and removal.")
+@rule("LOG-06", "`term_at` and `term_starts` are correct after every append, truncation and prune.")
 def terms(context: RuleContext) -> None:
     log, expected = context.open_log(), make_entries(3, term=2)
     expected += make_entries(2, last_id_of(expected), term=5)
     expected += make_entries(4, last_id_of(expected), term=9)
     log.append(expected)
-    assert_entries(log, expected, "after three terms")
+    assert_entries(log, expected, "after appending three terms")
     log.truncate(8)
     expected = expected[:7]
     expected += make_entries(2, last_id_of(expected), term=11)
     log.append(expected[7:])
-    assert_entries(log, expected, "after a term was cut and another one began")
+    assert_entries(log, expected, "after truncating within a term and starting another")
     log.truncate(6)
     expected = expected[:5]
-    assert_entries(log, expected, "after whole terms were cut")
+    assert_entries(log, expected, "after truncating whole terms")
     expected += make_entries(4, last_id_of(expected), term=12)
     log.append(expected[5:])
     log.prune_prefix(4)
-    assert_entries(log, expected[4:], "after the beginning was pruned", last_id_of(expected[:4]))
+    assert_entries(log, expected[4:], "after pruning", last_id_of(expected[:4]))
 
 
 @rule(
     "LOG-07",
-    "Truncation removes exactly the entries from its index on, and others take their place.",
+    (
+        "`truncate` removes exactly the entries at and after its index, and new entries can "
+        "replace them."
+    ),
 )
-def truncated(context: RuleContext) -> None:
+def truncate(context: RuleContext) -> None:
     log, expected = context.open_log(), make_entries(200, size=900)
     log.append(expected)
     log.truncate(201)
-    assert_entries(log, expected, "after a truncation beyond the end")
-    for at in (200, 137, 64, 2):  # within rows and between them
+    assert_entries(log, expected, "after truncating beyond the end")
+    for at in (200, 137, 64, 2):  # Some indexes are inside a segment and some at a boundary.
         log.truncate(at)
         expected = expected[: at - 1]
         assert_entries(log, expected, f"after truncate({at})")
         expected += (others := make_entries(40, last_id_of(expected), term=300 - at, tag="other"))
         log.append(others)
-        assert_entries(log, expected, f"after others were appended at {at}")
+        assert_entries(log, expected, f"after appending new entries at {at}")
     log.truncate(0)
     assert_entries(log, [], "after truncate(0)")
 
 
-@rule("LOG-08", "A conflicting end is overwritten in one batch.")
-def overwritten(context: RuleContext) -> None:
+@rule("LOG-08", "A single batch can truncate a conflicting suffix and append its replacement.")
+def overwrite(context: RuleContext) -> None:
     log, expected = context.open_log(), make_entries(30, size=500)
     log.append(expected)
     for at in (30, 17, 1):
         run = make_entries(25, last_id_of(expected[: at - 1]), term=100 - at, tag="new")
         log.write(WriteBatch(truncate_from=at, entries=run))
         expected = [*expected[: at - 1], *run]
-        assert_entries(log, expected, f"after the end from {at} on was overwritten")
+        assert_entries(log, expected, f"after overwriting the entries from {at}")
 
 
 @rule(
     "LOG-09",
-    "Pruning removes exactly the beginning; the rest keep their indices, and the end its cursor.",
+    (
+        "`prune_prefix` removes exactly the entries up to its index. The other entries keep "
+        "their indexes, and the last log id does not change."
+    ),
 )
-def pruned(context: RuleContext) -> None:
+def prune(context: RuleContext) -> None:
     log, expected = context.open_log(), make_entries(200, size=900)
     log.append(expected)
-    gone = 0
+    pruned_to = 0
     for up_to in (0, 1, 64, 64, 3, 150):
         log.prune_prefix(up_to)
-        gone = max(up_to, gone)
+        pruned_to = max(up_to, pruned_to)
         assert_entries(
-            log, expected[gone:], f"after prune_prefix({up_to})", last_id_of(expected[:gone])
+            log,
+            expected[pruned_to:],
+            f"after prune_prefix({up_to})",
+            last_id_of(expected[:pruned_to]),
         )
     log.truncate(10)
-    assert_entries(log, [], "truncated below what was pruned", last_id_of(expected[:150]))
+    assert_entries(log, [], "after truncating below the pruned prefix", last_id_of(expected[:150]))
     log.append(expected[150:])
     log.prune_prefix(_ALL)
-    assert_entries(log, [], "after all was pruned", last_id_of(expected))
+    assert_entries(log, [], "after pruning all entries", last_id_of(expected))
     more = make_entries(3, last_id_of(expected), term=4)
     log.append(more)
-    assert_entries(log, more, "appended after all was pruned", last_id_of(expected))
+    assert_entries(log, more, "after appending to a fully pruned log", last_id_of(expected))
 
 
-@rule("LOG-10", "A reset drops everything, and the log continues after the anchor, however far up.")
+@rule(
+    "LOG-10",
+    (
+        "`reset_to` removes all entries, and the log continues after the given log id, even "
+        "beyond 32-bit indexes."
+    ),
+)
 def reset(context: RuleContext) -> None:
     log = context.open_log()
     for last_pruned in (
         LogId(7, 100, 1234),
-        LogId(9, _FAR, (1 << 32) - 1),
+        LogId(9, _LARGE_INDEX, (1 << 32) - 1),
         LogId(3, 5, 0),
         LogId(),
     ):
@@ -218,45 +266,54 @@ def reset(context: RuleContext) -> None:
         assert_entries(log, [], f"after reset_to({last_pruned.index})", last_pruned)
         run = make_entries(4, last_pruned, term=max(1, last_pruned.term))
         log.append(run)
-        assert_entries(log, run, f"appended after reset_to({last_pruned.index})", last_pruned)
+        assert_entries(log, run, f"after reset_to({last_pruned.index}) and an append", last_pruned)
 
 
 @rule(
-    "LOG-11", "A gap, an entry twice, an earlier term or time, another predecessor: refused, whole."
+    "LOG-11",
+    (
+        "A batch raises `InvalidBatch` and changes nothing if it has a gap, a duplicate "
+        "index, a lower term or timestamp, a wrong predecessor checksum, or a negative index."
+    ),
 )
 def continuity(context: RuleContext) -> None:
     log = context.open_log()
     log.append(make_entries(4, term=3))
     tail = log.last_id
-    good = make_entries(3, tail, term=3)
-    torn = LogId(tail.term, tail.index, tail.checksum ^ 1)
-    past: Entry[Any] = seal(EntryKind.COMMAND, tail.index + 1, 3, 0, b"", tail.checksum)
+    valid = make_entries(3, tail, term=3)
+    wrong_checksum = LogId(tail.term, tail.index, tail.checksum ^ 1)
+    earlier: Entry[Any] = seal(EntryKind.COMMAND, tail.index + 1, 3, 0, b"", tail.checksum)
     for what, run in {
-        "a gap": good[1:],
-        "a gap within": [good[0], good[2]],
-        "an entry twice": [good[0], good[0]],
-        "an entry that is there already": make_entries(4, term=3)[3:],
+        "a gap": valid[1:],
+        "a gap between its entries": [valid[0], valid[2]],
+        "a duplicate entry": [valid[0], valid[0]],
+        "an entry that is already in the log": make_entries(4, term=3)[3:],
         "an earlier term": make_entries(1, tail, term=2),
-        "a term that goes back within": [*good, *make_entries(1, last_id_of(good), term=2)],
-        "another predecessor": make_entries(1, torn, term=3),
-        "an earlier time": [past],
-        "an index of long ago": make_entries(1, tail._replace(index=1), term=3),
+        "a term that decreases between its entries": [
+            *valid,
+            *make_entries(1, last_id_of(valid), term=2),
+        ],
+        "a wrong predecessor checksum": make_entries(1, wrong_checksum, term=3),
+        "an earlier timestamp": [earlier],
+        "an index inside the log": make_entries(1, tail._replace(index=1), term=3),
     }.items():
         assert_rejected(log, WriteBatch(entries=run), what)
     for what, batch in {
-        "a negative truncation": WriteBatch[Any](truncate_from=-1),
-        "a negative pruning": WriteBatch[Any](prune_to=-1),
-        "a negative reset": WriteBatch[Any](reset_to=LogId(0, -1, 0)),
-        "a good term and a bad entry": WriteBatch[Any](
-            hard_state=make_hard_state(log, term=9), entries=good[1:]
+        "a negative truncation index": WriteBatch[Any](truncate_from=-1),
+        "a negative prune index": WriteBatch[Any](prune_to=-1),
+        "a negative reset index": WriteBatch[Any](reset_to=LogId(0, -1, 0)),
+        "a valid hard state and an invalid entry": WriteBatch[Any](
+            hard_state=make_hard_state(log, term=9), entries=valid[1:]
         ),
     }.items():
         assert_rejected(log, batch, what)
-    log.append(good)  # and nothing stayed behind that the next one would trip over
-    assert_entries(log, [*make_entries(4, term=3), *good], "after refusals")
+    log.append(valid)  # The rejected batches must not have left anything that blocks this one.
+    assert_entries(log, [*make_entries(4, term=3), *valid], "after rejected batches")
 
 
-@rule("LOG-12", "The newest snapshot is remembered, with the batch that recorded it.")
+@rule(
+    "LOG-12", "`snapshot` returns the snapshot reference from the most recent batch that had one."
+)
 def snapshot(context: RuleContext) -> None:
     log, expected = context.open_log(), make_entries(9)
     log.append(expected)
@@ -264,13 +321,18 @@ def snapshot(context: RuleContext) -> None:
         ref = SnapshotRef(last_id_of(expected[:at]), f"snapshot-{at}", 10, bytes([at]) * 32)
         log.write(WriteBatch(snapshot=ref, prune_to=at - 1))
         if log.snapshot != ref:
-            raise RuleViolation(f"recorded {ref}, and the log says {log.snapshot}")
-    assert_entries(log, expected[6:], "after a snapshot and its pruning", last_id_of(expected[:6]))
+            raise RuleViolation(f"wrote {ref}, but read back {log.snapshot}")
+    assert_entries(
+        log, expected[6:], "after recording a snapshot and pruning", last_id_of(expected[:6])
+    )
 
 
 @rule(
     "LOG-13",
-    "Closed and opened again, a log is what it was, however it became so.",
+    (
+        "After a clean close and reopen, a log has the same entries, hard state, snapshot "
+        "and bounds."
+    ),
     Guarantee.KILL_SAFE,
 )
 def reopen(context: RuleContext) -> None:
@@ -290,10 +352,12 @@ def reopen(context: RuleContext) -> None:
     before = (view_of(log), log.hard_state, log.snapshot, log.last_id, log.last_pruned)
     for time in ("once", "twice"):
         log = context.reopen()
-        assert_entries(log, expected[20:], f"opened again {time}", last_id_of(expected[:20]))
+        assert_entries(log, expected[20:], f"after reopening {time}", last_id_of(expected[:20]))
         if (view_of(log), log.hard_state, log.snapshot, log.last_id, log.last_pruned) != before:
-            raise RuleViolation(f"opened again {time}: {log.hard_state}, {log.snapshot}")
-    run = make_entries(2, LogId(8, _FAR, 7), term=8)
-    log.write(WriteBatch(reset_to=LogId(8, _FAR, 7), entries=run))
+            raise RuleViolation(
+                f"after reopening {time}, the metadata changed: {log.hard_state}, {log.snapshot}"
+            )
+    run = make_entries(2, LogId(8, _LARGE_INDEX, 7), term=8)
+    log.write(WriteBatch(reset_to=LogId(8, _LARGE_INDEX, 7), entries=run))
     log = context.reopen()
-    assert_entries(log, run, "opened again after a reset", LogId(8, _FAR, 7))
+    assert_entries(log, run, "after a reset and reopening", LogId(8, _LARGE_INDEX, 7))

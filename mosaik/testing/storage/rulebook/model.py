@@ -1,10 +1,8 @@
-"""MODEL: whatever is written in whatever order, the log is what a plain list would be.
+"""MODEL rules: under any sequence of operations, a log behaves like an in-memory list.
 
-Theory of operation
--------------------
-Hypothesis draws a sequence of batches, closings, openings and kills, the store does them in a process of
-its own, and after each the logs are held against `LogView`s, in which a log is a tuple. When they differ,
-Hypothesis looks for the shortest sequence that still shows it, and that is what the rule reports.
+Hypothesis generates sequences of batches, reopens and kills. A worker process applies them to the
+store, and after each operation the logs are compared with `LogView` models. On a mismatch,
+Hypothesis shrinks the sequence, and the rule reports the shortest one that it finds.
 """
 
 from __future__ import annotations
@@ -24,43 +22,55 @@ if TYPE_CHECKING:
 
 __all__ = ["EXAMPLES", "STEPS", "check_sequences"]
 
-#: Sequences that are tried, and the steps of each.
+#: The number of sequences, and the maximum number of steps in each.
 EXAMPLES: Final = 15
 STEPS: Final = 15
 
 
-@rule("MODEL-01", "Any sequence of batches leaves what it would leave of a plain list.")
-def like_a_list(context: RuleContext) -> None:
+@rule(
+    "MODEL-01",
+    (
+        "After any sequence of batches, each log equals an in-memory model to which the same "
+        "batches were applied."
+    ),
+)
+def matches_model(context: RuleContext) -> None:
     check_sequences(context, with_restarts=False)
 
 
 @rule(
     "MODEL-02",
-    "So does any sequence in which the store is closed, opened and killed in between.",
+    (
+        "Each log still equals the model if the store is reopened or its process is killed "
+        "between batches."
+    ),
     Guarantee.KILL_SAFE,
 )
-def like_a_list_that_survives(context: RuleContext) -> None:
+def matches_model_with_restarts(context: RuleContext) -> None:
     check_sequences(context, with_restarts=True)
 
 
 def check_sequences(
     context: RuleContext, *, with_restarts: bool, examples: int = EXAMPLES, steps: int = STEPS
 ) -> None:
-    """Tries sequences of so many steps at most, which the ground's seed draws.
+    """Check random sequences of operations, generated from the context's seed.
 
     Args:
-        survives: the store is closed, opened and killed in between.
+        context: The rule's context.
+        with_restarts: Include clean reopens and kills.
+        examples: The number of sequences.
+        steps: The maximum length of a sequence.
 
     Raises:
-        Broken: after one the store differs from the lists; its steps are noted.
-        NotAttested: Hypothesis is not installed.
+        RuleViolation: The store differs from the model. The exception's notes list the steps.
+        NotVerifiable: Hypothesis is not installed.
     """
     try:
         from hypothesis import HealthCheck, Phase, seed, settings
         from hypothesis.stateful import run_state_machine_as_test
     except ImportError as error:
-        raise NotVerifiable("hypothesis is not installed; it is in mosaik-raft[testing]") from error
-    machine = _machine(context, with_restarts)
+        raise NotVerifiable("Hypothesis is not installed; install mosaik-raft[testing]") from error
+    machine = _make_machine(context, with_restarts)
     seed(context.seed)(machine)
     chosen = settings(
         max_examples=examples,
@@ -74,80 +84,78 @@ def check_sequences(
     run_state_machine_as_test(machine, settings=chosen)
 
 
-class _Store:
-    """A store in a process of its own, and what it should hold.
-
-    Args:
-        ground: where it is.
-    """
+class _ModelledStore:
+    """A store in a worker process, and the model of its logs."""
 
     number: ClassVar[int] = 0
 
     def __init__(self, context: RuleContext) -> None:
-        _Store.number += 1
+        _ModelledStore.number += 1
         self._context = context
-        self._directory = context.make_fast_directory(f"model-{_Store.number}")
+        self._directory = context.make_fast_directory(f"model-{_ModelledStore.number}")
         self._url = context.backend.url(self._directory)
         self.logs = [LogView() for _ in LOG_NAMES]
-        self._drawn = 0
-        self._begin()
+        self._writes = 0
+        self._start()
 
-    def _begin(self) -> None:
+    def _start(self) -> None:
         self._worker = self._context.start_worker()
         self._worker.call("open", self._url, str(self._directory))
 
     def write(self, make: Callable[[LogView, str], BatchSpec], *chosen: int) -> None:
-        """Commits a part for each of these logs."""
-        self._drawn += 1
-        parts = {at: make(self.logs[at], f"{self._drawn}.{at}:") for at in set(chosen)}
-        self._worker.call("write", *((at, encode_spec(part)) for at, part in parts.items()))  # type: ignore[arg-type]  # JSON has no tuples, and `do` takes what JSON has
-        for at, part in parts.items():
-            self.logs[at] = part.apply_to(self.logs[at])
+        """Commit one batch to each of the chosen logs, and apply it to the model."""
+        self._writes += 1
+        specs = {at: make(self.logs[at], f"{self._writes}.{at}:") for at in set(chosen)}
+        self._worker.call("write", *((at, encode_spec(spec)) for at, spec in specs.items()))  # type: ignore[arg-type]  # tuples are sent as JSON lists
+        for at, spec in specs.items():
+            self.logs[at] = spec.apply_to(self.logs[at])
 
     def compare(self, when: str = "") -> None:
-        """Holds the store against the lists."""
+        """Assert that the store matches the model."""
         wanted = "shows " + " ".join(map(fingerprint, self.logs))
         reply = self._worker.request("show")
         if reply != wanted:
-            raise RuleViolation(f"{when}the logs should be {wanted[6:]}, and the store {reply}")
+            raise RuleViolation(f"{when}expected the logs {wanted[6:]}, but the store {reply}")
 
     def reopen(self) -> None:
         self._worker.call("close")
         self._worker.call("open", self._url, str(self._directory))
-        self.compare("closed and opened again, ")
+        self.compare("after reopening: ")
 
     def kill(self) -> None:
-        self.end()
-        self._begin()
-        self.compare("killed and opened again, ")
+        self.stop()
+        self._start()
+        self.compare("after a kill: ")
 
-    def end(self) -> None:
+    def stop(self) -> None:
         self._worker.close()
 
 
-def _machine(context: RuleContext, with_restarts: bool) -> type[RuleBasedStateMachine]:
-    """The state machine; made here, since only it needs Hypothesis."""
+def _make_machine(context: RuleContext, with_restarts: bool) -> type[RuleBasedStateMachine]:
+    """Return the Hypothesis state machine. It is defined here because Hypothesis is optional."""
     from hypothesis import strategies as st
     from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition
     from hypothesis.stateful import rule as step
 
     counts, sizes = st.integers(1, 6), st.sampled_from([0, 30, 2_000, 7_000])
-    logs, part_of_log = st.integers(0, len(LOG_NAMES) - 1), st.floats(0, 1)
+    logs, fractions = st.integers(0, len(LOG_NAMES) - 1), st.floats(0, 1)
 
     def run(view: LogView, tag: str, count: int, size: int) -> tuple[Any, ...]:
         return tuple(
             make_entries(
-                count, view.tail, term=max(1, view.tail.term, view.term), size=size, tag=tag
+                count, view.last_id, term=max(1, view.last_id.term, view.term), size=size, tag=tag
             )
         )
 
-    def at(view: LogView, share: float) -> int:
-        return view.last_pruned.index + round(share * (view.tail.index - view.last_pruned.index))
+    def at(view: LogView, fraction: float) -> int:
+        return view.last_pruned.index + round(
+            fraction * (view.last_id.index - view.last_pruned.index)
+        )
 
     class Machine(RuleBasedStateMachine):
         def __init__(self) -> None:
             super().__init__()
-            self.store = _Store(context)
+            self.store = _ModelledStore(context)
 
         @step(log=logs, count=counts, size=sizes)
         def append(self, log: int, count: int, size: int) -> None:
@@ -155,35 +163,33 @@ def _machine(context: RuleContext, with_restarts: bool) -> type[RuleBasedStateMa
 
         @step(count=counts, size=sizes)
         def append_to_all(self, count: int, size: int) -> None:
-            everywhere = range(len(LOG_NAMES))
-            self.store.write(
-                lambda v, tag: BatchSpec(entries=run(v, tag, count, size)), *everywhere
-            )
+            all_logs = range(len(LOG_NAMES))
+            self.store.write(lambda v, tag: BatchSpec(entries=run(v, tag, count, size)), *all_logs)
 
-        @step(log=logs, share=part_of_log)
-        def truncate(self, log: int, share: float) -> None:
-            self.store.write(lambda v, _: BatchSpec(truncate_from=at(v, share) + 1), log)
+        @step(log=logs, fraction=fractions)
+        def truncate(self, log: int, fraction: float) -> None:
+            self.store.write(lambda v, _: BatchSpec(truncate_from=at(v, fraction) + 1), log)
 
-        @step(log=logs, share=part_of_log, count=counts)
-        def overwrite(self, log: int, share: float, count: int) -> None:
+        @step(log=logs, fraction=fractions, count=counts)
+        def overwrite(self, log: int, fraction: float, count: int) -> None:
             def make(view: LogView, tag: str) -> BatchSpec:
-                part = BatchSpec(
-                    vote=tag.encode().ljust(32, b"v"), truncate_from=at(view, share) + 1
+                spec = BatchSpec(
+                    vote=tag.encode().ljust(32, b"v"), truncate_from=at(view, fraction) + 1
                 )
-                return part._replace(entries=run(part.apply_to(view), tag, count, 100))
+                return spec._replace(entries=run(spec.apply_to(view), tag, count, 100))
 
             self.store.write(make, log)
 
-        @step(log=logs, share=part_of_log)
-        def prune(self, log: int, share: float) -> None:
-            self.store.write(lambda v, _: BatchSpec(prune_to=at(v, share)), log)
+        @step(log=logs, fraction=fractions)
+        def prune(self, log: int, fraction: float) -> None:
+            self.store.write(lambda v, _: BatchSpec(prune_to=at(v, fraction)), log)
 
         @step(log=logs, index=st.integers(0, 1 << 40), count=counts)
         def reset(self, log: int, index: int, count: int) -> None:
             def make(view: LogView, tag: str) -> BatchSpec:
-                last_pruned = LogId(view.tail.term if index else 0, index, index & 0xFFFF)
-                part = BatchSpec(reset_to=last_pruned)
-                return part._replace(entries=run(part.apply_to(view), tag, count, 50))
+                last_pruned = LogId(view.last_id.term if index else 0, index, index & 0xFFFF)
+                spec = BatchSpec(reset_to=last_pruned)
+                return spec._replace(entries=run(spec.apply_to(view), tag, count, 50))
 
             self.store.write(make, log)
 
@@ -206,6 +212,6 @@ def _machine(context: RuleContext, with_restarts: bool) -> type[RuleBasedStateMa
             self.store.compare()
 
         def teardown(self) -> None:
-            self.store.end()
+            self.store.stop()
 
     return Machine

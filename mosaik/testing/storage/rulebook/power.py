@@ -1,11 +1,12 @@
-"""POWER: what was acknowledged is on the disk, and what was not has left nothing that could be mistaken.
+"""POWER rules: acknowledged writes survive a power failure, and unacknowledged ones do no harm.
 
-One run is recorded by a tracer: a store is made, written, closed, opened again and written. The first rules
-look at the order of its writes, syncs and acknowledgements; the others at what the disk may hold if the power
-fails at any moment of it (see `mosaik.testing.storage.harness.disk`).
+Each rule traces one run in which a store is created, written, closed, reopened and written again.
+POWER-01 and POWER-02 check the order of writes, syncs and acknowledgements. The others open the
+disk states that a power failure could leave at any point of the run (see
+`mosaik.testing.storage.harness.disk`).
 
-The run writes some tens of kilobytes. What an engine puts off until there is more, such as compaction or a
-new log file, is not part of it, unless options of the store's URL make it begin that early.
+The run writes a few tens of kilobytes. Work that an engine defers until there is more data, such as
+compaction or log rotation, is covered only if options in the URL trigger it that early.
 """
 
 from __future__ import annotations
@@ -37,20 +38,21 @@ from mosaik.testing.storage.rule import Guarantee, rule
 
 __all__ = ["Recording", "check_crash_states", "power_loss", "power_loss_with_holes", "record"]
 
-#: How many steps are recorded before the store is closed, and in all.
+#: The number of steps before the store is reopened, and in total.
 _STEPS_BEFORE_REOPEN: Final = 8
 STEPS: Final = 14
-#: Disks that one rule tries beside the prefixes, of the thousands that there may be, unless it is thorough.
+#: The number of crash states sampled, out of thousands, in addition to the prefix states.
 _SAMPLE_SIZE: Final = 120
 
 
 class Recording(NamedTuple):
-    """A run of a history.
+    """A traced run of the workload.
 
     Attributes:
-        place: where the store was; it will be opened there again.
-        calls: what was asked of the kernel.
-        stores: the ids of the logs' stores.
+        directory: The store's directory, in which the crash states are opened.
+        calls: The system calls.
+        disk: The disk model built from the calls.
+        store_ids: The store id of each log.
     """
 
     directory: Path
@@ -60,15 +62,15 @@ class Recording(NamedTuple):
 
     @property
     def synchronous(self) -> set[tuple[int, str]]:
-        """Descriptors and paths whose writes return when the disk has them."""
+        """The descriptor and path of every file that was opened for synchronous writes."""
         return synchronous_descriptors(self.calls)
 
 
 def record(context: RuleContext) -> Recording:
-    """Writes the first steps of a history in a process that is watched.
+    """Trace a worker that writes the first `STEPS` steps of the workload.
 
     Raises:
-        NotAttested: there is no tracer, or the store keeps its files where it cannot look.
+        NotVerifiable: strace is missing, or the trace does not explain the store's files.
     """
     directory = context.make_fast_directory("power")
     url = context.backend.url(directory)
@@ -76,10 +78,12 @@ def record(context: RuleContext) -> Recording:
     with trace_syscalls(worker) as calls:
         worker.call("open", url, str(directory))
         if not context.backend.files(directory):
-            raise NotVerifiable("the store keeps no files here whose loss could be tried")
+            raise NotVerifiable(
+                "the store has no local files, so a power failure cannot be simulated"
+            )
         for first in range(1, _STEPS_BEFORE_REOPEN + 1, 2):
             worker.run(context.seed, first, 2)
-            worker.call("idle")  # so that marks are written, and lowered by the next truncation
+            worker.call("idle")  # Write the watermark, so that the next truncation has to lower it.
         worker.call("close")
         worker.call("open", url, str(directory))
         worker.run(context.seed, _STEPS_BEFORE_REOPEN + 1, STEPS - _STEPS_BEFORE_REOPEN)
@@ -88,19 +92,19 @@ def record(context: RuleContext) -> Recording:
         on_disk = read_tree(directory)
         worker.kill()
     disk = SyscallReplay(directory).add_process(calls).disk
-    end = disk.add_crash_point("nothing more")
+    end = disk.add_crash_point("the end of the run")
     modelled = end.tree({change.number for change in [*end.unsynced, *end.never_synced]})
     mapped = {path for path in on_disk if (node := disk.find(path)) is not None and node.mapped}
     if {path: modelled[path] for path in modelled.keys() - mapped} != {
         path: on_disk[path] for path in on_disk.keys() - mapped
     }:
-        raise NotVerifiable("the store changes its files in ways that the tracer does not see")
+        raise NotVerifiable("the store changes its files in ways that cannot be traced")
     return Recording(directory, calls, disk, store_ids)
 
 
 @rule(
     "POWER-01",
-    "A commit is synced after it was written and before it is acknowledged.",
+    "A commit is synced after it is written and before it is acknowledged.",
     Guarantee.POWER_SAFE,
 )
 def sync_before_ack(context: RuleContext) -> None:
@@ -109,14 +113,17 @@ def sync_before_ack(context: RuleContext) -> None:
         if not _durable_files(calls, run):
             written = [str(call) for call in calls if _is_data_write(call, run.directory)]
             raise RuleViolation(
-                f"step {step} was acknowledged after {', '.join(written) or 'no write at all'}, and no sync "
-                f"of that had completed"
+                f"step {step} was acknowledged after "
+                f"{', '.join(written) or 'no write at all'} without a completed sync"
             )
 
 
 @rule(
     "POWER-02",
-    "The directories of files that an acknowledgement rests on are synced before it.",
+    (
+        "Before a commit is acknowledged, the directory entries of the files that hold it "
+        "are synced."
+    ),
     Guarantee.POWER_SAFE,
 )
 def directories_synced(context: RuleContext) -> None:
@@ -126,15 +133,17 @@ def directories_synced(context: RuleContext) -> None:
         for path in _durable_files(calls, run):
             if not points[f"ack {step}"].is_durable_path(path):
                 raise RuleViolation(
-                    f"step {step} rests on {path}, which a power failure may remove or replace: a directory "
-                    f"above it was not synced since a name in it changed"
+                    f"step {step} depends on {path}, which a power failure may remove or "
+                    "replace: a parent directory was not synced after its entries changed"
                 )
 
 
 @rule(
     "POWER-03",
-    "Whenever the power fails, the store opens with a whole number of batches, all acknowledged ones "
-    "among them, and shows the same ever after.",
+    (
+        "After a power failure at any point, the store opens with a whole number of commits, "
+        "including all acknowledged ones. Opening it again gives the same state."
+    ),
     Guarantee.POWER_SAFE,
 )
 def power_loss(context: RuleContext) -> None:
@@ -151,8 +160,10 @@ def power_loss(context: RuleContext) -> None:
 
 @rule(
     "POWER-04",
-    "The same where the file system makes files longer before their bytes are written, but for a refusal "
-    "with a typed error.",
+    (
+        "On a file system that persists a file's length before its data, the store either "
+        "meets POWER-03 or raises a `StorageError`."
+    ),
     Guarantee.POWER_SAFE,
 )
 def power_loss_with_holes(context: RuleContext) -> None:
@@ -171,13 +182,16 @@ def check_crash_states(
     *,
     allow_refusal: bool = False,
 ) -> None:
-    """Opens what each crash leaves, twice.
+    """Open the store twice in each crash state, and check what it holds.
 
     Args:
-        refusals: a typed error will do.
+        context: The rule's context.
+        run: The run that the states come from.
+        states: The crash states.
+        allow_refusal: Accept a `StorageError` instead of the data.
 
     Raises:
-        Broken: the store lost or mixed something, or refused to open.
+        RuleViolation: The store lost or mixed up data, or failed to open.
     """
     reopener = Reopener(context, run.directory, context.seed, STEPS)
     for crash in states:
@@ -189,18 +203,20 @@ def check_crash_states(
         is_valid = observed.outcome in {"state", "suspect"} and observed.complete_step >= minimum
         if not is_valid:
             raise RuleViolation(
-                f"{crash}: step {minimum} was acknowledged, and the store gives: {observed}"
+                f"{crash}: step {minimum} was acknowledged, but observed {observed}"
             )
         if minimum >= 0 and observed.store_ids != run.store_ids:
-            raise RuleViolation(f"{crash}: the logs have other store ids, as if they were new")
+            raise RuleViolation(f"{crash}: the store ids changed, as if the logs were new")
         second = reopener.observe_after_kill()
         if second != observed:
-            raise RuleViolation(f"{crash}: opened once it gives {observed}, opened again {second}")
+            raise RuleViolation(
+                f"{crash}: the first open gave {observed}, but the second gave {second}"
+            )
     reopener.close()
 
 
 def _commits(run: Recording) -> Iterator[tuple[int, list[Syscall]]]:
-    """Each step, with the calls between its beginning and its acknowledgement."""
+    """Yield each step with the calls between its start and its acknowledgement."""
     calls: list[Syscall] = []
     for call in run.calls:
         word, _, number = call.reply.partition(" ")
@@ -215,12 +231,12 @@ def _is_data_write(call: Syscall, directory: Path) -> bool:
     if call.name not in WRITES or call.result < 0:
         return False
     path = Path(call.descriptors[0].path)
-    # The framework's mark is synced, too, when a truncation lowers it; that makes no batch durable.
+    # A truncation also writes and syncs the watermark, but that does not make the batch durable.
     return path.is_relative_to(directory) and not path.name.endswith("watermark")
 
 
 def _durable_files(calls: Sequence[Syscall], run: Recording) -> set[str]:
-    """The files, below the place, that were written and then made durable, and not written since."""
+    """Return the relative paths of the files whose last write in `calls` was made durable."""
     written: dict[str, int] = {}
     done: set[str] = set()
     for call in calls:
@@ -234,7 +250,7 @@ def _durable_files(calls: Sequence[Syscall], run: Recording) -> set[str]:
             done |= {p for p, ended in written.items() if ended < call.began and call.syncs(p)}
         elif call.name.startswith(("rename", "unlink")) and call.result >= 0:
             old, *new = [text.decode(errors="surrogateescape") for text in call.strings]
-            if old in done:  # what it rests on has another name now, or none
+            if old in done:  # The synced file was renamed or removed.
                 done.remove(old)
                 done.update(new)
     return {str(Path(path).relative_to(run.directory)) for path in done}

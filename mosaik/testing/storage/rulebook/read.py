@@ -1,4 +1,4 @@
-"""READ: reading beside the writer, from a closed store, and of everything."""
+"""READ rules: reading between commits, closing, verifying and describing a store."""
 
 from __future__ import annotations
 
@@ -16,41 +16,51 @@ from mosaik.testing.storage.rulebook.assertions import assert_raises, view_of
 
 __all__: list[str] = []
 
-#: Batches that are written while somebody reads, and the entries of each.
+#: The number of batches written while the log is read, and the number of entries in each.
 _BATCHES: Final = 40
-_EACH: Final = 7
+_BATCH_SIZE: Final = 7
 
 
 @rule(
-    "READ-01", "Who reads between two commits sees whole batches, and all that were acknowledged."
+    "READ-01",
+    "A read between two commits sees only whole batches, including all acknowledged ones.",
 )
-def beside_the_writer(context: RuleContext) -> None:
+def read_between_commits(context: RuleContext) -> None:
     asyncio.run(_read_while_written(context))
 
 
 async def _read_while_written(context: RuleContext) -> None:
-    total = _BATCHES * _EACH
+    total = _BATCHES * _BATCH_SIZE
     writer = await Writer.open(context.open)
     try:
         log = await writer.call(lambda: writer.store.log(make_identity()))
         outcomes: list[StorageError | None] = []
         written = make_entries(total, size=300)
-        for at in range(0, total, _EACH):
-            writer.write(log, WriteBatch(entries=written[at : at + _EACH]), outcomes.append)
-            minimum = len(outcomes) * _EACH
+        for at in range(0, total, _BATCH_SIZE):
+            writer.write(log, WriteBatch(entries=written[at : at + _BATCH_SIZE]), outcomes.append)
+            minimum = len(outcomes) * _BATCH_SIZE
             seen = len((await writer.call(lambda: view_of(log))).entries)
-            if seen % _EACH or seen < minimum:
+            if seen % _BATCH_SIZE or seen < minimum:
                 raise RuleViolation(
-                    f"with {minimum} entries acknowledged in batches of {_EACH}, {seen} are seen"
+                    f"with {minimum} entries acknowledged in batches of {_BATCH_SIZE}, a "
+                    f"read saw {seen}"
                 )
     finally:
         await writer.close()
     if outcomes != [None] * _BATCHES:
-        raise RuleViolation(f"{_BATCHES} batches were written, and their outcomes are {outcomes}")
+        raise RuleViolation(
+            f"all {_BATCHES} batches should succeed, but their outcomes are {outcomes}"
+        )
 
 
-@rule("READ-02", "A closed store says so, to every call; closing it twice is no mistake.")
-def closed(context: RuleContext) -> None:
+@rule(
+    "READ-02",
+    (
+        "Reading from or writing to a closed store raises `StorageClosed`. Closing it twice is "
+        "allowed."
+    ),
+)
+def closed_store(context: RuleContext) -> None:
     store = context.open()
     log = store.log(make_identity())
     log.append(make_entries(3))
@@ -64,12 +74,12 @@ def closed(context: RuleContext) -> None:
         "log": lambda: store.log(make_identity("other")),
     }
     for name, call in calls.items():
-        with assert_raises(StorageClosed, f"{name} of a closed store"):
+        with assert_raises(StorageClosed, f"{name} on a closed store"):
             call()
 
 
-@rule("READ-03", "verify reads a whole log, and tells on the way how far it is.")
-def verified(context: RuleContext) -> None:
+@rule("READ-03", "`verify` reads the whole log and reports its progress in index order.")
+def verify(context: RuleContext) -> None:
     store = context.open()
     log = store.log(make_identity())
     store.verify(log)
@@ -78,28 +88,38 @@ def verified(context: RuleContext) -> None:
     reported: list[int] = []
     store.verify(log, reported.append)
     if reported != sorted(reported) or reported[-1:] != [3_000]:
-        raise RuleViolation(f"verifying entries 11 to 3000 it told of {reported}")
+        raise RuleViolation(f"verifying entries 11 to 3000 reported the progress {reported}")
 
 
 @rule(
-    "READ-04", "A store describes itself: where it is, without a password, its engine, its promise."
+    "READ-04",
+    (
+        "`describe` returns the store's URL and engine, contains no password, and does not "
+        "change as data is written."
+    ),
 )
-def described(context: RuleContext) -> None:
+def describe(context: RuleContext) -> None:
     store = context.open()
     before = store.describe()
     if not (before.url and before.engine):
-        raise RuleViolation(f"the store describes itself as {before}")
+        raise RuleViolation(f"the description lacks a URL or an engine: {before}")
     password = StorageURL.parse(context.backend.url(context.directory)).password
     if password and password in repr(before):
-        raise RuleViolation("the password of its URL can be read in what the store says of itself")
+        raise RuleViolation("the description contains the password from the URL")
     store.log(make_identity()).append(make_entries(1))
     store.idle()
     if store.describe() != before:
-        raise RuleViolation(f"{before} has become {store.describe()}")
+        raise RuleViolation(f"the description changed from {before} to {store.describe()}")
 
 
-@rule("READ-05", "Two openings of a store in one process show one store, or the second is refused.")
-def shared(context: RuleContext) -> None:
+@rule(
+    "READ-05",
+    (
+        "Opening a store twice in one process either gives two handles to the same data or "
+        "raises a `StorageError`."
+    ),
+)
+def open_twice(context: RuleContext) -> None:
     first = context.open()
     log, expected = first.log(make_identity()), make_entries(5)
     log.append(expected)
@@ -108,29 +128,33 @@ def shared(context: RuleContext) -> None:
     except StorageError:
         return
     if second.key != first.key:
-        return  # another store, as each opening of one in memory is
+        return  # This is a separate store, as with every open of an in-memory store.
     twin = second.log(make_identity())
     more = make_entries(2, log.last_id)
     twin.append(more)
     second.close()
     if view_of(log).entries != (*expected, *more):
         raise RuleViolation(
-            f"an entry appended through one opening is not seen by the other: {view_of(log)}"
+            f"entries appended through one handle are not visible through the other: {view_of(log)}"
         )
-    log.append(make_entries(1, log.last_id))  # the first is still open
+    log.append(make_entries(1, log.last_id))  # Closing the second handle must not close the first.
 
 
 @rule(
     "READ-06",
-    "What was written late is there after a clean close without anybody waiting.",
+    (
+        "A clean close immediately after a commit loses nothing, even if the store defers "
+        "some writes."
+    ),
     Guarantee.KILL_SAFE,
 )
-def closed_at_once(context: RuleContext) -> None:
+def close_after_commit(context: RuleContext) -> None:
     log, expected = context.open_log(), make_entries(50, size=2_000)
     log.append(expected)
     log.truncate(30)
     log = context.reopen()
     if view_of(log).entries != tuple(expected[:29]):
         raise RuleViolation(
-            f"closed right after a truncation to 29 entries, it shows {view_of(log)}"
+            "the store was closed right after a truncation to 29 entries, but then held "
+            f"{view_of(log)}"
         )

@@ -1,6 +1,7 @@
-"""Processes that can be killed, limited and traced, for rules that need one that dies.
+"""Start and control worker processes.
 
-See `mosaik.testing.storage.worker.server` for what a worker can be told.
+The commands that a worker accepts are the `do_` methods of
+`mosaik.testing.storage.worker.server.WorkerLoop`.
 """
 
 from __future__ import annotations
@@ -29,15 +30,15 @@ from mosaik.testing.storage.workload import Observation
 
 __all__ = ["WorkerDied", "WorkerProcess", "WorkerTimeout", "start_worker"]
 
-#: Seconds in which a worker answers, or is taken to hang.
+#: Seconds to wait for a reply before the worker is considered hung.
 REPLY_TIMEOUT: Final = 20.0
 
 
 class WorkerDied(RuleViolation):
-    """A worker died of something that it was not told to die of.
+    """A worker process exited unexpectedly.
 
     Attributes:
-        status: its exit status, or minus the signal.
+        status: The exit status, or the negated signal number.
     """
 
     def __init__(self, status: int, message: str) -> None:
@@ -46,15 +47,15 @@ class WorkerDied(RuleViolation):
 
 
 class WorkerTimeout(RuleViolation):
-    """A worker did not answer in time; it was killed."""
+    """A worker process did not reply in time and was killed."""
 
 
 class WorkerProcess:
-    """A process with a store, opened or not; see `mosaik.testing.storage.worker.server.Worker`.
+    """A handle to a worker process, which opens and uses one store on command.
 
     Attributes:
-        pid: its process id.
-        status: how it ended, once it has been waited for: an exit status, or minus a signal.
+        pid: The process id.
+        status: The exit status or negated signal number, or None until the worker has been reaped.
     """
 
     def __init__(self, server: _ForkServerProcess, pid: int, channel: socket.socket) -> None:
@@ -64,15 +65,16 @@ class WorkerProcess:
         self.status: int | None = None
 
     def send(self, name: str, *arguments: str | int) -> None:
-        """Gives it something to do; an answer has to be received."""
-        with suppress(BrokenPipeError, ConnectionResetError):  # it has ended, as will be seen
+        """Send a command without waiting. The caller must receive the replies."""
+        # If the worker has exited, `receive` reports it.
+        with suppress(BrokenPipeError, ConnectionResetError):
             self._channel.send(json.dumps([name, *arguments]).encode())
 
     def receive(self, timeout: float = REPLY_TIMEOUT) -> str:
-        """The next thing it says; empty when it has ended.
+        """Return the next reply, or an empty string if the worker has exited.
 
         Raises:
-            Silent: it says nothing.
+            WorkerTimeout: No reply arrived within `timeout` seconds.
         """
         self._channel.settimeout(timeout)
         try:
@@ -81,33 +83,35 @@ class WorkerProcess:
             return ""
         except TimeoutError as error:
             self.kill()
-            raise WorkerTimeout(f"a process said nothing for {timeout:.0f} s") from error
+            raise WorkerTimeout(
+                f"the worker process did not reply within {timeout:.0f} s"
+            ) from error
 
     def receive_until(self, *prefixes: str, timeout: float = REPLY_TIMEOUT) -> list[str]:
-        """What it says up to and including the first thing that begins with one of these.
+        """Return all replies up to and including the first that starts with one of `prefixes`.
 
         Raises:
-            Ended: it ended before.
-            Silent: it says nothing.
+            WorkerDied: The worker exited first.
+            WorkerTimeout: The worker sent nothing for `timeout` seconds.
         """
         lines: list[str] = []
         while not (lines and lines[-1].startswith(prefixes)):
             line = self.receive(timeout)
             if not line:
-                raise self._exit_error(f"after {lines[-1]!r}" if lines else "at once")
+                raise self._exit_error(f"after {lines[-1]!r}" if lines else "before it replied")
             lines.append(line)
         return lines
 
     def request(self, name: str, *arguments: str | int, timeout: float = REPLY_TIMEOUT) -> str:
-        """Gives it something to do and waits for the one answer."""
+        """Send a command and return its single reply, which may report an error."""
         self.send(name, *arguments)
         return self.receive_until("", timeout=timeout)[0]
 
     def call(self, name: str, *arguments: str | int) -> str:
-        """Gives it something that has to succeed.
+        """Send a command that must succeed, and return its reply.
 
         Raises:
-            Broken: the store refused.
+            RuleViolation: The store raised an exception.
         """
         reply = self.request(name, *arguments)
         if reply.startswith(("refused", "untyped")):
@@ -115,31 +119,32 @@ class WorkerProcess:
         return reply
 
     def run(self, seed: int | str, first: int, count: int) -> None:
-        """Writes steps of a history, all of which have to be acknowledged.
+        """Commit `count` workload steps starting at `first`, all of which must be acknowledged.
 
         Raises:
-            Broken: one was not.
+            RuleViolation: A commit failed.
         """
         self.send("run", seed, first, count)
         lines = self.receive_until("ran", "untyped")
         if f"ack {first + count - 1}" not in lines:
             raise RuleViolation(
-                f"of the steps {first} to {first + count - 1} of a history: {lines[-2:]}"
+                f"workload steps {first} to {first + count - 1} were not all "
+                f"acknowledged: {lines[-2:]}"
             )
 
     def read(
         self, seed: int | str, limit: int, url: str, directory: Path, timeout: float = REPLY_TIMEOUT
     ) -> Observation:
-        """What the store holds, opened by this worker unless it has it open."""
+        """Open the store unless the worker already has, and match it against steps up to `limit`."""
         reply = self.request("read", seed, limit, url, str(directory), timeout=timeout)
         return msgspec.json.decode(reply.removeprefix("read "), type=Observation)
 
     def wait_readable(self, seconds: float) -> None:
-        """Waits until it says something, but no longer than this."""
+        """Wait at most `seconds` for a reply, without receiving it."""
         select.select([self._channel], [], [], seconds)
 
     def drain(self) -> list[str]:
-        """All that it still says of the steps that it writes: to their end, or to its own."""
+        """Return the remaining replies to a `run` command, until it finishes or the worker has exited."""
         lines: list[str] = []
         while line := self.receive():
             lines.append(line)
@@ -148,33 +153,33 @@ class WorkerProcess:
         return lines
 
     def _exit_error(self, when: str) -> WorkerDied:
-        """The error of a worker that has ended by itself."""
+        """Reap a worker that exited unexpectedly, and return the error to raise."""
         status = self.wait()
         how = signal.Signals(-status).name if status < 0 else f"status {status}"
-        return WorkerDied(status, f"the process ended with {how} {when}")
+        return WorkerDied(status, f"the worker process died with {how} {when}")
 
     def kill(self) -> None:
-        """SIGKILL, and waits for the end. What it said before can still be read."""
+        """Kill the worker with SIGKILL and reap it. Replies that it already sent can still be received."""
         if self.status is None:
             os.kill(
                 self.pid, signal.SIGKILL
-            )  # it is the server's child, so its id is not used again
+            )  # The pid cannot be reused before the fork server reaps it.
             self.wait()
 
     def wait(self) -> int:
-        """Waits for its end."""
+        """Wait for the worker to exit, and return `status`."""
         if self.status is None:
             self.status = int(self._server.request("wait", self.pid))
         return self.status
 
     def close(self) -> None:
-        """Ends it, if it has not ended."""
+        """Kill the worker if it is running, and close the socket."""
         self.kill()
         self._channel.close()
 
 
 class _ForkServerProcess:
-    """The process of `mosaik.testing.storage.worker.server`, which forks workers."""
+    """A handle to the fork server process."""
 
     def __init__(self) -> None:
         self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -185,7 +190,7 @@ class _ForkServerProcess:
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 start_new_session=True,
-                # It finds what this process finds, however it came to be on the path.
+                # Pass on `sys.path`, so that workers can import whatever this process can.
                 env={
                     **os.environ,
                     "PYTHONDONTWRITEBYTECODE": "1",
@@ -198,7 +203,7 @@ class _ForkServerProcess:
         socket.send_fds(self._channel, [packet], descriptors)
         reply = self._channel.recv(MAX_PACKET_SIZE)
         if not reply:
-            raise RuntimeError(f"the server of forks ended with status {self._process.wait()}")
+            raise RuntimeError(f"the fork server exited with status {self._process.wait()}")
         return json.loads(reply)
 
     def fork(self) -> WorkerProcess:
@@ -217,19 +222,22 @@ _lock: Final = RLock()
 
 
 def start_worker(backend: BackendUnderTest) -> WorkerProcess:
-    """A worker that has loaded what the subject's backend needs, and has opened nothing."""
+    """Start a worker that has imported the backend but has not opened a store."""
     with _lock:
         server = _servers.get(backend)
         if server is None:
             server = _start_warm_server(backend)
             _servers[backend] = server
-            finalize(backend, server.close)  # at the latest when this process ends
+            finalize(backend, server.close)  # This also runs at interpreter exit.
         return server.fork()
 
 
 def _start_warm_server(backend: BackendUnderTest) -> _ForkServerProcess:
-    """A server that has imported whatever a use of the store imports, unless that starts threads: a
-    process with threads cannot be forked, so its workers then import for themselves."""
+    """Start a fork server that has already imported every module that the backend uses.
+
+    Forking is unsafe in a process with threads. If the imports start a thread, return a fresh
+    server instead, whose workers import the modules themselves.
+    """
     server = _ForkServerProcess()
     with tempfile.TemporaryDirectory(prefix="mosaik-kit-") as scratch:
         directory = Path(scratch).resolve()
@@ -243,7 +251,7 @@ def _start_warm_server(backend: BackendUnderTest) -> _ForkServerProcess:
             worker.request("close")
             modules = worker.request("modules").split()[1:]
         except RuleViolation:
-            modules = []  # a store that kills its process is the rules' business
+            modules = []  # The rules will report a store that crashes its process.
         finally:
             worker.close()
             backend.remove(directory)

@@ -1,12 +1,11 @@
-"""Processes that use a store until somebody kills them: ``python -m mosaik.testing.storage.worker.server``.
+"""The child side of the kit's worker processes: `python -m mosaik.testing.storage.worker.server`.
 
-Started as a program this is a *server of forks*: a process that imports a backend's modules once, opens
-nothing itself, and forks a *worker* whenever it is asked for one, which takes milliseconds where a new
-interpreter takes the better part of a second. `mosaik.testing.storage.worker.client` is the other end.
+The program is a *fork server*. It imports a backend's modules once, opens no store, and forks a
+*worker* on request. A fork takes milliseconds, whereas a new interpreter takes most of a second.
 
-Each of them is told what to do, and answers, by packets on a socket: an answer that was received was
-given, however the process ends. Nothing is written to a pipe or a file, so that a system call that writes
-is the store's.
+Commands and replies are socket packets. A reply that was sent can be received even if the worker is
+killed right afterwards. A worker writes to no pipe or file of its own, so every traced write
+belongs to the store.
 """
 
 from __future__ import annotations
@@ -45,25 +44,28 @@ from mosaik.testing.storage.workload import (
 
 __all__ = ["ForkServer", "WorkerLoop"]
 
-#: ``prctl`` by which a process says who may trace it, and "anybody of the same user".
+#: The `prctl` arguments that let any process of the same user trace this one.
 _PR_SET_PTRACER: Final = 0x59616D61
 _PR_SET_PTRACER_ANY: Final = ctypes.c_ulong(-1)
 _UNPRIVILEGED_ID: Final = 65534
-#: Seconds in which a child ends that was told to, or is taken to hang and killed.
+#: Seconds that a forked child has to exit before it is considered hung and killed.
 _CHILD_EXIT_TIMEOUT: Final = 8.0
-#: No history's terms reach this far.
+#: A term higher than any that a workload reaches.
 _HIGH_TERM: Final = 1 << 30
 
 
 class _ChildExit(SystemExit):
-    """Ends a worker's child by way of the interpreter's own end: all objects are finalized."""
+    """Ends a worker's forked child through normal interpreter shutdown, so that finalizers run."""
 
 
 class WorkerLoop:
-    """One process with one store, open or not.
+    """The command loop of a worker process, which has at most one open store.
+
+    Each `do_` method implements one command. A command that raises replies `refused …` for a
+    `StorageError` and `untyped …` for any other exception.
 
     Args:
-        channel: where commands come from and answers go.
+        channel: The socket for commands and replies.
     """
 
     def __init__(self, channel: socket.socket) -> None:
@@ -74,40 +76,43 @@ class WorkerLoop:
         self._child: tuple[int, socket.socket] | None = None
 
     def work(self) -> None:
-        """Does what it is told until it is told no more."""
+        """Execute commands until the socket is closed."""
         while packet := self._channel.recv(MAX_PACKET_SIZE):
             name, *arguments = json.loads(packet)
             try:
                 getattr(self, f"do_{name}")(*arguments)
             except StorageError as error:
                 self._reply(f"refused {type(error).__name__}: {error}")
-            except Exception as error:  # noqa: BLE001  # whatever a store raises is its answer
+            except Exception as error:  # noqa: BLE001  # reported to the rule
                 self._reply(f"untyped {type(error).__name__}: {error}")
 
     def _reply(self, line: str) -> None:
         self._channel.send(line.encode(errors="replace")[: MAX_PACKET_SIZE - 1])
 
-    # -- the store ----------------------------------------------------------------------------------
+    # Store commands
 
     def _open(self, url: str, directory: str) -> Store:
         self._store = open_storage(url, peer=PEER, data_dir=data_dir(url, directory))
         return self._store
 
     def do_open(self, url: str, directory: str) -> None:
-        """Opens the store, unless it is open, and its logs: ``opened``."""
+        """Open the store if necessary, and the workload's logs. Reply `opened`."""
         store = self._store or self._open(url, directory)
         self._logs = [store.log(make_identity(name)) for name in LOG_NAMES]
         self._reply("opened")
 
     def do_run(self, seed: int | str, first: int, count: int) -> None:
-        """Writes the steps of a history, each one ``begin N`` and ``ack N`` or ``failed N``; ``ran``."""
+        """Commit workload steps, stopping at the first failure.
+
+        Reply `begin N` and then `ack N` or `failed N …` for each step, and `ran` at the end.
+        """
         self._select_workload(seed)
         assert self._store is not None
         for number in range(first, first + count):
             self._reply(f"begin {number}")
             try:
                 self._workload.commit(self._store, self._logs, number)
-            except Exception as error:  # noqa: BLE001  # whatever a store raises is its answer
+            except Exception as error:  # noqa: BLE001  # reported to the rule
                 kind = "" if isinstance(error, StorageError) else "untyped "
                 self._reply(f"failed {number} {kind}{type(error).__name__}: {error}")
                 break
@@ -115,7 +120,7 @@ class WorkerLoop:
         self._reply("ran")
 
     def do_append(self, tag: int | str, logs: int, count: int) -> None:
-        """Commits so many times a batch of one entry for each of the first logs: ``appended``."""
+        """Make `count` commits that each append one entry to the first `logs` logs. Reply `appended`."""
         assert self._store is not None
         for _ in range(count):
             self._store.commit(
@@ -132,14 +137,14 @@ class WorkerLoop:
         self._reply("appended")
 
     def do_fill(self, size: int) -> None:
-        """Commits an entry of so many bytes to a log that no history knows: ``filled``."""
+        """Append an entry of `size` bytes to a log outside the workload. Reply `filled`."""
         assert self._store is not None
         log = self._store.log(make_identity("fill"))
         log.append(make_entries(1, log.last_id, size=size))
         self._reply("filled")
 
     def do_write(self, *specs: tuple[int, str]) -> None:
-        """Commits parts of batches, each with the number of its log: ``written``."""
+        """Commit encoded batch specs, each paired with the position of its log. Reply `written`."""
         assert self._store is not None
         self._store.commit(
             [(self._logs[at], decode_spec(text).batch(self._logs[at])) for at, text in specs]
@@ -147,18 +152,18 @@ class WorkerLoop:
         self._reply("written")
 
     def do_show(self) -> None:
-        """Says what the logs show, as `fingerprint` has it: ``shows …``."""
+        """Reply `shows` followed by the `fingerprint` of each log."""
         self._reply("shows " + " ".join(fingerprint(read_view(log)) for log in self._logs))
 
     def do_read(self, seed: int | str, limit: int, url: str, directory: str) -> None:
-        """Opens the store unless it is open, reads everything: ``read`` and a `Reading`."""
+        """Open the store if necessary and read it. Reply `read` followed by an `Observation` as JSON."""
         self._select_workload(seed)
         store = self._store
         observation = observe(lambda: store or self._open(url, directory), self._workload, limit)
         self._reply(f"read {msgspec.json.encode(observation).decode()}")
 
     def do_repair(self, seed: int | str, step: int) -> None:
-        """Writes what should be there after a step over what the store suspects: ``mended``."""
+        """Overwrite each suspect tail with the correct entries of `step`. Reply `repaired`."""
         self._select_workload(seed)
         for log, expected in zip(self._logs, self._workload.state(step), strict=True):
             if log.suspect is not None:
@@ -168,8 +173,7 @@ class WorkerLoop:
         self._reply("repaired")
 
     def do_verify(self, url: str, directory: str) -> None:
-        """Examines the store, opens it and verifies its logs: ``at NAME INDEX`` on the way, and
-        ``verified``."""
+        """Examine, open and verify the store. Reply `at NAME INDEX` as progress, then `verified`."""
         examine_storage(url, data_dir=data_dir(url, directory))
         store = self._open(url, directory)
         for name in LOG_NAMES:
@@ -181,13 +185,13 @@ class WorkerLoop:
         self._reply(f"at {name} {index}")
 
     def do_idle(self) -> None:
-        """Lets the store do what it does late: ``idle``."""
+        """Let the store do its deferred work, such as writing the watermark. Reply `idle`."""
         assert self._store is not None
         self._store.idle()
         self._reply("idle")
 
     def do_close(self) -> None:
-        """Closes the store: ``closed``."""
+        """Close the store. Reply `closed`."""
         if self._store is not None:
             self._store.close()
             self._store = None
@@ -197,23 +201,24 @@ class WorkerLoop:
         if self._workload.seed != seed:
             self._workload = Workload(seed)
 
-    # -- the process --------------------------------------------------------------------------------
+    # Process commands
 
     def do_fork(self) -> None:
-        """Forks a child, which does nothing until it is told to leave: ``forked``."""
+        """Fork a child that waits for the `leave` command. Reply `forked`."""
         ours, theirs = socket.socketpair()
         pid = os.fork()
         if not pid:
             ours.close()
             theirs.recv(1)
-            theirs.detach()  # it is closed by the kernel, when the process has ended
+            # The kernel closes the socket on exit, which is how the parent notices.
+            theirs.detach()
             raise _ChildExit
         theirs.close()
         self._child = pid, ours
         self._reply("forked")
 
     def do_leave(self) -> None:
-        """Lets that child end, as a program does that has come to its end: ``left STATUS``."""
+        """Let the forked child exit normally. Reply `left STATUS`."""
         assert self._child is not None
         pid, channel = self._child
         with channel:
@@ -224,17 +229,17 @@ class WorkerLoop:
         self._reply(f"left {os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])}")
 
     def do_modules(self) -> None:
-        """Says which modules are loaded, in the order in which they were: ``modules …``."""
+        """Reply `modules` followed by the names of the loaded modules, in import order."""
         self._reply(f"modules {' '.join(sys.modules)}")
 
     def do_traceable(self) -> None:
-        """Allows a process that is no ancestor to trace this one, where the kernel asks: ``traceable``."""
+        """Allow strace to attach even if Yama restricts tracing to ancestors. Reply `traceable`."""
         with suppress(OSError, AttributeError):
             ctypes.CDLL(None).prctl(_PR_SET_PTRACER, _PR_SET_PTRACER_ANY, 0, 0, 0)
         self._reply("traceable")
 
     def do_descriptors(self, count: int) -> None:
-        """Leaves room for so many more open files: ``limited``."""
+        """Limit the process to `count` more open files. Reply `limited`."""
         free = os.dup(self._channel.fileno())
         os.close(free)
         maximum = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
@@ -242,12 +247,12 @@ class WorkerLoop:
         self._reply("limited")
 
     def do_file_size(self, size: int) -> None:
-        """Lets no file grow beyond so many bytes: ``limited``."""
+        """Limit every file to `size` bytes. Reply `limited`."""
         resource.setrlimit(resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
         self._reply("limited")
 
     def do_drop_privileges(self) -> None:
-        """Becomes nobody, where it is root: ``user UID``."""
+        """Switch to an unprivileged user if running as root. Reply `user UID`."""
         if os.getuid() == 0:
             os.setgroups([])
             os.setgid(_UNPRIVILEGED_ID)
@@ -256,17 +261,17 @@ class WorkerLoop:
 
 
 class ForkServer:
-    """Forks workers.
+    """The command loop of the fork server.
 
     Args:
-        channel: where it is asked for them, and answers.
+        channel: The socket for commands and replies.
     """
 
     def __init__(self, channel: socket.socket) -> None:
         self._channel = channel
 
     def serve(self) -> None:
-        """Answers until the other end closes."""
+        """Execute commands until the socket is closed."""
         while True:
             packet, descriptors, _, _ = socket.recv_fds(self._channel, MAX_PACKET_SIZE, 1)
             if not packet:
@@ -276,46 +281,45 @@ class ForkServer:
             self._channel.send(json.dumps(reply).encode())
 
     def do_import(self, scheme: str, *names: str) -> int:
-        """Loads a backend and imports modules, so that workers have them; answers how many threads there are
-        now."""
+        """Load a backend's plugins and modules for workers to inherit. Return the number of threads."""
         for each in scheme.split("+"):
-            with suppress(Exception):  # what is wrong with it is told to whoever opens a store
+            with suppress(Exception):  # A worker reports the error when it opens a store.
                 load_plugin(each)
         for name in names:
             if name not in sys.modules:
                 with suppress(
                     Exception
-                ):  # a name that only its package can make is left to workers
+                ):  # Some modules can be created only by their package. Workers import those.
                     importlib.import_module(name)
         return len(os.listdir("/proc/self/task"))
 
     def do_fork(self, descriptor: int) -> int:
-        """Forks a worker that is told what to do through a descriptor; answers its process id."""
+        """Fork a worker that takes commands from the socket `descriptor`, and return its pid."""
         pid = os.fork()
         if pid:
             os.close(descriptor)
             return pid
-        # As a SIGKILL would: nothing is closed, flushed or unlocked by anybody but the kernel.
+        # Exit without cleanup, as after SIGKILL: only the kernel closes files and releases locks.
         try:
             self._channel.close()
             WorkerLoop(socket.socket(fileno=descriptor)).work()
         except _ChildExit:
             raise
-        except BaseException:  # noqa: BLE001  # the other end sees that it has ended
+        except BaseException:  # noqa: BLE001  # the client sees the exit
             os._exit(1)
         os._exit(0)
 
     def do_wait(self, pid: int) -> int:
-        """Waits for a worker's end; answers its status, or minus the signal that ended it."""
+        """Reap a worker, and return its exit status or the negated signal number."""
         return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 
 
 def main() -> None:
-    """Serves forks on the socket that is standard input."""
+    """Run the fork server on the socket that is standard input."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     signal.signal(
         signal.SIGINT, signal.SIG_IGN
-    )  # whoever started it ends it, by closing the socket
+    )  # The parent stops this process by closing the socket.
     logging.disable()
     ForkServer(socket.socket(fileno=os.dup(0))).serve()
 
