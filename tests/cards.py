@@ -1,8 +1,8 @@
-"""``make cards``: the report card of every backend, as a table for the documentation.
+"""`make cards`: run the conformance kit on every backend and print a Markdown table.
 
-The example of a foreign backend is one of them, and so are database servers: one of our own where its
-programs are installed, which may be killed; else the one that ``MOSAIK_TEST_POSTGRES_URL`` or
-``MOSAIK_TEST_MARIADB_URL`` names.
+The table includes the example plugin and the database servers. If a server's programs are
+installed, a private instance is started, which the kit may kill. Otherwise the server named by
+`MOSAIK_TEST_POSTGRES_URL` or `MOSAIK_TEST_MARIADB_URL` is used.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from tests.storage.backends.sql.servers import (
 __all__ = ["SERVERS", "SUBJECTS", "card_of", "main", "table"]
 
 PLACE: Final = "cards"
-#: Stores in files or memory, by their backend.
+#: The URL template of each backend that needs no server.
 SUBJECTS: Final[Mapping[str, str]] = {
     "memory": "memory://",
     "sqlite": "sqlite://{dir}/store.db",
@@ -50,17 +50,19 @@ SUBJECTS: Final[Mapping[str, str]] = {
     "rocksdb": "rocksdb://{dir}/store",
     "file": example_plugin.URL,
 }
-#: Kinds of servers, by their backend.
+#: The server kind of each backend that needs one.
 SERVERS: Final[Mapping[str, Kind]] = {kind.scheme: kind for kind in KINDS.values()}
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Fills in the cards and prints them; status 1 if one does not pass."""
+    """Print the table, and return 1 if any report card does not pass."""
     parser = argparse.ArgumentParser(prog="make cards", description=__doc__)
-    parser.add_argument("--backend", nargs="*", help="only these")
-    parser.add_argument("--write", action="store_true", help="put the table into the documentation")
+    parser.add_argument("--backend", nargs="*", help="check only these backends")
+    parser.add_argument(
+        "--write", action="store_true", help="write the table into the documentation"
+    )
     given = parser.parse_args(arguments)
-    logging.getLogger("mosaik").setLevel(logging.ERROR)  # what the rules provoke worries nobody
+    logging.getLogger("mosaik").setLevel(logging.ERROR)  # The rules provoke warnings on purpose.
     cards: dict[str, ReportCard | str] = {}
     with example_plugin.installed():
         for name in given.backend or [*SUBJECTS, *SERVERS]:
@@ -76,7 +78,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def card_of(name: str) -> ReportCard | str:
-    """The card of a backend, or why there is none."""
+    """Return the report card of a backend, or the reason why it cannot be checked."""
     problems = {each.scheme: each.problem for each in list_backends()}
     if problem := problems.get(name, "not installed"):
         return problem
@@ -99,9 +101,9 @@ def card_of(name: str) -> ReportCard | str:
 
 
 def table(cards: Mapping[str, ReportCard | str]) -> str:
-    """The cards as Markdown, with what was not attested below."""
+    """Return the cards as a Markdown table, followed by notes on failed and unverified rules."""
     marks = list(Guarantee)
-    lines = [f"| store | {' | '.join(marks)} | rules kept |", "|---" * (len(marks) + 2) + "|"]
+    lines = [f"| store | {' | '.join(marks)} | rules passed |", "|---" * (len(marks) + 2) + "|"]
     notes: list[str] = []
     for name, card in cards.items():
         if isinstance(card, str):
@@ -126,7 +128,7 @@ def _told(verdict: GuaranteeVerdict) -> str:
 
 
 def _notes(name: str, card: ReportCard) -> Iterator[str]:
-    """What was broken though it is claimed, or could not be tried; rules with one reason together."""
+    """Yield one note per reason why rules of a claimed guarantee failed or were not verified."""
     told: dict[str, list[str]] = {}
     for result in card.results:
         claimed = result.guarantee is Guarantee.FUNCTIONAL or result.guarantee in card.claims

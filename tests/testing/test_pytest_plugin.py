@@ -1,4 +1,4 @@
-"""The pytest plugin: what it costs, what it makes, and what it says of a cluster that was left running."""
+"""The pytest plugin: import cost, the `mosaik` marker and the `cluster` fixture."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def run(directory: Path, text: str, *arguments: str) -> subprocess.CompletedProc
     )
 
 
-def test_it_costs_nothing_when_it_is_not_used(tmp_path: Path) -> None:
+def test_plugin_imports_nothing_when_fixture_is_unused(tmp_path: Path) -> None:
     done = run(
         tmp_path,
         "import sys\n"
@@ -41,7 +41,7 @@ def test_it_costs_nothing_when_it_is_not_used(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout
 
 
-def test_the_marker_is_registered_and_says_what_the_cluster_is(tmp_path: Path) -> None:
+def test_marker_is_registered_and_configures_cluster(tmp_path: Path) -> None:
     done = run(
         tmp_path,
         "import pytest\n"
@@ -60,7 +60,7 @@ def test_the_marker_is_registered_and_says_what_the_cluster_is(tmp_path: Path) -
 
 
 @pytest.mark.slow
-def test_what_a_tests_own_marker_leaves_open_its_module_says(tmp_path: Path) -> None:
+def test_marker_on_test_is_merged_with_marker_on_module(tmp_path: Path) -> None:
     done = run(
         tmp_path,
         "import pytest\n"
@@ -75,8 +75,8 @@ def test_what_a_tests_own_marker_leaves_open_its_module_says(tmp_path: Path) -> 
     assert done.returncode == 0, done.stdout
 
 
-def test_the_nearest_marker_wins(tmp_path: Path) -> None:
-    """Of a class over that of the one it inherits from; of one parameter over the function's."""
+def test_closest_marker_wins(tmp_path: Path) -> None:
+    """A class overrides its base class, and a parameter overrides its function."""
     done = run(
         tmp_path,
         "import pytest\n"
@@ -99,18 +99,23 @@ def test_the_nearest_marker_wins(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("argument", "cure"),
     [
-        ("nods=3", "has no argument nods; it has directory, nodes, storage"),
-        ("machine=dict", "takes a name, as each node is a process: write 'builtins:dict'"),
-        ("nodes='3'", "write a number from 1 on"),
+        ("nods=3", "has no argument nods; valid arguments: directory, nodes, storage"),
+        (
+            "machine=dict",
+            ("takes an import path because each node is a separate process; use 'builtins:dict'"),
+        ),
+        ("nodes='3'", "nodes must be an integer of at least 1"),
     ],
 )
-def test_a_wrong_argument_is_an_error_with_a_cure(tmp_path: Path, argument: str, cure: str) -> None:
+def test_invalid_marker_argument_is_reported_with_remedy(
+    tmp_path: Path, argument: str, cure: str
+) -> None:
     text = f"import pytest\n@pytest.mark.mosaik({argument})\ndef test_it(cluster): pass\n"
     assert cure in run(tmp_path, text).stdout
 
 
 @pytest.mark.slow
-def test_a_cluster_may_be_used_from_one_event_loop_after_another(tmp_path: Path) -> None:
+def test_cluster_works_across_consecutive_event_loops(tmp_path: Path) -> None:
     done = run(
         tmp_path,
         "import asyncio, pytest\n"
@@ -126,13 +131,13 @@ def test_a_cluster_may_be_used_from_one_event_loop_after_another(tmp_path: Path)
     assert done.returncode == 0, done.stdout
 
 
-def test_an_argument_without_a_name_is_an_error(tmp_path: Path) -> None:
+def test_positional_marker_argument_is_rejected(tmp_path: Path) -> None:
     done = run(tmp_path, "import pytest\n@pytest.mark.mosaik(5)\ndef test_it(cluster): pass\n")
-    assert "@pytest.mark.mosaik(5,) in test_it.py::test_it: its arguments have names" in done.stdout
+    assert "@pytest.mark.mosaik(5,) in test_it.py::test_it: use keyword arguments" in done.stdout
 
 
 @pytest.mark.slow
-def test_nodes_find_the_projects_modules(tmp_path: Path) -> None:
+def test_nodes_import_modules_from_project_paths(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\npythonpath = src\n")
     for place, name in ((".", "rooted"), ("tests", "beside"), ("src", "packed")):
         (tmp_path / place).mkdir(exist_ok=True)
@@ -156,7 +161,7 @@ def test_nodes_find_the_projects_modules(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_what_lies_in_a_package_of_tests_hides_nothing_from_the_nodes(tmp_path: Path) -> None:
+def test_module_in_test_package_does_not_shadow_stdlib_for_nodes(tmp_path: Path) -> None:
     (tmp_path / "tests").mkdir()
     for name in ("__init__", "queue"):
         (tmp_path / "tests" / f"{name}.py").touch()
@@ -174,7 +179,7 @@ def test_what_lies_in_a_package_of_tests_hides_nothing_from_the_nodes(tmp_path: 
 
 
 @pytest.mark.slow
-def test_what_a_test_leaves_running_is_ended_and_an_error(tmp_path: Path) -> None:
+def test_fixture_kills_leftover_nodes_and_fails_test(tmp_path: Path) -> None:
     done = run(
         tmp_path,
         "import asyncio, pytest\n"
@@ -197,7 +202,7 @@ def test_what_a_test_leaves_running_is_ended_and_an_error(tmp_path: Path) -> Non
 
 
 @pytest.mark.mosaik(nodes=1, storage="memory")
-async def test_the_fixture_is_there_in_this_very_project(cluster: Cluster) -> None:
+async def test_fixture_is_available_in_this_project(cluster: Cluster) -> None:
     async with cluster:
         leader = await cluster.leader()
         assert leader is cluster.nodes[0]

@@ -1,4 +1,4 @@
-"""The recorder keeps what was done, leaves open what nobody knows, and drops what was not."""
+"""`Recorder` keeps applied commands, leaves unknown outcomes open and drops rejected commands."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ GET = Map.Get("colour")
 
 
 class Node(ClusterNode):
-    """Answers what it is told to."""
+    """A node that returns or raises a fixed reply."""
 
     def __init__(self, answer: Any) -> None:
         self.answer = answer
@@ -43,7 +43,7 @@ class Node(ClusterNode):
         return self.answer
 
 
-async def test_what_was_done_is_kept_with_where() -> None:
+async def test_recorder_keeps_applied_command_with_its_index() -> None:
     recorder = Recorder()
     assert await recorder.execute(Node((7, None)), SET, client="anna") is None
     assert await recorder.query(Node("red"), GET) == "red"
@@ -55,7 +55,7 @@ async def test_what_was_done_is_kept_with_where() -> None:
     assert_linearizable([write, read], MapModel())
 
 
-async def test_what_is_changed_afterwards_is_kept_as_it_was() -> None:
+async def test_recorder_copies_commands_and_results() -> None:
     recorder = Recorder()
     asked, answer = Map.Insert("colours", ["red"]), ["blue"]
     assert await recorder.execute(Node((7, answer)), asked) is answer
@@ -67,7 +67,7 @@ async def test_what_is_changed_afterwards_is_kept_as_it_was() -> None:
     assert recorder.acknowledged[0].command.value == ["red"]
 
 
-async def test_changes_of_leaders_are_noted_on_the_historys_clock() -> None:
+async def test_recorder_times_leader_changes_on_history_clock() -> None:
     recorder = Recorder()
     await recorder.query(Node("red"), GET)
     with recorder.leader_change():
@@ -86,7 +86,7 @@ async def test_changes_of_leaders_are_noted_on_the_historys_clock() -> None:
         asyncio.CancelledError(),
     ],
 )
-async def test_what_nobody_knows_stays_open(error: BaseException) -> None:
+async def test_recorder_leaves_operation_open_on_unknown_outcome(error: BaseException) -> None:
     recorder = Recorder()
     with pytest.raises(type(error)):
         await recorder.execute(Node(error), SET)
@@ -100,21 +100,21 @@ async def test_what_nobody_knows_stays_open(error: BaseException) -> None:
     "error",
     [Offline("no leader", []), RequestFailed("Offline: no leader"), NotRunning("there is none")],
 )
-async def test_what_was_certainly_not_done_is_dropped(error: MosaikError) -> None:
+async def test_recorder_drops_rejected_command(error: MosaikError) -> None:
     recorder = Recorder()
     with pytest.raises(type(error)):
         await recorder.execute(Node(error), SET)
     assert recorder.history.operations() == []
 
 
-async def test_a_read_that_failed_is_dropped() -> None:
+async def test_recorder_drops_failed_query() -> None:
     recorder = Recorder()
     with pytest.raises(OutcomeUnknown):
         await recorder.query(Node(OutcomeUnknown("?")), GET)
     assert recorder.history.operations() == []
 
 
-async def test_keys_may_be_told() -> None:
+async def test_recorder_uses_key_of_and_defaults_to_no_key() -> None:
     recorder = Recorder(key_of=lambda asked: asked.key[0])
     await recorder.execute(Node((1, None)), SET)
     assert recorder.history.operations()[0].key == "c"
@@ -123,17 +123,17 @@ async def test_keys_may_be_told() -> None:
     assert recorder.history.operations()[0].key is None
 
 
-async def test_keys_that_only_some_have_are_refused_before_anything_is_done() -> None:
-    """The others may change what is under a key, and the checker would not know."""
+async def test_recorder_rejects_mix_of_keyed_and_keyless_operations() -> None:
+    """A keyless operation may change any key, which a per-key check would miss."""
     for first, then, which in ((SET, Map.Clear(), "no key"), (Map.Clear(), SET, "a key")):
         recorder = Recorder()
         await recorder.execute(Node((1, None)), first)
-        with pytest.raises(ValueError, match=f"has {which}, unlike what was asked before"):
+        with pytest.raises(ValueError, match=f"has {which}, unlike the earlier operations"):
             await recorder.execute(Node((2, None)), then)
         assert len(recorder.history) == 1
 
 
-async def test_nan_may_be_read() -> None:
+async def test_recorded_nan_is_linearizable() -> None:
     recorder = Recorder()
     await recorder.execute(Node((1, None)), Map.Insert("colour", float("nan")))
     await recorder.query(Node(float("nan")), GET)
@@ -143,9 +143,9 @@ async def test_nan_may_be_read() -> None:
         assert_linearizable(recorder.history, MapModel())
 
 
-async def test_a_node_that_does_not_run_was_asked_nothing(tmp_path: Path) -> None:
+async def test_recorder_drops_command_to_stopped_node(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, nodes=1)
     recorder = Recorder()
-    with pytest.raises(NotRunning, match="not there to be asked for 'execute'"):
+    with pytest.raises(NotRunning, match="is not running, so 'execute' was not sent"):
         await recorder.execute(cluster.nodes[0], SET)
     assert recorder.history.operations() == []

@@ -1,4 +1,4 @@
-"""Where replicas part: what a node's machine did, and what is said of the first difference."""
+"""Apply traces, and the report of the first divergence between them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def context(index: int) -> ApplyContext:
     return ApplyContext(Cursor(1, index), 0, b"")
 
 
-def test_a_trail_is_written_for_each_command_and_begins_again_with_the_machine(
+def test_trace_records_each_command_and_starts_new_run_on_reset(
     tmp_path: Path,
 ) -> None:
     trace = trace_machine(Counter(), tmp_path)
@@ -51,7 +51,7 @@ class Batched(Counter):
         return [self.apply(command, context) for command, context in commands]
 
 
-def test_a_batch_that_the_machine_applies_at_once_stays_one(tmp_path: Path) -> None:
+def test_trace_records_state_only_at_end_of_apply_batch(tmp_path: Path) -> None:
     trace = trace_machine(Batched(), tmp_path)
     trace.apply_batch([(Counter.Increment(1), context(1)), (Counter.Increment(1), context(2))])
     (records,) = read_traces(tmp_path)
@@ -72,7 +72,7 @@ class RefusingBatches(Refusing):
 
 
 @pytest.mark.parametrize(("machine", "index"), [(Refusing, 4), (RefusingBatches, 1)])
-def test_what_a_machine_raises_is_in_its_trail_and_parts_it_from_the_others(
+def test_exception_from_apply_is_traced_and_reported_as_divergence(
     tmp_path: Path, machine: type[Map[str, int]], index: int
 ) -> None:
     commands = [(Map.Insert(f"key-{i}", i), context(i)) for i in range(1, 6)]
@@ -80,7 +80,9 @@ def test_what_a_machine_raises_is_in_its_trail_and_parts_it_from_the_others(
     for name, each in (("node-1", machine(str, int)), ("node-2", Map(str, int))):
         (tmp_path / name).mkdir()
         trace = trace_machine(each, tmp_path / name)
-        assert type(trace).__name__ == type(each).__name__, "an error names the application's class"
+        assert type(trace).__name__ == type(each).__name__, (
+            "errors must name the application's class"
+        )
         with contextlib.suppress(KeyError):
             trace.apply_batch(commands)
         (found[name],) = read_traces(tmp_path / name)
@@ -101,16 +103,16 @@ class Careless(Counter):
         return super().query(query) + self.seen["nobody"]
 
 
-def test_a_question_that_changes_the_machine_is_named(tmp_path: Path) -> None:
+def test_query_that_modifies_state_raises(tmp_path: Path) -> None:
     trace = trace_machine(Careless(), tmp_path)
     trace.apply(Counter.Increment(1), context(1))
-    with pytest.raises(ValueError, match=r"query\(\) changed seen when it was asked _Value"):
+    with pytest.raises(ValueError, match=r"query\(\) modified seen while handling _Value"):
         trace.query(Counter.Value())
     trace.reset()
 
 
-def test_a_question_that_changes_the_machine_is_kept_for_who_compares(tmp_path: Path) -> None:
-    """Whoever asked may go on after any error."""
+def test_query_that_modifies_state_is_recorded_in_file(tmp_path: Path) -> None:
+    """The client may ignore the error, so the check must find it later."""
     assert read_query_mutations(tmp_path) == []
     trace = trace_machine(Careless(), tmp_path)
     trace.apply(Counter.Increment(1), context(3))
@@ -118,7 +120,10 @@ def test_a_question_that_changes_the_machine_is_kept_for_who_compares(tmp_path: 
         trace.query(Counter.Value())
     (mutation,) = read_query_mutations(tmp_path)
     assert (mutation.index, mutation.parts) == (3, ("seen",))
-    assert mutation.message == "query() changed seen when it was asked _Value(); only apply() may"
+    assert (
+        mutation.message
+        == "query() modified seen while handling _Value(); only apply() may modify the state"
+    )
     trace.reset()
 
 
@@ -128,9 +133,9 @@ class Asking(Careless):
         raise LookupError("nobody")
 
 
-def test_a_question_that_changes_the_machine_and_raises_is_named_too(tmp_path: Path) -> None:
+def test_query_that_modifies_state_and_raises_is_reported(tmp_path: Path) -> None:
     trace = trace_machine(Asking(), tmp_path)
-    with pytest.raises(ValueError, match="changed seen"):
+    with pytest.raises(ValueError, match="modified seen"):
         trace.query(Counter.Value())
     trace.apply(Counter.Increment(1), context(1))
     with pytest.raises(LookupError):
@@ -149,7 +154,9 @@ class EmptyingBatches(Emptying):
 
 
 @pytest.mark.parametrize("machine", [Emptying, EmptyingBatches])
-def test_a_command_is_shown_as_it_was_given(tmp_path: Path, machine: type[Emptying]) -> None:
+def test_trace_shows_command_before_apply_modifies_it(
+    tmp_path: Path, machine: type[Emptying]
+) -> None:
     trace = trace_machine(machine(str, list[int]), tmp_path)
     trace.apply_batch([(Map.Insert("a", [1, 2]), context(1))])
     assert read_traces(tmp_path)[0][1].command == "_Insert(key='a', value=[1, 2])"
@@ -161,7 +168,7 @@ class Unshown:
         raise RuntimeError("not now")
 
 
-def test_a_state_that_cannot_be_shown_is_no_reason_to_fail(tmp_path: Path) -> None:
+def test_trace_tolerates_failing_and_long_repr(tmp_path: Path) -> None:
     machine = Counter()
     vars(machine).update(odd=Unshown(), long=list(range(1000)))
     trace = trace_machine(machine, tmp_path)
@@ -200,25 +207,25 @@ class Wrong(Map[str, int]):
         return result if context.cursor.index != 4 else "wrong"
 
 
-def test_machines_that_agree_have_no_difference(tmp_path: Path) -> None:
+def test_first_difference_is_none_for_equal_traces(tmp_path: Path) -> None:
     assert first_difference(traces(tmp_path, Map(str, int), Map(str, int))) is None
 
 
-def test_the_first_state_that_differs_is_named(tmp_path: Path) -> None:
+def test_first_difference_reports_first_differing_state(tmp_path: Path) -> None:
     found = first_difference(traces(tmp_path, Map(str, int), Forgetful(str, int)))
     assert found is not None
     assert found.index == 3
-    assert "the replicas part at entry 3, _Insert(key='key-3', value=3)" in str(found)
+    assert "the replicas diverge at entry 3, _Insert(key='key-3', value=3)" in str(found)
     assert found.parts == ["_items"]
-    assert "the answers agree, and the states differ in _items" in str(found)
+    assert "the results agree, and the states differ in _items" in str(found)
     assert "node-0 answered None\n    _items = {'key-1': 1, 'key-2': 2, 'key-3': 3}" in str(found)
     assert "node-1 answered None\n    _items = {}" in str(found)
 
 
-def test_a_command_that_one_replica_never_applied_is_named(tmp_path: Path) -> None:
+def test_first_difference_reports_skipped_command(tmp_path: Path) -> None:
     found = traces(tmp_path, Map(str, int), Map(str, int))
     last = found["node-1"].pop(5)
-    assert first_difference(found) is None, "it may come to that one yet"
+    assert first_difference(found) is None, "the node may only be lagging"
     difference = first_difference(found, {"node-1": 5})
     assert difference is not None
     assert difference.index == 5
@@ -231,7 +238,7 @@ def test_a_command_that_one_replica_never_applied_is_named(tmp_path: Path) -> No
 
 
 class Early(Map[str, int]):
-    """Has a lot in it, and one of them something at its end."""
+    """A machine with a long state, to which `Late` adds one item at the end."""
 
     def apply(self, command: Any, context: ApplyContext) -> Any:
         self._items.update({f"early-{n}": n for n in range(50)})
@@ -245,19 +252,19 @@ class Late(Early):
         return result
 
 
-def test_a_long_state_is_shown_from_where_it_differs(tmp_path: Path) -> None:
+def test_first_difference_shows_long_state_from_differing_item(tmp_path: Path) -> None:
     found = str(first_difference(traces(tmp_path, Early(str, int), Late(str, int))))
     assert "_items = …'key-1': 1}\n" in found
     assert "_items = …'key-1': 1, 'bonus': 1}\n" in found
 
 
-def test_the_first_answer_that_differs_is_named(tmp_path: Path) -> None:
+def test_first_difference_reports_first_differing_result(tmp_path: Path) -> None:
     found = first_difference(traces(tmp_path, Map(str, int), Map(str, int), Wrong(str, int)))
     assert found is not None
     assert found.index == 4
     assert "node-2 answered 'wrong'" in str(found)
     assert "node-1 answered None" in str(found)
-    assert "the answers differ\n" in str(found)
+    assert "the results differ\n" in str(found)
     assert not found.parts
 
 
@@ -266,7 +273,7 @@ class ForgetfulBatches(Forgetful):
         return [self.apply(command, context) for command, context in commands]
 
 
-def test_where_within_a_batch_they_parted_is_not_claimed_to_be_known(tmp_path: Path) -> None:
+def test_first_difference_reports_range_for_divergence_inside_batch(tmp_path: Path) -> None:
     found: dict[str, Any] = {}
     for number, machine in enumerate((ForgetfulBatches(str, int), Map(str, int))):
         directory = tmp_path / str(number)
@@ -277,17 +284,18 @@ def test_where_within_a_batch_they_parted_is_not_claimed_to_be_known(tmp_path: P
             trace.apply_batch([(Map.Insert(f"{i}", i), context(i)) for i in indices])
         (found[f"node-{number}"],) = read_traces(directory)
         trace.reset()
-    # One at a time, the second one knows more; what they parted at is seen when the first one knows it too.
+    # The batching machine's state is known only at the end of each batch, so the divergence shows
+    # there.
     assert [record.state is not None for record in found["node-0"].values()] == [
         *(True, False, False, True)
     ]
     difference = first_difference(found)
     assert difference is not None
     assert difference.index == 4
-    assert "they may have parted since entry 2" in str(difference)
+    assert "the divergence may begin at entry 2" in str(difference)
 
 
-def test_one_that_is_behind_does_not_differ(tmp_path: Path) -> None:
+def test_first_difference_ignores_lagging_replica(tmp_path: Path) -> None:
     both = traces(tmp_path, Map(str, int), Map(str, int))
     del both["node-1"][5]
     assert first_difference(both) is None

@@ -1,4 +1,4 @@
-"""The digest of a state: equal for what is equal, in every process, and honest about what it cannot see."""
+"""State digests are equal for equal values in every process, and report opaque objects."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Slotted:
 
 
 def linked(*values: int) -> Slotted:
-    """The last of some nodes that know each other."""
+    """Return the last node of a doubly linked list."""
     last: Slotted | None = None
     for value in values:
         last = Slotted(value, last)
@@ -55,7 +55,7 @@ def linked(*values: int) -> Slotted:
 
 
 class Register(dict[str, int]):
-    """A dictionary with something beside it."""
+    """A dict subclass with an attribute."""
 
     def __init__(self, owner: str) -> None:
         super().__init__()
@@ -104,7 +104,7 @@ def test_equal_values_have_equal_digests() -> None:
         (
             {"a": 1, "b": 2},
             {"b": 2, "a": 1},
-        ),  # the order of a dictionary is the order of what was done
+        ),  # Dict order reflects the order of operations.
         (Point(1), Point(2)),
         (Cart([1]), Cart([2])),
         ({1, 2}, {1, 3}),
@@ -119,13 +119,13 @@ def test_equal_values_have_equal_digests() -> None:
         ([10**5000], [10**5000 + 1]),
     ],
 )
-def test_others_do_not(one: object, other: object) -> None:
+def test_different_values_have_different_digests(one: object, other: object) -> None:
     assert digest_of(one) != digest_of(other)
 
 
 @pytest.mark.slow
-def test_the_order_of_a_set_does_not_count() -> None:
-    """It differs between processes, and means nothing as long as nobody asks for it."""
+def test_digest_ignores_set_order() -> None:
+    """Set order depends on the process's hash seed."""
     program = (
         "from tests.testing.checks.test_digest import Tagged, digest_of\n"
         "words = {str(n) for n in range(50)}\n"
@@ -141,12 +141,12 @@ def test_the_order_of_a_set_does_not_count() -> None:
         ).stdout.split(maxsplit=1)
         for seed in ("1", "2")
     ]
-    assert message[0][1] != message[1][1], "the sets are in different orders"
+    assert message[0][1] != message[1][1], "the two sets must iterate in different orders"
     assert message[0][0] == message[1][0]
 
 
-def test_what_refers_to_each_other_is_visited_once() -> None:
-    """However long a list of nodes that know each other; each visited twice, thirty would take an hour."""
+def test_digest_visits_shared_and_cyclic_objects_once() -> None:
+    """Visiting each node twice would take exponential time."""
     assert digest_of(linked(*range(3000))) == digest_of(linked(*range(3000)))
     shared: list[Any] = [1]
     for _ in range(100):
@@ -155,7 +155,7 @@ def test_what_refers_to_each_other_is_visited_once() -> None:
     for _ in range(100):
         again = [again, list(again)]
     assert digest_of(shared) == digest_of(again), (
-        "what is equal has one digest, the same object or not"
+        "equal values must have one digest, whether or not they are the same object"
     )
 
 
@@ -171,7 +171,7 @@ def keeping_by_name(value: int) -> Any:
     return lambda *, kept=value: kept
 
 
-def test_what_a_function_keeps_is_state() -> None:
+def test_digest_covers_closures_and_default_arguments() -> None:
     for made in (keeping, keeping_as_default, keeping_by_name):
         assert digest_of(made(1)) == digest_of(made(1)) != digest_of(made(2))
 
@@ -188,18 +188,21 @@ class Account:
         self.owner = owner
 
 
-def test_a_set_of_objects_that_know_their_owner_is_refused_by_name() -> None:
-    """Whoever is visited first has the others in it: the digest would depend on the order of the set."""
+def test_set_with_cycle_through_members_is_reported_opaque() -> None:
+    """The first member visited would include the others, so the digest would depend on set order."""
     bank: dict[str, Any] = {}
     bank["accounts"] = {Account(bank), Account(bank)}
     name = "tests.testing.checks.test_digest.Account"
-    assert digest_with_opaque(bank) == ("", (f"set of {name} that know each other or their owner",))
+    assert digest_with_opaque(bank) == (
+        "",
+        (f"set of {name} that refer to each other or to their owner",),
+    )
     bank["accounts"] = {Account(bank)}
-    assert digest_with_opaque(bank)[1] == (), "one has no order"
+    assert digest_with_opaque(bank)[1] == (), "a set with one member has only one order"
 
 
 class Keeper(Counter):
-    """With an attribute, a slot, and something that is no state."""
+    """A machine with an attribute, a slot, and an attribute that `__getstate__` excludes."""
 
     __slots__ = ("slot",)
 
@@ -215,7 +218,7 @@ class Keeper(Counter):
 
 
 class Shared(Counter):
-    """Its class keeps what its objects change."""
+    """A machine with state in class attributes."""
 
     items: ClassVar[dict[str, int]] = {}
     size = 5
@@ -232,16 +235,18 @@ class Queue(Counter):
         return (Queue, (self._value,))
 
 
-def test_the_parts_of_a_machine_are_its_attributes_or_what_its_class_says() -> None:
+def test_parts_of_returns_attributes_or_custom_state() -> None:
     assert parts_of(Counter()) == {"_value": 0}
     assert parts_of(Keeper()) == {"_value": 0, "slot": [1]}
-    assert parts_of(Shared()) == {"_value": 0, "items": {}, "size": 5}, "any may be bound anew"
+    assert parts_of(Shared()) == {"_value": 0, "items": {}, "size": 5}, (
+        "class attributes can be rebound"
+    )
     assert parts_of(Said()) == {"_value": 0}
     assert digest_of(parts_of(Queue())) != digest_of(parts_of(Counter()))
     assert list(parts_of(Queue())) == ["itself"]
 
 
-def test_what_cannot_be_looked_into_is_named() -> None:
+def test_digest_reports_opaque_objects_but_not_locks() -> None:
     with contextlib.closing(sqlite3.connect(":memory:")) as database:
         assert digest_with_opaque([Lock(), RLock(), Event(), msgspec.json.Encoder()])[1] == ()
         assert digest_with_opaque({"state": (database,)})[1] == ("sqlite3.Connection",)

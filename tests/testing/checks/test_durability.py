@@ -1,4 +1,4 @@
-"""What was acknowledged is in each log where it was told, or it is said what is missing."""
+"""`assert_nothing_lost` passes on complete logs and names what is missing otherwise."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ def log_of(*commands: object) -> list[Entry[Any]]:
     return log
 
 
-def test_all_is_there() -> None:
+def test_check_passes_when_logs_hold_all_acknowledged_commands() -> None:
     assert_nothing_lost(TOLD, {"one": log_of(*COMMANDS), "two": log_of(*COMMANDS, COMMANDS[0])})
 
 
-def test_what_was_never_told_may_be_missing() -> None:
+def test_check_allows_unacknowledged_commands_to_be_missing() -> None:
     assert_nothing_lost(TOLD[:3], {"one": log_of(*COMMANDS[:3]), "two": log_of(*COMMANDS[:4])})
 
 
@@ -39,7 +39,7 @@ class Move(msgspec.Struct, eq=False):
     to: float
 
 
-def test_what_is_not_equal_to_itself_is_there_all_the_same() -> None:
+def test_check_finds_command_that_does_not_equal_itself() -> None:
     codec = Codec[Any](Move)
     sealed = seal(EntryKind.COMMAND, 1, 1, 0, codec.encode(Move(float("nan"))), 0).sealed
     log = {"one": [unseal(sealed, decode=codec.decode)]}
@@ -53,8 +53,8 @@ class Loose(msgspec.Struct):
     numbers: set[int]
 
 
-def test_what_is_decoded_as_another_type_or_in_another_order_is_there_all_the_same() -> None:
-    """A tuple comes back as a list where anything is allowed; the order of a set tells how it was filled."""
+def test_check_finds_command_that_decodes_to_other_type_or_order() -> None:
+    """A tuple in an `Any` field decodes as a list, and set order depends on insertion order."""
     codec: Codec[Any] = Codec(Loose)
     command = Loose(("a", 1), {7, 15})
     entry = unseal(
@@ -64,7 +64,7 @@ def test_what_is_decoded_as_another_type_or_in_another_order_is_there_all_the_sa
     assert_nothing_lost([AcknowledgedCommand(1, command)], {"one": [entry]})
 
 
-def test_a_missing_one_is_named_with_its_replica() -> None:
+def test_missing_command_is_reported_with_replica_name() -> None:
     with pytest.raises(AcknowledgedCommandLost) as error:
         assert_nothing_lost(TOLD, {"one": log_of(*COMMANDS), "two": log_of(*COMMANDS[:4])})
     assert "two lacks 1 of 5 acknowledged commands" in str(error.value)
@@ -72,7 +72,7 @@ def test_a_missing_one_is_named_with_its_replica() -> None:
     assert "found: nothing" in str(error.value)
 
 
-def test_a_changed_one_is_named_with_what_is_there() -> None:
+def test_replaced_command_is_reported_with_stored_one() -> None:
     other = Map.Insert("another", 9)
     mutation = log_of(COMMANDS[0], other, *COMMANDS[2:])
     with pytest.raises(AcknowledgedCommandLost) as error:
@@ -80,28 +80,30 @@ def test_a_changed_one_is_named_with_what_is_there() -> None:
     assert f"2: {COMMANDS[1]}; found: {other}" in str(error.value)
 
 
-def test_an_index_that_was_told_twice_is_an_error() -> None:
+def test_duplicate_acknowledged_index_is_reported() -> None:
     twice = [*TOLD, AcknowledgedCommand(2, Map.Insert("another", 9))]
-    with pytest.raises(AcknowledgedCommandLost, match="two callers were told index 2"):
+    with pytest.raises(
+        AcknowledgedCommandLost, match="two commands were acknowledged with index 2"
+    ):
         assert_nothing_lost(twice, {"one": log_of(*COMMANDS)})
 
 
-def test_logs_that_part_are_an_error_although_nobody_was_told() -> None:
+def test_logs_that_diverge_at_unacknowledged_entry_are_reported() -> None:
     one = log_of(*COMMANDS, Map.Insert("x", 1), COMMANDS[0])
     two = log_of(*COMMANDS, Map.Insert("y", 2), COMMANDS[0])
     told = [*TOLD, AcknowledgedCommand(7, COMMANDS[0])]
-    with pytest.raises(AcknowledgedCommandLost, match="one and two part at entry 6"):
+    with pytest.raises(AcknowledgedCommandLost, match="one and two diverge at entry 6"):
         assert_nothing_lost(told, {"one": one, "two": two})
 
 
-def test_what_a_lost_leader_left_behind_is_none() -> None:
-    """Nobody was told that it is there, and it goes when its node returns."""
+def test_logs_may_diverge_after_last_acknowledged_entry() -> None:
+    """A deposed leader may hold uncommitted entries, which are truncated when it rejoins."""
     one = log_of(*COMMANDS, Map.Insert("x", 1))
     two = log_of(*COMMANDS, Map.Insert("y", 2))
     assert_nothing_lost(TOLD, {"one": one, "two": two})
 
 
 @pytest.mark.parametrize("nothing", [([], {"one": []}), (TOLD, {})])
-def test_what_would_show_nothing_is_refused(nothing: tuple[Any, Any]) -> None:
-    with pytest.raises(ValueError, match="show nothing"):
+def test_check_rejects_empty_input(nothing: tuple[Any, Any]) -> None:
+    with pytest.raises(ValueError, match="nothing to check"):
         assert_nothing_lost(*nothing)

@@ -1,4 +1,4 @@
-"""A disk that fails when another process tells it to: each order is carried out, once, and none is undone."""
+"""The `switched+` wrapper applies each requested fault exactly as often as requested."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Open = Callable[[], GroupLog[Any]]
 
 @pytest.fixture
 def opened(tmp_path: Path) -> Iterator[Open]:
-    """Opens the log of the node in the directory, as a new process would."""
+    """Return a function that closes the node's store and reopens its log, as a restart would."""
     stack = ExitStack()
 
     def open_log() -> GroupLog[Any]:
@@ -44,24 +44,26 @@ def append(log: GroupLog[Any]) -> None:
     log.append(entries(1, log.last_id))
 
 
-def test_so_many_syncs_fail_as_were_told_to_and_no_more(opened: Open, disk: NodeDisk) -> None:
+def test_fail_sync_fails_exactly_the_requested_number_of_syncs(
+    opened: Open, disk: NodeDisk
+) -> None:
     append(opened())
     disk.fail_sync()
     disk.fail_sync(2)
     for number in range(1, 4):
-        with pytest.raises(StoragePoisoned, match="the sync fails, as ordered"):
+        with pytest.raises(StoragePoisoned, match="injected fault: the sync failed"):
             append(opened())
         assert disk.failed_syncs == number
     log = opened()
     append(log)
-    assert log.last().index == 5, "what was written is there, though nobody was told so"
+    assert log.last().index == 5, "the unacknowledged entries were written"
     disk.fail_sync()
     with pytest.raises(StoragePoisoned):
         append(log)
     assert disk.failed_syncs == 4
 
 
-def test_a_healed_disk_forgets_what_it_was_told(opened: Open, disk: NodeDisk) -> None:
+def test_heal_clears_all_faults(opened: Open, disk: NodeDisk) -> None:
     log = opened()
     disk.fail_sync(5)
     disk.fill()
@@ -70,7 +72,7 @@ def test_a_healed_disk_forgets_what_it_was_told(opened: Open, disk: NodeDisk) ->
     assert disk.failed_syncs == 0
 
 
-def test_a_disk_does_all_that_it_was_told(opened: Open, disk: NodeDisk) -> None:
+def test_disk_stays_full_when_other_faults_are_added(opened: Open, disk: NodeDisk) -> None:
     log = opened()
     disk.fill()
     disk.fail_sync()
@@ -78,10 +80,10 @@ def test_a_disk_does_all_that_it_was_told(opened: Open, disk: NodeDisk) -> None:
     with pytest.raises(StorageFull):
         append(log)
     assert disk.failed_syncs == 0
-    log.write(WriteBatch())  # has no bytes that would have to find room
+    log.write(WriteBatch())  # An empty batch needs no space.
 
 
-def test_what_is_told_while_a_sync_fails_is_not_undone(
+def test_fault_set_during_failing_sync_is_not_overwritten(
     opened: Open, disk: NodeDisk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write = WrappedStore.write
@@ -100,7 +102,7 @@ def test_what_is_told_while_a_sync_fails_is_not_undone(
         append(opened())
 
 
-def test_a_node_may_be_told_before_it_starts(tmp_path: Path) -> None:
+def test_faults_can_be_set_before_node_starts(tmp_path: Path) -> None:
     disk = NodeDisk(tmp_path / "node-1")
     disk.heal()
     disk.fill()
@@ -112,6 +114,6 @@ def test_a_node_may_be_told_before_it_starts(tmp_path: Path) -> None:
             append(log)
 
 
-def test_a_store_without_a_data_directory_cannot_be_told_anything(tmp_path: Path) -> None:
+def test_switched_store_requires_data_directory(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="this node has none"):
         open_storage(f"{wrapper.scheme}+sqlite://{tmp_path}/a.db", peer=PEER)

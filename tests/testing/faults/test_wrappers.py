@@ -1,4 +1,4 @@
-"""Stores that fail when a test wants them to, in front of real ones."""
+"""The `faulty+`, `slow+`, `full+` and `tee+` wrappers around real stores."""
 
 from __future__ import annotations
 
@@ -57,14 +57,14 @@ from tests.storage.support import PEER, entries, identity
 
 
 class Opener:
-    """Opens stores of a test, and closes them at its end."""
+    """Opens stores and closes them at the end of the test."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.stack = ExitStack()
 
     def __call__(self, url: str, **where: Any) -> SharedStore:
-        """``{}`` in the URL is the test's directory."""
+        """Open a store. `{}` in the URL stands for the test's directory."""
         store = open_storage(url.format(self.directory), peer=PEER, **where)
         self.stack.callback(store.close)
         assert isinstance(store, SharedStore)
@@ -83,35 +83,35 @@ def append(log: GroupLog[Any], count: int = 1) -> None:
         log.append(entries(1, log.last_id))
 
 
-# -- faulty ------------------------------------------------------------------------------------------
+# faulty+
 
 
-def test_a_failed_sync_poisons_and_the_batch_is_there_afterwards(opened: Opener) -> None:
+def test_failed_sync_poisons_store_and_keeps_batch(opened: Opener) -> None:
     url = "faulty+sqlite://{}/a.db?fail_sync_at=6"
     store = opened(url)
     log = store.log(identity())
     append(log, 5)
-    with pytest.raises(StoragePoisoned, match=r"sync of commit 6 fails.*faulty\+sqlite://"):
+    with pytest.raises(StoragePoisoned, match=r"sync of commit 6 failed.*faulty\+sqlite://"):
         append(log)
     assert isinstance(store.poisoned, OSError)
     for use in (lambda: append(log), lambda: log.get(1), store.logs, store.idle):
         with pytest.raises(StoragePoisoned):
             use()
-    again = opened(url).log(identity())  # while the poisoned one has not been closed
+    again = opened(url).log(identity())  # The poisoned handle is still open.
     assert again.last().index == 6
 
 
-def test_a_failed_write_poisons_and_the_batch_is_not_there(opened: Opener) -> None:
+def test_failed_write_poisons_store_and_drops_batch(opened: Opener) -> None:
     url = "faulty+lmdb://{}/a?fail_write_at=3"
     log = opened(url).log(identity())
     append(log, 2)
-    with pytest.raises(StoragePoisoned, match="write of commit 3 fails"):
+    with pytest.raises(StoragePoisoned, match="write of commit 3 failed"):
         append(log)
     again = opened(url).log(identity())
     assert again.last().index == 2
 
 
-def test_a_fault_happens_once_until_the_store_is_closed_in_good_health(opened: Opener) -> None:
+def test_fault_fires_once_until_healthy_store_is_closed(opened: Opener) -> None:
     url = "faulty+sqlite://{}/a.db?fail_write_at=2&fail_sync_at=4"
     first = opened(url)
     log = first.log(identity())
@@ -134,36 +134,36 @@ def test_a_fault_happens_once_until_the_store_is_closed_in_good_health(opened: O
         append(log)
 
 
-def test_a_full_disk_refuses_once_and_the_batch_may_be_tried_again(opened: Opener) -> None:
+def test_full_at_rejects_one_commit_and_allows_retry(opened: Opener) -> None:
     log = opened("faulty+sqlite://{}/a.db?full_at=2").log(identity())
     append(log)
-    with pytest.raises(StorageFull, match="commit 2 finds no space"):
+    with pytest.raises(StorageFull, match="no space for commit 2"):
         append(log)
     append(log, 3)
     assert log.last().index == 4
 
 
-def test_what_is_refused_for_itself_or_writes_nothing_is_not_counted(opened: Opener) -> None:
+def test_rejected_and_empty_commits_are_not_counted(opened: Opener) -> None:
     log = opened("faulty+memory://?fail_sync_at=2").log(identity())
     append(log)
     for _ in range(3):
         log.write(WriteBatch())
         with pytest.raises(InvalidBatch):
-            log.append(entries(1))  # there is a first entry
+            log.append(entries(1))  # Index 1 is taken.
     with pytest.raises(StoragePoisoned, match="commit 2"):
         append(log)
 
 
-def test_without_options_nothing_happens(opened: Opener) -> None:
+def test_faulty_without_options_injects_nothing(opened: Opener) -> None:
     log = opened("faulty+memory://").log(identity())
     append(log, 20)
     assert log.last().index == 20
 
 
-# -- slow and full -----------------------------------------------------------------------------------
+# slow+ and full+
 
 
-async def test_a_slow_disk_takes_its_time_on_the_writer_thread(opened: Opener) -> None:
+async def test_slow_store_blocks_writer_thread_not_event_loop(opened: Opener) -> None:
     writer = Writer(opened("slow+memory://?delay=150ms"))
     log = await writer.call(lambda: writer.store.log(identity()))
     written = asyncio.Event()
@@ -172,13 +172,13 @@ async def test_a_slow_disk_takes_its_time_on_the_writer_thread(opened: Opener) -
     turns = 0
     while not written.is_set():
         turns += 1
-        await asyncio.sleep(0.001)  # a timer, so that a loop that stands still is seen
+        await asyncio.sleep(0.001)  # Count the turns of the event loop.
     assert time.monotonic() - started >= 0.15
-    assert turns > 10  # a loop that waited would have had one
+    assert turns > 10  # A blocked loop would have made one turn.
     await writer.close()
 
 
-def test_a_full_disk_stays_full_until_it_is_closed(opened: Opener) -> None:
+def test_full_store_stays_full_until_closed(opened: Opener) -> None:
     url = "full+lmdb://{}/a?after=1KiB"
     store = opened(url)
     log = store.log(identity())
@@ -195,12 +195,12 @@ def test_a_full_disk_stays_full_until_it_is_closed(opened: Opener) -> None:
     append(log)
 
 
-# -- tee ---------------------------------------------------------------------------------------------
+# tee+
 
 TEE = "tee+lmdb://{0}/a?second=sqlite%3A//{0}/b.db"
 
 
-def test_two_equal_stores_answer_as_one(opened: Opener) -> None:
+def test_tee_writes_to_both_stores(opened: Opener) -> None:
     store = opened(TEE)
     log = store.log(identity())
     log.write(WriteBatch(hard_state=make_hard_state(log, term=1), entries=entries(5)))
@@ -216,7 +216,7 @@ def test_two_equal_stores_answer_as_one(opened: Opener) -> None:
         assert (alone.hard_state.term, alone.last_pruned.index, alone.last_id.index) == (1, 1, 3)
 
 
-def test_a_store_that_was_changed_on_its_own_is_noticed_at_opening(opened: Opener) -> None:
+def test_tee_detects_separately_modified_store_on_open(opened: Opener) -> None:
     store = opened(TEE)
     append(store.log(identity()), 3)
     store.close()
@@ -230,12 +230,12 @@ def test_a_store_that_was_changed_on_its_own_is_noticed_at_opening(opened: Opene
         store.log(identity())
     with pytest.raises(StoragePoisoned):
         store.logs()
-    for url in ("lmdb://{}/a", "sqlite://{}/b.db"):  # neither is locked any more
+    for url in ("lmdb://{}/a", "sqlite://{}/b.db"):  # Both locks were released.
         opened(url).close()
 
 
 class Lying(WrappedStore):
-    """Planted: the fifth entry is not what was written, and the sixth is refused."""
+    """A faulty store that returns a wrong fifth entry and rejects the sixth."""
 
     def __init__(self, inner: Store) -> None:
         super().__init__("lying", inner)
@@ -263,7 +263,7 @@ def lied_to() -> Iterator[TeeStore]:
         yield store
 
 
-def test_an_answer_that_differs_is_named_with_both(lied_to: TeeStore) -> None:
+def test_tee_reports_differing_read_with_both_results(lied_to: TeeStore) -> None:
     log = lied_to.log(identity())
     log.append(entries(5))
     assert len(log.get_range(1, 4)) == 4
@@ -279,14 +279,14 @@ def test_an_answer_that_differs_is_named_with_both(lied_to: TeeStore) -> None:
         log.get(1)
 
 
-def test_a_batch_that_only_one_takes_is_named_with_both(lied_to: TeeStore) -> None:
+def test_tee_reports_commit_that_only_one_store_accepts(lied_to: TeeStore) -> None:
     log = lied_to.log(identity())
     log.append(entries(5))
     with pytest.raises(StoresDiffer, match=r"commit\(\) gives None .* and StorageFull\('no room"):
         append(log)
 
 
-def test_a_tee_needs_two_stores(opened: Opener, tmp_path: Path) -> None:
+def test_tee_requires_distinct_usable_second_store(opened: Opener, tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"the tee are lmdb://me:\*\*\*@/.*; name two"):
         opened("tee+lmdb://{0}/a?second=lmdb://me:secret%40{0}/a")
     with pytest.raises(ConfigError, match="needs the option 'second'"):
@@ -294,13 +294,13 @@ def test_a_tee_needs_two_stores(opened: Opener, tmp_path: Path) -> None:
     tmp_path.joinpath("file").write_text("in the way")
     with pytest.raises(StorageUnavailable):
         opened("tee+lmdb://{0}/a?second=lmdb://{0}/file/b")
-    opened("lmdb://{}/a")  # which is not locked
+    opened("lmdb://{}/a")  # The first store's lock was released.
 
 
-# -- any wrapper -------------------------------------------------------------------------------------
+# All wrappers
 
 
-def test_options_belong_to_the_wrapper_or_to_the_store_behind(opened: Opener) -> None:
+def test_url_options_are_split_between_wrappers_and_inner_store(opened: Opener) -> None:
     store = opened("slow+faulty+lmdb://{}/a?map_size=1MiB&fail_sync_at=2&delay=1ms")
     described = store.describe()
     assert described.settings["map_size"] == str(1 << 20)
@@ -313,7 +313,7 @@ def test_options_belong_to_the_wrapper_or_to_the_store_behind(opened: Opener) ->
         log.get(1)
 
 
-def test_a_bare_name_is_in_the_data_directory(opened: Opener, tmp_path: Path) -> None:
+def test_wrapped_bare_scheme_uses_data_directory(opened: Opener, tmp_path: Path) -> None:
     append(opened("faulty+sqlite", data_dir=tmp_path).log(identity()))
     assert tmp_path.joinpath("sqlite.db").exists()
 
@@ -335,7 +335,7 @@ def test_a_bare_name_is_in_the_data_directory(opened: Opener, tmp_path: Path) ->
         ("faulty+slow:///x.db?delay=1", "slow storage stands in front of another"),
     ],
 )
-def test_a_wrong_url_is_explained_before_anything_is_opened(
+def test_invalid_wrapper_url_is_rejected_before_opening(
     url: str, message: str, tmp_path: Path
 ) -> None:
     with pytest.raises(ConfigError, match=message):
@@ -343,15 +343,15 @@ def test_a_wrong_url_is_explained_before_anything_is_opened(
     assert not list(tmp_path.iterdir())
 
 
-def test_an_unknown_part_is_named() -> None:
+def test_unknown_scheme_part_is_reported_with_suggestion() -> None:
     with pytest.raises(UnknownScheme, match=r"'fualty'; .*did you mean faulty"):
         open_storage("fualty+memory://", peer=PEER)
     with pytest.raises(UnknownScheme, match=r"'memori'; .*did you mean memory"):
         open_storage("faulty+memori://", peer=PEER)
 
 
-def test_too_many_open_files_are_no_lasting_harm(tmp_path: Path) -> None:
-    """What could not be looked up for want of a descriptor is looked up again."""
+def test_plugin_lookup_recovers_from_descriptor_exhaustion(tmp_path: Path) -> None:
+    """A lookup that failed for lack of a file descriptor must not be cached."""
     program = f"""
 import os, resource
 from mosaik.errors import StorageError
@@ -372,7 +372,7 @@ for room in range(64):
     assert 0 < int(done.stdout or 0) < 63, done.stderr
 
 
-def test_two_openings_share_the_wrapper_and_what_it_wraps(opened: Opener) -> None:
+def test_opening_twice_shares_wrapper_and_inner_store(opened: Opener) -> None:
     url = "faulty+sqlite://{}/a.db?fail_sync_at=3"
     one, other, direct = opened(url), opened(url), opened("sqlite://{}/a.db")
     assert one.shared is other.shared
@@ -383,7 +383,7 @@ def test_two_openings_share_the_wrapper_and_what_it_wraps(opened: Opener) -> Non
     assert one.key == other.key != direct.key
     append(one.log(identity("a")))
     append(other.log(identity("b")))
-    append(direct.log(identity("c")))  # does not pass the wrapper, and is not counted
+    append(direct.log(identity("c")))  # This commit bypasses the wrapper and is not counted.
     with pytest.raises(StoragePoisoned):
         append(other.log(identity("b")))
     with pytest.raises(StoragePoisoned):
@@ -394,7 +394,7 @@ def test_two_openings_share_the_wrapper_and_what_it_wraps(opened: Opener) -> Non
         opened("faulty+sqlite://{}/a.db?fail_sync_at=4")
 
 
-def test_after_closing_nothing_is_served(opened: Opener) -> None:
+def test_closed_wrapper_raises_storage_closed(opened: Opener) -> None:
     store = opened("faulty+memory://")
     log = store.log(identity())
     append(log)
@@ -405,14 +405,14 @@ def test_after_closing_nothing_is_served(opened: Opener) -> None:
             use()
 
 
-def test_a_log_of_another_store_is_refused(opened: Opener) -> None:
+def test_wrapper_rejects_log_of_another_store(opened: Opener) -> None:
     one, other = opened("faulty+memory://"), opened("faulty+memory://")
     log = other.log(identity())
     with pytest.raises(InvalidBatch, match="not a log of this store"):
         one.commit([(log, WriteBatch(entries=entries(1)))])
 
 
-def test_wrappers_are_listed_as_such(capsys: pytest.CaptureFixture[str]) -> None:
+def test_backend_list_marks_wrappers(capsys: pytest.CaptureFixture[str]) -> None:
     assert isinstance(faulty, WrapperPlugin)
     marked = {each.scheme for each in list_backends() if each.wraps}
     assert marked >= {"faulty", "slow", "full", "tee"}
@@ -431,20 +431,20 @@ TEED = BackendUnderTest("tee+lmdb://{dir}/a?second=sqlite%3A//{dir}/b.db")
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", FUNCTIONAL, ids=[rule.id for rule in FUNCTIONAL])
 @pytest.mark.parametrize("subject", [WRAPPED, TEED], ids=["wrapped", "tee"])
-def test_a_wrapped_store_keeps_the_contract(rule: Rule, subject: BackendUnderTest) -> None:
+def test_wrapped_store_passes_functional_rules(rule: Rule, subject: BackendUnderTest) -> None:
     result = run_rule(rule, subject)
     if (rule.id, subject) == ("ERR-08", TEED):
-        # Of the two only one has a map that can be full: that is a difference.
+        # Only LMDB has a map that can fill up, so the two stores do differ.
         assert "StoresDiffer: two stores differ" in result.detail
         return
     assert result.outcome in {RuleOutcome.PASSED, RuleOutcome.NOT_APPLICABLE}, result.detail
 
 
-# -- in a group --------------------------------------------------------------------------------------
+# Wrappers in a running group
 
 
 @pytest.mark.parametrize("fault", ["fail_sync_at", "fail_write_at", "full_at"])
-async def test_a_replica_whose_store_failed_opens_it_again_and_goes_on(
+async def test_replica_reopens_failed_store_and_continues(
     fault: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     url = f"faulty+sqlite://{tmp_path}/raft.db?{fault}=8"
@@ -456,7 +456,7 @@ async def test_a_replica_whose_store_failed_opens_it_again_and_goes_on(
             try:
                 await group.execute(Counter.Increment(1))
                 done += 1
-            except Offline:  # certainly not done
+            except Offline:  # The command was rejected.
                 await group.when().online()
             except OutcomeUnknown:
                 unknown += 1
@@ -471,7 +471,7 @@ async def test_a_replica_whose_store_failed_opens_it_again_and_goes_on(
     store.close()
 
 
-async def test_three_nodes_agree_though_each_of_their_disks_fails(
+async def test_three_replicas_agree_after_each_disk_fails(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     world = World()

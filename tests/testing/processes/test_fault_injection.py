@@ -1,4 +1,4 @@
-"""Real nodes whose wires are cut and whose disks fail."""
+"""Instrumented clusters: partitions, disk faults and replica comparison with real nodes."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ async def led_by_another(cluster: Cluster, others: Sequence[ClusterNode]) -> Clu
     return leader
 
 
-async def test_a_leader_that_is_cut_off_acknowledges_nothing(tmp_path: Path) -> None:
+async def test_partitioned_leader_acknowledges_nothing(tmp_path: Path) -> None:
     recorder = Recorder()
     async with made(tmp_path) as cluster:
         await cluster.wait_online()
@@ -89,8 +89,8 @@ async def test_a_leader_that_is_cut_off_acknowledges_nothing(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-async def test_what_one_node_says_to_another_may_be_cut_alone(tmp_path: Path) -> None:
-    """A follower that hears the leader and is not heard does not count; the third one does."""
+async def test_one_way_cut_removes_follower_from_quorum(tmp_path: Path) -> None:
+    """The leader cannot hear the cut follower, so it needs the third node for a quorum."""
     recorder = Recorder()
     async with made(tmp_path) as cluster:
         await cluster.wait_online()
@@ -100,8 +100,8 @@ async def test_what_one_node_says_to_another_may_be_cut_alone(tmp_path: Path) ->
         await recorder.execute(leader, Map.Insert("a", "1"))
         await third.kill()
         with contextlib.suppress(RequestFailed):
-            await recorder.execute(leader, Map.Insert("a", "2"), client="nobody hears")
-        assert len(recorder.acknowledged) == 1, "one of three is no majority"
+            await recorder.execute(leader, Map.Insert("a", "2"), client="no quorum")
+        assert len(recorder.acknowledged) == 1, "one of three is not a quorum"
         cluster.heal()
         await third.start()
         await cluster.leader()
@@ -110,7 +110,7 @@ async def test_what_one_node_says_to_another_may_be_cut_alone(tmp_path: Path) ->
         await require_all_there(cluster, recorder)
 
 
-async def test_a_sync_that_fails_takes_nothing_with_it(tmp_path: Path) -> None:
+async def test_failed_sync_loses_no_acknowledged_command(tmp_path: Path) -> None:
     recorder = Recorder()
     async with made(tmp_path) as cluster:
         await cluster.wait_online()
@@ -127,7 +127,7 @@ async def test_a_sync_that_fails_takes_nothing_with_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_a_disk_that_keeps_failing_ends_the_node_which_goes_on_from_it(
+async def test_node_exits_after_three_failed_syncs_and_recovers_on_restart(
     tmp_path: Path,
 ) -> None:
     recorder = Recorder()
@@ -143,14 +143,14 @@ async def test_a_disk_that_keeps_failing_ends_the_node_which_goes_on_from_it(
         await node.start()
         await cluster.leader()
         await recorder.execute(node, Map.Insert("a", "after"))
-        with pytest.raises(ValueError, match="no two nodes"):
+        with pytest.raises(ValueError, match="needs two running nodes"):
             await assert_replicas_agree(cluster)
         await cluster.kill()
         assert_nothing_lost(recorder.acknowledged, await cluster.read_logs(COMMANDS))
 
 
 @pytest.mark.slow
-async def test_a_full_disk_refuses_and_goes_on_when_there_is_room(tmp_path: Path) -> None:
+async def test_full_disk_rejects_commands_until_healed(tmp_path: Path) -> None:
     recorder = Recorder()
     async with made(tmp_path, nodes=1) as cluster:
         (node,) = cluster.nodes
@@ -171,7 +171,7 @@ async def test_a_full_disk_refuses_and_goes_on_when_there_is_room(tmp_path: Path
 
 
 @pytest.mark.slow
-async def test_a_slow_disk_is_slow(tmp_path: Path) -> None:
+async def test_slow_disk_delays_commands(tmp_path: Path) -> None:
     async with made(tmp_path, nodes=1) as cluster:
         (node,) = cluster.nodes
         await cluster.leader()
@@ -182,7 +182,7 @@ async def test_a_slow_disk_is_slow(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_a_cluster_that_does_not_start_leaves_nothing_open(tmp_path: Path) -> None:
+async def test_failed_cluster_start_closes_proxy(tmp_path: Path) -> None:
     cluster = made(tmp_path, nodes=1, machine="nowhere:Nothing")
     with pytest.raises(ProcessEnded, match="'nowhere:Nothing' cannot be made"):
         await cluster.__aenter__()
@@ -192,7 +192,7 @@ async def test_a_cluster_that_does_not_start_leaves_nothing_open(tmp_path: Path)
 
 
 @pytest.mark.slow
-async def test_replicas_part_by_the_order_of_a_set_whatever_the_environment_says(
+async def test_set_order_divergence_is_found_despite_fixed_hash_seed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYTHONHASHSEED", "1")
@@ -211,18 +211,18 @@ async def test_replicas_part_by_the_order_of_a_set_whatever_the_environment_says
         assert await assert_replicas_agree(cluster) == 1
         index, _ = await leader.execute(Counter.Increment(7))
         await leader.execute(Counter.Increment(2))
-        await leader.restart()  # and replays what it applied
+        await leader.restart()  # The node replays its log.
         with pytest.raises(ReplicasDiffer) as error:
             await assert_replicas_agree(cluster)
     assert (error.value.index, error.value.parts) == (index, ["order"])
-    assert f"the replicas part at entry {index}, _Increment(by=7): " in str(error.value)
+    assert 'f"the replicas diverge at entry {index}, _Increment(by=7): "' in str(error.value)
 
 
 @pytest.mark.slow
-async def test_a_machine_that_raises_on_one_node_alone_is_told_from_the_others(
+async def test_exception_on_one_node_is_reported_as_divergence(
     tmp_path: Path,
 ) -> None:
-    """Its node ends; the others go on, and agree."""
+    """That node exits. The other two continue and agree."""
     (tmp_path / "partial.py").write_text(
         "import sys\n"
         "from mosaik.machines import Counter\n"
@@ -244,12 +244,12 @@ async def test_a_machine_that_raises_on_one_node_alone_is_told_from_the_others(
             await assert_replicas_agree(cluster)
         said = (cluster.directory / "node-2.log").read_text()
     assert f"Partial raised LookupError while it applied entry {index}: seven" in said
-    assert "partial.py" in said, "the log has the lines of the application's own code"
+    assert "partial.py" in said, "the log must include the application's traceback"
 
 
 @pytest.mark.slow
-async def test_what_a_node_did_before_it_was_restarted_must_come_again(tmp_path: Path) -> None:
-    """Else what was acknowledged has changed. An error that ends the block has a note of it."""
+async def test_divergence_from_earlier_run_is_reported_and_noted_on_error(tmp_path: Path) -> None:
+    """A replay that differs changes what was acknowledged."""
     (tmp_path / "fickle.py").write_text(
         "import pathlib\n"
         "from mosaik.machines import Counter\n"
@@ -266,18 +266,18 @@ async def test_what_a_node_did_before_it_was_restarted_must_come_again(tmp_path:
             await node.execute(Counter.Increment(7))
             (tmp_path / "lapsed").touch()
             await node.restart()
-            with pytest.raises(ReplicasDiffer, match="node-1 before restart 1 answered 7"):
+            with pytest.raises(ReplicasDiffer, match="node-1 before restart 1 returned 7"):
                 await assert_replicas_agree(cluster)
             raise AssertionError("seven is gone")
 
     with pytest.raises(AssertionError, match="seven is gone") as error:
         await restarted()
     (note,) = error.value.__notes__
-    assert "_Increment(by=7): the answers differ, and the states differ in _value" in note
+    assert "_Increment(by=7): the results differ, and the states differ in _value" in note
 
 
 @pytest.mark.slow
-async def test_a_machine_that_keeps_what_cannot_be_compared_is_refused(tmp_path: Path) -> None:
+async def test_agreement_check_rejects_opaque_state(tmp_path: Path) -> None:
     (tmp_path / "closed.py").write_text(
         "import sqlite3\n"
         "from mosaik.machines import Counter\n"
@@ -288,12 +288,12 @@ async def test_a_machine_that_keeps_what_cannot_be_compared_is_refused(tmp_path:
     )
     async with made(tmp_path, nodes=2, machine="closed:Closed", path=[tmp_path]) as cluster:
         await (await cluster.leader()).execute(Counter.Increment(7))
-        with pytest.raises(ValueError, match=r"keeps a sqlite3\.Connection in database"):
+        with pytest.raises(ValueError, match=r"holds a sqlite3\.Connection in database"):
             await assert_replicas_agree(cluster)
 
 
 @pytest.mark.slow
-async def test_a_question_that_changed_a_machine_fails_who_went_on(tmp_path: Path) -> None:
+async def test_modifying_query_is_reported_even_if_client_ignored_error(tmp_path: Path) -> None:
     (tmp_path / "asked.py").write_text(
         "from mosaik.machines import Counter\n"
         "class Asked(Counter):\n"
@@ -304,7 +304,7 @@ async def test_a_question_that_changed_a_machine_fails_who_went_on(tmp_path: Pat
     )
 
     options: dict[str, Any] = {"nodes": 2, "machine": "asked:Asked", "path": [tmp_path]}
-    said = r"node-1 after entry \d+: query\(\) changed asked when it was asked _Value\(\)"
+    said = r"node-1 after entry \d+: query\(\) modified asked while handling _Value\(\)"
 
     async def ask_all() -> None:
         async with made(tmp_path, **options) as cluster:
@@ -312,11 +312,11 @@ async def test_a_question_that_changed_a_machine_fails_who_went_on(tmp_path: Pat
             index, _ = await cluster.nodes[0].execute(Counter.Increment(7))
             for node in cluster.nodes:
                 await node.wait_applied(index)
-                with contextlib.suppress(RequestFailed):  # as clients do that go on
+                with contextlib.suppress(RequestFailed):  # The client ignores the error.
                     await node.query(Counter.Value())
             await cluster.nodes[0].execute(Counter.Increment(7))
             with pytest.raises(ReplicasDiffer, match=said):
-                await assert_replicas_agree(cluster)  # although all of them have changed alike
+                await assert_replicas_agree(cluster)  # All replicas changed in the same way.
             raise AssertionError("too much")
 
     with pytest.raises(AssertionError, match="too much") as error:
@@ -326,7 +326,7 @@ async def test_a_question_that_changed_a_machine_fails_who_went_on(tmp_path: Pat
 
 
 @pytest.mark.slow
-async def test_answers_have_the_type_that_the_machine_gives_them(tmp_path: Path) -> None:
+async def test_results_are_converted_to_result_type(tmp_path: Path) -> None:
     (tmp_path / "scale.py").write_text(
         "import msgspec\n"
         "from mosaik.machines import Counter\n"
@@ -351,7 +351,7 @@ async def test_answers_have_the_type_that_the_machine_gives_them(tmp_path: Path)
 
 
 @pytest.mark.slow
-async def test_what_the_application_prints_and_starts_is_in_nobodys_way(tmp_path: Path) -> None:
+async def test_application_output_and_subprocesses_do_not_block_node(tmp_path: Path) -> None:
     (tmp_path / "talkative.py").write_text(
         "import subprocess\n"
         "from mosaik.machines import Counter\n"
@@ -370,25 +370,25 @@ async def test_what_the_application_prints_and_starts_is_in_nobodys_way(tmp_path
 
 
 @pytest.mark.slow
-async def test_a_test_that_keeps_its_event_loop_busy_cuts_no_wire(tmp_path: Path) -> None:
+async def test_blocked_test_event_loop_does_not_stall_proxy(tmp_path: Path) -> None:
     async with made(tmp_path) as cluster:
         await cluster.wait_online()
         seen = [node.event_count for node in cluster.nodes]
-        time.sleep(2)  # as a client does that does not await
+        time.sleep(2)  # Block the loop, as a synchronous client would.
         index, _ = await cluster.nodes[0].execute(Map.Insert("a", "1"))
         for node in cluster.nodes:
             await node.wait_applied(index)
-        assert [node.event_count for node in cluster.nodes] == seen, "nobody was cut off"
+        assert [node.event_count for node in cluster.nodes] == seen, "no node may have gone offline"
 
 
-async def test_a_cluster_that_was_not_started_says_so(tmp_path: Path) -> None:
+async def test_waiting_on_unstarted_cluster_raises_not_running(tmp_path: Path) -> None:
     cluster = made(tmp_path)
     for waiting in (cluster.leader(), cluster.wait_online()):
-        with pytest.raises(NotRunning, match="start the cluster by `async with cluster:`"):
+        with pytest.raises(NotRunning, match="start the cluster with `async with cluster:`"):
             await waiting
 
 
-def test_one_side_alone_is_cut_off_from_all_others(tmp_path: Path) -> None:
+def test_partition_with_one_side_isolates_it(tmp_path: Path) -> None:
     cluster = made(tmp_path)
     cut: list[tuple[str, str]] = []
 
@@ -406,24 +406,24 @@ def test_one_side_alone_is_cut_off_from_all_others(tmp_path: Path) -> None:
     ]
 
 
-def test_a_disk_that_cannot_do_what_it_is_told_refuses(tmp_path: Path) -> None:
+def test_disk_rejects_memory_store_and_excessive_delay(tmp_path: Path) -> None:
     for storage in ("memory", "memory://"):
         (node,) = (cluster := made(tmp_path / "memory", nodes=1, storage=storage)).nodes
         with pytest.raises(ConfigError, match="keeps its store in memory"):
             cluster.disk(node)
     (node,) = (cluster := made(tmp_path / "sqlite", nodes=1)).nodes
-    with pytest.raises(ConfigError, match="0 to 60 s longer, not 90"):
+    with pytest.raises(ConfigError, match="from 0 to 60 s, not 90"):
         cluster.disk(node).slow_down(90)
 
 
-def test_a_cluster_without_instruments_says_what_to_do(tmp_path: Path) -> None:
+def test_fault_injection_requires_instrumented_cluster(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     for asked in (cluster.heal, lambda: cluster.disk(cluster.nodes[0])):
         with pytest.raises(ConfigError, match="instrumented=True"):
             asked()
 
 
-async def test_a_system_without_the_addresses_is_told_the_cure(
+async def test_missing_source_address_is_reported_with_remedy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def elsewhere(number: int) -> str:

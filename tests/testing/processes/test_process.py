@@ -1,4 +1,4 @@
-"""Child processes that report: what is awaited comes, or the wait ends with a reason."""
+"""`Process`: every wait either returns the event or fails with a reason."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Make = Callable[[str], Process]
 
 @pytest.fixture
 async def make(tmp_path: Path) -> AsyncIterator[Make]:
-    """Makes processes that run a Python program; none outlives the test."""
+    """Create processes that run a Python program, and kill them after the test."""
     made: list[Process] = []
 
     def make(program: str) -> Process:
@@ -43,7 +43,7 @@ def gone(pid: int) -> bool:
     return False
 
 
-async def test_an_event_is_awaited_whether_it_came_before_or_comes_after(make: Make) -> None:
+async def test_wait_for_event_finds_past_and_future_events(make: Make) -> None:
     process = make(
         "say(event='one'); sys.stdin.readline(); say(event='two', n=2); sys.stdin.readline()"
     )
@@ -51,22 +51,22 @@ async def test_an_event_is_awaited_whether_it_came_before_or_comes_after(make: M
     assert (await process.wait_for_event("one"))["event"] == "one"
     assert (await process.wait_for_event("one"))["event"] == "one"
     assert process.is_running
-    with pytest.raises(ProcessEnded, match="did not answer"):
+    with pytest.raises(ProcessEnded, match="did not reply"):
         await process.request("anything", timeout=0.2)
     assert (await process.wait_for_event(lambda event: event.get("n") == 2))["event"] == "two"
     assert len(process.events) == 2
 
 
-async def test_a_process_that_ends_fails_the_wait_with_what_it_said(make: Make) -> None:
+async def test_wait_for_event_fails_with_log_when_process_exits(make: Make) -> None:
     process = make("sys.exit('it hurts')")
     await process.start()
-    with pytest.raises(ProcessEnded, match=r"(?s)ended before 'one' \(exit status 1\).*it hurts"):
+    with pytest.raises(ProcessEnded, match=r"(?s)exited before 'one' \(exit status 1\).*it hurts"):
         await process.wait_for_event("one")
-    with pytest.raises(ProcessEnded, match="ended before what was waited for"):
+    with pytest.raises(ProcessEnded, match="exited before the expected event"):
         await process.wait_for_event(lambda _: False)
 
 
-async def test_a_silent_process_fails_the_wait(make: Make) -> None:
+async def test_wait_for_event_times_out_on_silent_process(make: Make) -> None:
     process = make("say(event='here'); sys.stdin.readline()")
     await process.start()
     await process.wait_for_event("here")
@@ -74,7 +74,7 @@ async def test_a_silent_process_fails_the_wait(make: Make) -> None:
         await process.wait_for_event("never", timeout=0.2)
 
 
-async def test_kill_leaves_nothing(make: Make) -> None:
+async def test_kill_reaps_process_and_is_idempotent(make: Make) -> None:
     process = make("say(event='here'); sys.stdin.readline()")
     await process.start()
     await process.wait_for_event("here")
@@ -85,7 +85,7 @@ async def test_kill_leaves_nothing(make: Make) -> None:
     assert not process.is_running
 
 
-async def test_stop_reaches_a_frozen_process(make: Make) -> None:
+async def test_stop_terminates_paused_process(make: Make) -> None:
     process = make(
         "signal.signal(15, lambda *_: sys.exit(7)); say(event='here'); sys.stdin.readline()"
     )
@@ -95,8 +95,8 @@ async def test_stop_reaches_a_frozen_process(make: Make) -> None:
     assert await process.stop() == 7
 
 
-async def test_a_process_that_ignores_the_request_to_stop_is_killed_and_named(make: Make) -> None:
-    # It sleeps on when its input has ended: only a kill is left.
+async def test_stop_kills_process_that_ignores_sigterm(make: Make) -> None:
+    # The process keeps sleeping after its input closes, so only SIGKILL ends it.
     process = make(
         "signal.signal(15, signal.SIG_IGN); say(event='here'); sys.stdin.readline(); time.sleep(60)"
     )
@@ -107,7 +107,7 @@ async def test_a_process_that_ignores_the_request_to_stop_is_killed_and_named(ma
     assert not process.is_running
 
 
-async def test_a_restart_forgets_the_events_of_the_run_before(make: Make) -> None:
+async def test_restart_discards_previous_events(make: Make) -> None:
     process = make("import os; say(event='here', pid=os.getpid()); sys.stdin.readline()")
     await process.start()
     before = await process.wait_for_event("here")
@@ -116,7 +116,7 @@ async def test_a_restart_forgets_the_events_of_the_run_before(make: Make) -> Non
     assert (await process.wait_for_event("here"))["pid"] != before["pid"]
 
 
-async def test_requests_are_answered_in_any_order(make: Make) -> None:
+async def test_replies_are_matched_to_requests_in_any_order(make: Make) -> None:
     process = make(
         "a, b = (json.loads(sys.stdin.readline()) for _ in 'ab')\n"
         "say(event='response', id=b['id'], error='no'); say(event='response', id=a['id'], result=a['value'])\n"
@@ -132,7 +132,7 @@ async def test_requests_are_answered_in_any_order(make: Make) -> None:
     assert await good == [1, 2]
 
 
-async def test_an_answer_may_be_what_json_has_not(make: Make) -> None:
+async def test_reply_may_contain_nonstandard_json_but_request_may_not(make: Make) -> None:
     process = make(
         "a = json.loads(sys.stdin.readline()); say(event='response', id=a['id'], result=[1e999, '\\ud800'])\n"
         "sys.stdin.readline()"
@@ -143,16 +143,16 @@ async def test_an_answer_may_be_what_json_has_not(make: Make) -> None:
         await process.request("anything", value=float("inf"))
 
 
-async def test_a_request_to_a_process_that_dies_fails(make: Make) -> None:
+async def test_request_fails_when_process_exits(make: Make) -> None:
     process = make("say(event='here'); sys.stdin.readline(); sys.exit(3)")
     await process.start()
     await process.wait_for_event("here")
-    with pytest.raises(ProcessEnded, match="ended before it answered"):
+    with pytest.raises(ProcessEnded, match="exited before it replied"):
         await process.request("anything")
 
 
-async def test_a_node_serves_if_that_is_its_last_word(make: Make, tmp_path: Path) -> None:
-    """Once it was online, and then it was cut off."""
+async def test_node_wait_online_uses_latest_report(make: Make, tmp_path: Path) -> None:
+    """The node was online earlier and then went offline."""
     node = ClusterNode("node-1", tmp_path, "127.0.0.1:1", "memory", {})
     words = "say(event='online'); say(event='offline'); sys.stdin.readline(); say(event='online')"
     vars(node)["process"] = make(f"{words}; sys.stdin.readline()")
@@ -160,19 +160,19 @@ async def test_a_node_serves_if_that_is_its_last_word(make: Make, tmp_path: Path
     await node.wait_for_event("offline")
     assert not node.is_online
     serves = asyncio.create_task(node.wait_online())
-    with pytest.raises(ProcessEnded, match="did not answer"):
+    with pytest.raises(ProcessEnded, match="did not reply"):
         await node.process.request("anything", timeout=0.2)
     await serves
     assert node.is_online
 
 
-def test_ports_are_free_and_differ() -> None:
+def test_free_ports_are_distinct_and_not_ephemeral() -> None:
     ports = free_ports(20)
     assert len(set(ports)) == 20
     assert all(port < 32_768 for port in ports)
 
 
-async def test_what_the_application_prints_is_no_event(make: Make, tmp_path: Path) -> None:
+async def test_application_output_goes_to_log_not_events(make: Make, tmp_path: Path) -> None:
     process = make("print('hello'); print(5); say(event='here'); sys.stdin.readline()")
     await process.start()
     await process.wait_for_event("here")
@@ -180,7 +180,7 @@ async def test_what_the_application_prints_is_no_event(make: Make, tmp_path: Pat
     assert (tmp_path / "log").read_text() == "hello\n5\n"
 
 
-async def test_a_process_that_no_signal_reaches_is_not_waited_for_for_ever(
+async def test_kill_times_out_when_signal_cannot_be_delivered(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def unreachable(pid: int, signum: signal.Signals) -> None:
@@ -195,7 +195,7 @@ async def test_a_process_that_no_signal_reaches_is_not_waited_for_for_ever(
     await process.wait()
 
 
-async def test_signals_that_go_a_long_way_go_together(tmp_path: Path) -> None:
+async def test_remote_signals_are_sent_concurrently(tmp_path: Path) -> None:
     both = threading.Barrier(2, timeout=10)
 
     def far(pid: int, signum: signal.Signals) -> None:

@@ -1,4 +1,4 @@
-"""The proxy between nodes: what is held back, what is heard of it, and what arrives in the end."""
+"""The proxy holds traffic back silently while a link is cut, and delivers it afterwards."""
 
 from __future__ import annotations
 
@@ -16,16 +16,17 @@ from mosaik.testing.processes.ports import free_ports
 from mosaik.testing.processes.proxy import Proxy
 
 pytestmark = pytest.mark.skipif(
-    sys.platform != "linux", reason="elsewhere 127.0.0.1 alone is this machine's"
+    sys.platform != "linux", reason="other systems have only 127.0.0.1 on the loopback interface"
 )
 BOTH = [("a", "b"), ("b", "a")]
-#: Closing with this resets the connection, as the kernel does for a process killed with bytes unread.
+#: With this SO_LINGER value, closing resets the connection, as killing a process with unread data
+#: does.
 RESET = struct.pack("ii", 1, 0)
 End = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class Wires:
-    """Two nodes: `a` dials `b` through the proxy."""
+    """Two nodes, of which `a` dials `b` through the proxy."""
 
     def __init__(self) -> None:
         self.front, self.behind = (f"127.0.0.1:{port}" for port in free_ports(2))
@@ -71,12 +72,12 @@ async def wires() -> AsyncIterator[Wires]:
 
 
 async def hears_nothing(end: End) -> None:
-    """Nothing came within the time in which a healthy proxy would have brought it a hundred times."""
+    """Assert that nothing arrives within about a hundred times the proxy's normal latency."""
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(end[0].read(1), 0.1)
 
 
-async def test_what_is_held_back_arrives_in_order(wires: Wires) -> None:
+async def test_held_back_data_arrives_in_order_after_heal(wires: Wires) -> None:
     a, b = await wires.connected()
     wires.proxy.cut(BOTH)
     a[1].write(b"one ")
@@ -87,7 +88,7 @@ async def test_what_is_held_back_arrives_in_order(wires: Wires) -> None:
     assert await b[0].read() == b"one two"
 
 
-async def test_one_way_may_be_cut_alone(wires: Wires) -> None:
+async def test_one_way_cut_leaves_other_direction_open(wires: Wires) -> None:
     a, b = await wires.connected()
     wires.proxy.cut([("a", "b")])
     a[1].write(b"unheard")
@@ -96,7 +97,7 @@ async def test_one_way_may_be_cut_alone(wires: Wires) -> None:
     await hears_nothing(b)
 
 
-async def test_a_new_connection_waits_for_the_wire(wires: Wires) -> None:
+async def test_new_connection_waits_until_heal(wires: Wires) -> None:
     wires.proxy.cut([("b", "a")])
     a = await wires.dial()
     a[1].write(b"hello")
@@ -107,7 +108,7 @@ async def test_a_new_connection_waits_for_the_wire(wires: Wires) -> None:
     assert await reader.readexactly(5) == b"hello"
 
 
-async def test_somebody_else_is_never_cut_off(wires: Wires) -> None:
+async def test_unknown_source_is_never_cut(wires: Wires) -> None:
     wires.proxy.cut(BOTH)
     _, writer = await wires.dial("127.0.0.1")
     writer.write(b"hello")
@@ -117,7 +118,7 @@ async def test_somebody_else_is_never_cut_off(wires: Wires) -> None:
 
 @pytest.mark.parametrize("dialler", [True, False])
 @pytest.mark.parametrize("speaks", [True, False])
-async def test_that_one_is_gone_is_not_heard_through_a_cut_wire(
+async def test_connection_reset_is_held_back_until_heal(
     wires: Wires, dialler: bool, speaks: bool
 ) -> None:
     a, b = await wires.connected()
@@ -135,14 +136,14 @@ async def test_that_one_is_gone_is_not_heard_through_a_cut_wire(
             assert await survivor[0].read() == b""
 
 
-async def test_who_dials_a_node_that_does_not_run_is_told(wires: Wires) -> None:
+async def test_connection_to_stopped_node_is_closed(wires: Wires) -> None:
     wires.proxy._nodes = {"b": (wires.front, f"127.0.0.1:{free_ports(1)[0]}")}  # type: ignore[misc]  # final, and this test's own
     reader, _ = await wires.dial()
     async with asyncio.timeout(5):
         assert await reader.read() == b""
 
 
-async def test_a_proxy_that_cannot_listen_for_one_listens_for_none() -> None:
+async def test_failed_start_leaves_no_listener() -> None:
     free, taken = free_ports(2)
     with socket.create_server(("127.0.0.1", taken)):
         nodes = {"a": (f"127.0.0.1:{free}", ""), "b": (f"127.0.0.1:{taken}", "")}
@@ -153,7 +154,7 @@ async def test_a_proxy_that_cannot_listen_for_one_listens_for_none() -> None:
     socket.create_server(("127.0.0.1", free)).close()
 
 
-async def test_a_wire_that_passes_everything_is_noticed(
+async def test_silence_assertion_fails_when_proxy_ignores_cuts(
     wires: Wires, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def passes(*_: object) -> None: ...

@@ -1,5 +1,4 @@
-"""The kit's power and corruption rules without their haste: every crash and every byte, in rounds; and what
-takes longer than a test may."""
+"""Exhaustive versions of the kit's power, model and corruption rules, split into soak rounds."""
 
 from __future__ import annotations
 
@@ -41,23 +40,26 @@ SUBJECTS: Mapping[str, str] = {
     "rocksdb": "rocksdb://{dir}/store",
     "file": example_plugin.URL,
 }
-#: Histories that are recorded.
+#: The number of traced workloads.
 POWER_ROUNDS = 20
-#: Rounds, and sequences in each, that are held against plain lists; and steps of a sequence.
+#: The number of rounds, the sequences per round, and the steps per sequence.
 MODEL_ROUNDS = 50
 _SEQUENCES, _STEPS = 40, 50
-#: Rounds into which the bytes are dealt.
+#: The number of rounds among which the byte offsets are divided.
 CORRUPTION_ROUNDS = 40
-#: Bytes drawn at random in all rounds together, from all of a store's bytes.
+#: The number of random byte offsets in all rounds together.
 _RANDOM = 2_000
-#: Bytes at a file's end that hold a footer.
+#: The number of bytes at the end of a file that are treated as its footer.
 _FOOT = 64
 
 
 @contextmanager
 def _context(backend: str, number: int) -> Generator[RuleContext]:
-    """The ground of a round. The foreign package is installed for one round only, and so is what the kit
-    keeps for a subject: processes that have imported it."""
+    """Provide the context for one round.
+
+    The example plugin is installed only for the round, so the backend object, whose fork server has
+    imported the plugin, is not reused either.
+    """
     with (
         example_plugin.installed(),
         RuleContext(BackendUnderTest(SUBJECTS[backend]), seed=number, thorough=True) as context,
@@ -66,7 +68,7 @@ def _context(backend: str, number: int) -> Generator[RuleContext]:
 
 
 def power(backend: str) -> Callable[[int], Mapping[str, int]]:
-    """Rounds that record a history and try every disk that a power failure may leave of it."""
+    """Return a round that traces a workload and checks all of its crash states."""
 
     def lose(number: int) -> Mapping[str, int]:
         with _context(backend, number) as context:
@@ -79,7 +81,7 @@ def power(backend: str) -> Callable[[int], Mapping[str, int]]:
 
 
 def model(backend: str) -> Callable[[int], Mapping[str, int]]:
-    """Rounds that hold long sequences of batches, openings and kills against plain lists."""
+    """Return a round that compares long sequences of batches, reopens and kills with the model."""
 
     def compare(number: int) -> Mapping[str, int]:
         with _context(backend, number) as context:
@@ -90,8 +92,7 @@ def model(backend: str) -> Callable[[int], Mapping[str, int]]:
 
 
 def corruption(backend: str) -> Callable[[int], Mapping[str, int]]:
-    """Rounds that damage every byte of headers, footers, meta pages and the last batch, and others at
-    random."""
+    """Return a round that corrupts its share of all header, footer and last-batch bytes, and random ones."""
 
     def corrupt(number: int) -> Mapping[str, int]:
         outcomes: Counter[CorruptionOutcome] = Counter()
@@ -130,7 +131,7 @@ def _every_byte(image: StoreImage, tried: FileTree, rng: random.Random) -> Itera
 
 
 def _anywhere(image: StoreImage, rng: random.Random) -> Iterator[FileCorruption]:
-    """One bit of all that there are, over and over."""
+    """Yield bit flips forever, uniformly distributed over all bytes of the store."""
     paths = list(image.contents)
     sizes = [len(image.contents[path]) for path in paths]
     while True:

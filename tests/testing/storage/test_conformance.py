@@ -1,4 +1,4 @@
-"""The built-in backends, tried by the kit that is offered to everybody else's."""
+"""The built-in backends pass the conformance kit."""
 
 from __future__ import annotations
 

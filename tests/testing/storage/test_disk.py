@@ -1,4 +1,4 @@
-"""The kit's model of a disk: what a power failure may leave, and what it may not."""
+"""The disk model: which states a power failure can and cannot leave."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from mosaik.testing.storage.workload import Observation
 
 
 class Clock:
-    """Calls follow one another."""
+    """A counter for the positions of calls in a trace."""
 
     def __init__(self) -> None:
         self.now = 0
@@ -41,7 +41,7 @@ class Clock:
 
 
 class Machine:
-    """A disk and somebody who uses it."""
+    """A disk model with helpers that act like a process."""
 
     def __init__(self) -> None:
         self.disk = DiskModel()
@@ -61,7 +61,7 @@ class Machine:
         self.disk.sync(nodes, self.clock.tick(), state)
 
     def file(self, path: str, content: bytes) -> Inode:
-        """One that is on the disk."""
+        """Create a file whose name and contents are durable."""
         node = self.make(path)
         self.write(node, 0, content)
         self.sync(node, self.root)
@@ -77,7 +77,7 @@ def trees(point: CrashPoint, *, holes: bool = False) -> list[FileTree]:
     return [crash.tree for crash in crash_states([point], random.Random(1), holes=holes)]
 
 
-def test_a_file_is_absent_until_its_directory_is_synced(machine: Machine) -> None:
+def test_new_file_may_be_lost_until_directory_is_synced(machine: Machine) -> None:
     node = machine.make("a")
     machine.write(node, 0, b"x")
     machine.sync(node)
@@ -91,7 +91,7 @@ def test_a_file_is_absent_until_its_directory_is_synced(machine: Machine) -> Non
     assert synced.is_durable_path("a")
 
 
-def test_what_a_directory_names_may_be_lost_with_its_own_name(machine: Machine) -> None:
+def test_synced_file_may_be_lost_with_its_unsynced_parent(machine: Machine) -> None:
     directory = machine.make("d", directory=True)
     node = machine.make("d/a")
     machine.write(node, 0, b"x")
@@ -99,7 +99,7 @@ def test_what_a_directory_names_may_be_lost_with_its_own_name(machine: Machine) 
     assert trees(machine.disk.add_crash_point("")) == [{}, {"d": None, "d/a": b"x"}]
 
 
-def test_every_subset_of_a_few_writes_may_be_there(machine: Machine) -> None:
+def test_any_subset_of_few_unsynced_writes_may_persist(machine: Machine) -> None:
     node = machine.file("a", b"....")
     for at in range(3):
         machine.write(node, at, b"x")
@@ -108,7 +108,7 @@ def test_every_subset_of_a_few_writes_may_be_there(machine: Machine) -> None:
     assert found == every
 
 
-def test_a_sync_covers_what_had_returned_before_it_began(machine: Machine) -> None:
+def test_sync_covers_only_writes_that_returned_before_it(machine: Machine) -> None:
     node = machine.file("a", b"..")
     machine.write(node, 0, b"x")
     began = machine.clock.tick()
@@ -117,13 +117,13 @@ def test_a_sync_covers_what_had_returned_before_it_began(machine: Machine) -> No
     assert {tree["a"] for tree in trees(machine.disk.add_crash_point(""))} == {b"x.", b"xy"}
 
 
-def test_names_change_in_order(machine: Machine) -> None:
+def test_directory_changes_persist_in_order(machine: Machine) -> None:
     machine.make("a")
     machine.make("b")
     assert trees(machine.disk.add_crash_point("")) == [{}, {"a": b""}, {"a": b"", "b": b""}]
 
 
-def test_a_rename_that_is_not_synced_may_not_have_happened(machine: Machine) -> None:
+def test_unsynced_rename_may_be_lost(machine: Machine) -> None:
     machine.file("old", b"1")
     fresh = machine.make("new")
     machine.write(fresh, 0, b"2")
@@ -134,7 +134,7 @@ def test_a_rename_that_is_not_synced_may_not_have_happened(machine: Machine) -> 
     assert not point.is_durable_path("old")
 
 
-def test_a_rename_to_another_directory_is_in_both_or_in_neither(machine: Machine) -> None:
+def test_rename_across_directories_is_atomic(machine: Machine) -> None:
     directory = machine.make("d", directory=True)
     node = machine.file("a", b"x")
     machine.sync(directory)
@@ -147,8 +147,8 @@ def test_a_rename_to_another_directory_is_in_both_or_in_neither(machine: Machine
     assert trees(machine.disk.add_crash_point("")) == [{"d": None, "d/a": b"x"}]
 
 
-def test_a_file_may_have_a_second_name() -> None:
-    """As a store gives one to what must outlive the first."""
+def test_replay_follows_hard_link() -> None:
+    """A store may link a file to keep it after the original name is removed."""
 
     def call(name: str, *paths: str) -> Syscall:
         text = ", ".join(
@@ -171,7 +171,7 @@ def test_a_file_may_have_a_second_name() -> None:
     ]
 
 
-def test_a_file_grows_from_its_front_unless_there_may_be_holes(machine: Machine) -> None:
+def test_appends_persist_in_order_unless_holes_are_allowed(machine: Machine) -> None:
     node = machine.file("a", b"1")
     machine.write(node, 1, b"2")
     machine.write(node, 2, b"3")
@@ -182,7 +182,7 @@ def test_a_file_grows_from_its_front_unless_there_may_be_holes(machine: Machine)
     assert {tree["a"] for tree in trees(point, holes=True)} == written | lengthened
 
 
-def test_with_holes_a_torn_write_leaves_all_of_its_length(machine: Machine) -> None:
+def test_torn_append_keeps_full_length_with_holes(machine: Machine) -> None:
     node = machine.file("a", b"")
     number = machine.write(node, 0, b"x" * 2 * SECTOR)
     point = machine.disk.add_crash_point("")
@@ -191,14 +191,14 @@ def test_with_holes_a_torn_write_leaves_all_of_its_length(machine: Machine) -> N
     assert point.tree({number}, torn, holes=True)["a"] == b"x" * SECTOR + bytes(SECTOR)
 
 
-def test_nothing_is_there_after_a_cut_that_is_not(machine: Machine) -> None:
+def test_write_after_truncation_never_persists_without_it(machine: Machine) -> None:
     node = machine.file("a", b"123")
     machine.disk.resize(node, 0, "cut", machine.clock.tick())
     machine.write(node, 0, b"4")
     assert {tree["a"] for tree in trees(machine.disk.add_crash_point(""))} == {b"123", b"", b"4"}
 
 
-def test_no_later_sync_makes_good_for_one_that_failed(machine: Machine) -> None:
+def test_later_sync_does_not_persist_data_of_failed_sync(machine: Machine) -> None:
     node = machine.file("a", b"..")
     machine.write(node, 0, b"x")
     machine.sync(node, state=SyncState.DOUBTFUL)
@@ -209,7 +209,7 @@ def test_no_later_sync_makes_good_for_one_that_failed(machine: Machine) -> None:
     assert {tree["a"] for tree in trees(machine.disk.add_crash_point(""))} == {b"x."}
 
 
-def test_a_later_sync_of_a_directory_makes_good_for_one_that_failed(machine: Machine) -> None:
+def test_later_directory_sync_persists_names_of_failed_sync(machine: Machine) -> None:
     machine.file("old", b"1")
     machine.disk.name([("old", None)], "unlink", machine.clock.tick())
     machine.sync(machine.root, state=SyncState.DOUBTFUL)
@@ -218,7 +218,7 @@ def test_a_later_sync_of_a_directory_makes_good_for_one_that_failed(machine: Mac
     assert trees(machine.disk.add_crash_point("")) == [{}]
 
 
-def test_a_write_is_torn_at_the_sectors_of_its_file(machine: Machine) -> None:
+def test_write_is_torn_at_file_sector_boundaries(machine: Machine) -> None:
     node = machine.file("a", bytes(3 * SECTOR))
     number = machine.write(node, 500, b"x" * 600)
     point = machine.disk.add_crash_point("")
@@ -228,7 +228,7 @@ def test_a_write_is_torn_at_the_sectors_of_its_file(machine: Machine) -> None:
     assert found == bytes(SECTOR) + b"x" * SECTOR + bytes(SECTOR)
 
 
-def test_what_is_never_synced_is_told_from_what_is(machine: Machine) -> None:
+def test_changes_to_never_synced_files_are_listed_separately(machine: Machine) -> None:
     node, notes = machine.file("a", b"1"), machine.make("notes")
     machine.sync(machine.root)
     machine.write(notes, 0, b"?")
@@ -238,7 +238,7 @@ def test_what_is_never_synced_is_told_from_what_is(machine: Machine) -> None:
     assert [change.nodes for change in point.never_synced] == [(notes.number,)]
 
 
-def test_extremes_are_the_least_and_the_most(machine: Machine) -> None:
+def test_extreme_states_keep_no_change_and_all_changes(machine: Machine) -> None:
     node = machine.file("a", b"")
     for at in range(20):
         machine.write(node, at, b"x")
@@ -246,7 +246,7 @@ def test_extremes_are_the_least_and_the_most(machine: Machine) -> None:
     assert [crash.tree["a"] for crash in extreme_states([point])] == [b"", b"x" * 20]
 
 
-def test_every_prefix_of_many_writes_is_there_once(machine: Machine) -> None:
+def test_prefix_states_list_each_prefix_once(machine: Machine) -> None:
     node = machine.file("a", b"." * 20)
     for at in range(20):
         machine.write(node, at, b"x")
@@ -255,17 +255,17 @@ def test_every_prefix_of_many_writes_is_there_once(machine: Machine) -> None:
     assert found == [(b"x" * count).ljust(20, b".") for count in range(21)]
 
 
-def test_a_prefix_is_held_against_all_that_was_acknowledged(machine: Machine) -> None:
+def test_prefix_state_uses_latest_crash_point(machine: Machine) -> None:
     node = machine.file("a", b".")
     machine.write(node, 0, b"x")
     machine.sync(node)
-    machine.disk.add_crash_point("an answer")
+    machine.disk.add_crash_point("a reply")
     machine.disk.acknowledged = 1
     last = machine.disk.add_crash_point("more")
     assert [crash.point for crash in prefix_states(machine.disk.points)] == [last]
 
 
-def test_a_sample_takes_of_every_moment(machine: Machine) -> None:
+def test_sample_states_draws_evenly_from_crash_points(machine: Machine) -> None:
     node = machine.file("a", b"." * 10)
     points: list[CrashPoint] = []
     for at in range(10):
@@ -277,7 +277,7 @@ def test_a_sample_takes_of_every_moment(machine: Machine) -> None:
 
 
 class Unharmed:
-    """Reads a store that loses nothing, whatever its disk holds."""
+    """A stand-in for `Reopener` that reports no loss in any crash state."""
 
     def __init__(self, *_: object) -> None:
         self.reading = Observation("state", complete_step=0)
@@ -289,10 +289,10 @@ class Unharmed:
         return self.reading
 
     def close(self) -> None:
-        """Nothing is open."""
+        """Do nothing."""
 
 
-def test_every_disk_is_tried_when_that_is_asked_for(
+def test_thorough_option_checks_every_crash_state(
     machine: Machine, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node = machine.file("a", b"." * 8)

@@ -1,4 +1,4 @@
-"""The kit catches what it is there to catch: stores that break one rule each are found out by that rule."""
+"""The kit catches each mutant backend with the intended rule, and passes correct backends."""
 
 from __future__ import annotations
 
@@ -30,75 +30,91 @@ from mosaik.testing.storage.worker.client import _servers, start_worker
 MUTANTS = Path(__file__).parent / "mutants"
 SOUND = "journal"
 
-#: Which rule is meant to catch which mutant, and what it says then: one that cannot be opened is not caught.
+#: For each mutant, the rule that must fail and a part of its message. Matching the message ensures
+#: that the mutant fails for the intended reason.
 CAUGHT_BY = {
-    "accepts-gaps": ("LOG-11", "a batch with a gap should raise InvalidBatch, and was done"),
+    "accepts-gaps": ("LOG-11", "a batch with a gap should raise InvalidBatch, but succeeded"),
     "acks-early": (
         "POWER-01",
-        "was acknowledged after pwrite64(journal), and no sync of that had completed",
+        "was acknowledged after pwrite64(journal) without a completed sync",
     ),
     "acks-full": (
         "ERR-04",
-        "error=ENOSPC:when=2: step 9 should be there, and the store gives: state of step 8",
+        "error=ENOSPC:when=2: expected step 9, observed the state of step 8",
     ),
-    "admits-all": ("IDENT-01", "a process has the store open, and another one was told: opened"),
+    "admits-all": ("IDENT-01", "a store that was in use: expected StorageLocked, observed opened"),
     "buffers": ("READ-06", "a log lacks the last vote, truncation or other change"),
-    "careless": ("ERR-06", "open files: untyped OSError"),
-    "cuts-damage": ("CORR-05", "it was refused, and with that byte as it was it gives: refused"),
+    "careless": ("ERR-06", "available: expected a StorageError, observed untyped OSError"),
+    "cuts-damage": ("CORR-05", "after the byte was restored, observed a storage error"),
     "cuts-last": ("LOG-08", "CorruptEntry: entry 1 is damaged: it is missing"),
-    "cuts-suspects": ("CORR-02", "opened once it gives suspect of step 32"),
+    "cuts-suspects": ("CORR-02", "the first open gave the state of step 32 with a suspect tail"),
     "denies-sharing": ("BATCH-05", "declare shared-sync"),
-    "dies-of-damage": ("CORR-01", "crashed: the process ended with SIGSEGV"),
-    "dies-of-holes": ("POWER-04", "crashed: the process ended with SIGSEGV"),
-    "falls-back": ("CORR-03", "without store/journal: it gives state of step"),
+    "dies-of-damage": ("CORR-01", "a crash: the worker process died with SIGSEGV"),
+    "dies-of-holes": ("POWER-04", "a crash: the worker process died with SIGSEGV"),
+    "falls-back": ("CORR-03", "with store/journal deleted: observed the state of step"),
     "forgets-directory": (
         "POWER-02",
-        "a directory above it was not synced since a name in it changed",
+        "a parent directory was not synced after its entries changed",
     ),
-    "forgets-vote": ("KILL-01", "step 2 should be there, and the store gives: state of step 1"),
-    "half-commits": ("POWER-03", "was acknowledged, and the store gives: different: a:"),
-    "holds-back": ("READ-01", "entries acknowledged in batches of 7, 4 are seen"),
-    "keeps-no-mark": ("CORR-01", "it gives: state of step 0"),
+    "forgets-vote": ("KILL-01", "expected step 2, observed the state of step 1"),
+    "half-commits": ("POWER-03", "was acknowledged, but observed a state that matches no step: a:"),
+    "holds-back": ("READ-01", "entries acknowledged in batches of 7, a read saw 4"),
+    "keeps-no-mark": ("CORR-01", "but observed the state of step 0"),
     "keeps-tails": ("LOG-13", "the log's record knows no such term there"),
-    "marks-ends": ("CORR-06", "step 33 was acknowledged; it gives: state of step 32"),
-    "mixes-groups": ("KILL-01", "step 2 should be there, and the store gives: different: a:"),
-    "opens-slowly": ("KILL-02", "killed while it opened the store: step 24 should be there"),
+    "marks-ends": ("CORR-06", "step 33 was acknowledged, but observed the state of step 32"),
+    "mixes-groups": ("KILL-01", "expected step 2, observed a state that matches no step: a:"),
+    "opens-slowly": ("KILL-02", "killed while opening the store: expected step 24"),
     "rewrites-in-place": ("POWER-03", "the store is empty, but its watermark"),
     "serves-unsynced": (
         "KILL-03",
-        "the store then gave: state of step 9; after the power failed, too, it gives: state of step 8",
+        (
+            "then served the state of step 9; but after a power failure, observed the state "
+            "of step 8"
+        ),
     ),
     "settles-regardless": (
         "ERR-09",
-        "and an opening that gave state of step 9, power lost before anything after it",
+        (
+            "and an open that gave the state of step 9, power lost before the first call "
+            "after the open"
+        ),
     ),
     "shares-rows": ("KILL-01", "the log's record knows no such term there"),
-    "splits-batches": ("POWER-03", "was acknowledged, and the store gives: refused: CorruptEntry"),
-    "swallows-errors": ("ERR-01", "error=EIO:when=2: ack 9"),
+    "splits-batches": ("POWER-03", "was acknowledged, but observed a storage error: CorruptEntry"),
+    "swallows-errors": ("ERR-01", "error=EIO:when=2: expected StoragePoisoned, observed ack 9"),
     "swallows-writes": (
         "ERR-03",
-        "error=EIO:when=2: step 9 should be there, and the store gives: state of step 8",
+        "error=EIO:when=2: expected step 9, observed the state of step 8",
     ),
     "syncs-as-it-lies": (
         "ERR-02",
-        "torn: step 9 should be there, and the store gives: state of step 8",
+        "torn: expected step 9, observed the state of step 8",
     ),
     "takes-second-votes": (
         "HARD-03",
-        "a batch with a second vote should raise InvalidBatch, and was done",
+        "a batch with a second vote should raise InvalidBatch, but succeeded",
     ),
-    "tidies-quietly": ("ERR-01", "after fsync:error=EIO:when=1: ack 9"),
-    "tidies-up": ("FORK-01", "a forked child had ended, and its parent was killed: step 24"),
-    "tries-again": ("ERR-01", "error=EIO:when=2: ack 9"),
+    "tidies-quietly": (
+        "ERR-01",
+        "after fsync:error=EIO:when=1: expected StoragePoisoned, observed ack 9",
+    ),
+    "tidies-up": (
+        "FORK-01",
+        "after a forked child exited and its parent was killed: expected step 24",
+    ),
+    "tries-again": ("ERR-01", "error=EIO:when=2: expected StoragePoisoned, observed ack 9"),
     "truncates-lazily": (
         "POWER-01",
-        "was acknowledged after pwrite64(journal), and no sync of that had completed",
+        "was acknowledged after pwrite64(journal) without a completed sync",
     ),
-    "unchecked": ("CORR-01", "was acknowledged; it gives: different: a log from 0 to"),
+    "unchecked": (
+        "CORR-01",
+        "but observed a state that matches no step: get_range returns the indexes",
+    ),
     "unpaged": ("LOG-04", "with limit=0 a page of"),
 }
 
-#: Stores with nothing wrong, by what they do in their own way, and rules that have to see that.
+#: Correct backends that work in an unusual way, and the rules that must accept them.
 SOUND_TOO = (
     ("needs-disk", "KILL-01"),
     ("syncs-all", "POWER-01"),
@@ -107,27 +123,27 @@ SOUND_TOO = (
     ("writes-at-once", "POWER-03"),
 )
 
-#: What a server's death must not take.
+#: The rule that kills the server.
 KILLED_SERVER = "KILL-04"
 
-#: Others that have to notice it as well.
+#: Further rules that must also catch a mutant.
 CAUGHT_TOO = (
-    ("half-commits", "BATCH-05", "of two logs 12"),
-    ("half-commits", "KILL-01", "and the store gives: different: a:"),
+    ("half-commits", "BATCH-05", "and 12 with two logs"),
+    ("half-commits", "KILL-01", "observed a state that matches no step: a:"),
     ("cuts-last", "MODEL-01", "it is missing"),
     ("cuts-last", "LOG-07", "it is missing"),
     ("shares-rows", "MODEL-02", "the log's record knows no such term there"),
-    ("forgets-vote", "MODEL-02", "and the store shows"),
+    ("forgets-vote", "MODEL-02", "but the store shows"),
     ("mixes-groups", "GROUP-04", "it is not the entry that was acknowledged"),
-    ("swallows-writes", "ERR-05", "a file could not grow: ack"),
+    ("swallows-writes", "ERR-05", "at the file size limit, after ack"),
     ("careless", "ERR-07", "untyped PermissionError"),
-    ("buffers-unsynced", "KILL-05", "and the store gives: state of step 0"),
+    ("buffers-unsynced", "KILL-05", "observed the state of step 0"),
 )
 
 
 @pytest.fixture(autouse=True)
 def installed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The mutants are a distribution with entry points, for this process and those that it starts."""
+    """Make the mutants' distribution and its entry points visible to this process and its children."""
     monkeypatch.setattr(sys, "path", [str(MUTANTS), *sys.path])
     invalidate_caches()
     path = os.environ.get("PYTHONPATH")
@@ -136,7 +152,7 @@ def installed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(autouse=True)
 def unshrunk(monkeypatch: pytest.MonkeyPatch) -> None:
-    """That there is a sequence is enough; making it short takes a hundred times as long."""
+    """Disable shrinking. Any failing sequence will do, and shrinking takes a hundred times as long."""
     run = stateful.run_state_machine_as_test
 
     def first(machine: type[stateful.RuleBasedStateMachine], *, settings: Settings) -> None:
@@ -146,10 +162,10 @@ def unshrunk(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Server(BackendUnderTest):
-    """Stores that a server holds, in a directory that the kit knows nothing of.
+    """A simulated server, which keeps its data in a directory that the kit does not know.
 
     Args:
-        killable: the kit is told how to kill it.
+        killable: Whether `kill_server` is supported.
     """
 
     def __init__(self, scheme: str, directory: Path, *, killable: bool = True) -> None:
@@ -167,8 +183,7 @@ class Server(BackendUnderTest):
 
 
 def share_forks(store: BackendUnderTest, scheme: str) -> None:
-    """Has the process that forks for the sound store fork for this one, too: to start another for each
-    mutant takes longer than to catch it, and they are all of one package."""
+    """Reuse the correct backend's fork server. Starting one takes longer than catching a mutant."""
     start_worker(backend(SOUND)).close()
     server = _servers[store] = _servers[backend(SOUND)]
     server.request("import", scheme)
@@ -188,7 +203,7 @@ def tried(scheme: str, id_: str, seed: int = 0) -> RuleResult:
 
 
 def requires(id_: str) -> None:
-    """Skips what cannot be tried without a tracer."""
+    """Skip the test if the rule needs strace and strace is unavailable."""
     if id_.startswith(("POWER", "BATCH-05", "ERR-0", "KILL-03")):
         try:
             require_strace()
@@ -202,15 +217,15 @@ def caught(result: RuleResult, says: str) -> bool:
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("mutant", CAUGHT_BY)
-def test_the_mutant_is_caught(mutant: str) -> None:
+def test_mutant_fails_intended_rule(mutant: str) -> None:
     id_, says = CAUGHT_BY[mutant]
     requires(id_)
     result = tried(f"{SOUND}-{mutant}", id_)
     assert caught(result, says), result.detail
 
 
-def test_a_mutant_that_cannot_be_opened_is_not_caught() -> None:
-    """It breaks every rule, and for no reason that any of them is there for."""
+def test_mutant_that_cannot_be_opened_does_not_count_as_caught() -> None:
+    """It fails every rule, but not with any of the expected messages."""
     found = [
         tried(f"{SOUND}-unknown", id_) for id_, _ in [CAUGHT_BY["unpaged"], CAUGHT_BY["acks-full"]]
     ]
@@ -219,9 +234,9 @@ def test_a_mutant_that_cannot_be_opened_is_not_caught() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("mutant", "id_", "says"), CAUGHT_TOO)
-def test_other_rules_catch_it_too(mutant: str, id_: str, says: str) -> None:
+def test_mutant_also_fails_further_rules(mutant: str, id_: str, says: str) -> None:
     requires(id_)
-    # What Hypothesis draws from a seed differs between its versions, and one draw may miss.
+    # The examples for a seed differ between Hypothesis versions, so one seed may miss the bug.
     seeds = range(5 if id_.startswith("MODEL") else 1)
     results = (tried(f"{SOUND}-{mutant}", id_, seed) for seed in seeds)
     assert any(caught(result, says) for result in results)
@@ -229,7 +244,7 @@ def test_other_rules_catch_it_too(mutant: str, id_: str, says: str) -> None:
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("id_", sorted({id_ for id_, _ in CAUGHT_BY.values()}))
-def test_the_sound_store_is_not(id_: str) -> None:
+def test_correct_backend_passes_rule(id_: str) -> None:
     requires(id_)
     result = tried(SOUND, id_)
     assert result.outcome is RuleOutcome.PASSED, result.detail
@@ -237,10 +252,10 @@ def test_the_sound_store_is_not(id_: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("way", "id_"), SOUND_TOO)
-def test_another_way_to_be_sound_is_none_to_be_broken(way: str, id_: str) -> None:
+def test_unusual_correct_backend_passes_rule(way: str, id_: str) -> None:
     requires(id_)
     if way == "writes-at-once" and not hasattr(os, "RWF_DSYNC"):
-        pytest.skip("this Python was built for older systems, and cannot write so")
+        pytest.skip("this Python was built without os.RWF_DSYNC")
     result = tried(f"{SOUND}-{way}", id_)
     assert result.outcome is RuleOutcome.PASSED, result.detail
 
@@ -250,18 +265,18 @@ def killed(backend: BackendUnderTest) -> RuleResult:
     return run_rule(each, backend)
 
 
-def test_a_server_that_forgets_when_it_is_killed_is_caught(tmp_path: Path) -> None:
+def test_server_that_loses_data_on_kill_fails_rule(tmp_path: Path) -> None:
     result = killed(Server("served-acks-early", tmp_path))
     assert result.outcome is RuleOutcome.FAILED
     assert "the server was killed after step" in result.detail
 
 
-def test_a_sound_server_may_be_killed(tmp_path: Path) -> None:
+def test_correct_server_passes_kill_rule(tmp_path: Path) -> None:
     result = killed(Server("served", tmp_path))
     assert result.outcome is RuleOutcome.PASSED, result.detail
 
 
-def test_a_server_that_was_never_killed_is_not_attested(tmp_path: Path) -> None:
+def test_server_without_kill_hook_is_not_verified(tmp_path: Path) -> None:
     store = Server("served", tmp_path, killable=False)
     assert killed(store).outcome is RuleOutcome.NOT_VERIFIED
     [rule] = [rule for rule in rules() if rule.id == KILLED_SERVER]
@@ -269,12 +284,12 @@ def test_a_server_that_was_never_killed_is_not_attested(tmp_path: Path) -> None:
     assert card.verdicts[Guarantee.KILL_SAFE] is GuaranteeVerdict.NOT_VERIFIED
 
 
-def test_a_store_in_files_has_no_server() -> None:
+def test_server_kill_rule_is_not_applicable_to_local_store() -> None:
     assert killed(backend(SOUND)).outcome is RuleOutcome.NOT_APPLICABLE
 
 
 @pytest.mark.parametrize("id_", ["POWER-01", "POWER-03", "KILL-03", "ERR-02"])
-def test_what_cannot_be_seen_is_not_attested(id_: str) -> None:
+def test_backend_that_writes_through_mapping_is_not_verified(id_: str) -> None:
     requires("POWER")
     result = tried(f"{SOUND}-maps", id_)
     assert (result.outcome, "mapping" in result.detail) == (RuleOutcome.NOT_VERIFIED, True), (
@@ -289,23 +304,23 @@ def no_tracer(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("no_tracer")
-def test_without_a_tracer_half_a_commit_is_met_by_chance() -> None:
+def test_random_kills_catch_half_commit_without_strace() -> None:
     results = (tried(f"{SOUND}-half-commits", "KILL-01", seed) for seed in range(2))
-    assert any(caught(result, "and the store gives: different: a:") for result in results)
+    assert any(caught(result, "observed a state that matches no step: a:") for result in results)
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("no_tracer")
-def test_without_a_tracer_a_store_can_still_be_kill_safe() -> None:
+def test_kill_safety_is_verified_without_strace() -> None:
     card = check_backend(backend(SOUND), only=rules(Guarantee.KILL_SAFE))
     assert card.verdicts[Guarantee.KILL_SAFE] is GuaranteeVerdict.VERIFIED
     assert (
         tried(SOUND, "BATCH-05").outcome is RuleOutcome.NOT_APPLICABLE
-    )  # and stands in no mark's way
+    )  # It does not block the verdict.
 
 
 @pytest.mark.usefixtures("no_tracer")
-def test_without_a_tracer_nothing_about_power_is_attested() -> None:
+def test_power_rules_are_not_verified_without_strace() -> None:
     power = [rule for rule in rules(Guarantee.POWER_SAFE) if rule.id.startswith("POWER")]
     assert len(power) >= 4
     assert {run_rule(rule, backend(SOUND)).outcome for rule in power} == {RuleOutcome.NOT_VERIFIED}

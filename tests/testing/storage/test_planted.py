@@ -1,4 +1,4 @@
-"""Each rule of the kit notices each bug that it is there for, and says which."""
+"""Each planted framework bug fails the intended rule with the expected message."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from tests.storage.stores import require
 from tests.testing.storage.planted import BUGS, Bug
 from tests.testing.storage.test_mutants import CAUGHT_BY, CAUGHT_TOO, KILLED_SERVER
 
-#: What all stores owe is tried where it takes no time, and the rest where it takes little.
+#: Functional rules run in memory for speed. The others run on LMDB, the fastest durable backend.
 MEMORY = BackendUnderTest("memory://{name}")
 LMDB = BackendUnderTest("lmdb://{dir}/store")
 RULES = {rule.id: rule for rule in rules()}
-#: What only a server can do wrong is tried where there is one.
+#: Rules that need a real server, and are tested with the SQL backends.
 SERVERS = {"CORR-04"}
 
 
 def backend(rule: Rule) -> BackendUnderTest:
-    if rule.guarantee is Guarantee.FUNCTIONAL and rule.id != "ERR-08":  # which is about maps
+    if rule.guarantee is Guarantee.FUNCTIONAL and rule.id != "ERR-08":  # ERR-08 needs a memory map.
         return MEMORY
     require("lmdb")
     return LMDB
@@ -26,7 +26,7 @@ def backend(rule: Rule) -> BackendUnderTest:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
-def test_the_bug_is_found(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_bug_fails_intended_rule(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
     rule = RULES[bug.rule]
     store = backend(rule)
     bug.plant(monkeypatch)
@@ -37,12 +37,12 @@ def test_the_bug_is_found(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("id_", sorted({bug.rule for bug in BUGS}))
-def test_without_a_bug_none_is_found(id_: str) -> None:
+def test_rule_passes_without_planted_bug(id_: str) -> None:
     result = run_rule(RULES[id_], backend(RULES[id_]))
     assert result.outcome is RuleOutcome.PASSED, result.detail
 
 
-def test_no_rule_finds_nothing() -> None:
+def test_every_rule_has_a_bug_or_mutant() -> None:
     found = {bug.rule for bug in BUGS} | {id_ for id_, _ in CAUGHT_BY.values()}
     found |= {id_ for _, id_, _ in CAUGHT_TOO} | {KILLED_SERVER}
     assert RULES.keys() - found == SERVERS

@@ -1,4 +1,4 @@
-"""The report card: what outcomes make of marks, and what declares them."""
+"""The report card's verdicts, given rule outcomes and the backend's claims."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def card(
     guarantee: Guarantee, *outcomes: RuleOutcome, claims: frozenset[Guarantee] = frozenset()
 ) -> ReportCard:
     results = [
-        RuleResult(f"LOG-{at:02}", "A sentence.", guarantee, each)
+        RuleResult(f"LOG-{at:02}", "A statement.", guarantee, each)
         for at, each in enumerate(outcomes)
     ]
     return ReportCard("memory", "memory", claims, results)
@@ -42,7 +42,7 @@ def card(
         ((), GuaranteeVerdict.NOT_VERIFIED, GuaranteeVerdict.NOT_VERIFIED),
     ],
 )
-def test_a_mark_is_earned_claimed_and_kept(
+def test_verdict_follows_from_outcomes_and_claim(
     outcomes: tuple[RuleOutcome, ...], claimed: GuaranteeVerdict, unclaimed: GuaranteeVerdict
 ) -> None:
     guarantee = Guarantee.KILL_SAFE
@@ -50,7 +50,7 @@ def test_a_mark_is_earned_claimed_and_kept(
     assert card(guarantee, *outcomes).verdicts[guarantee] is unclaimed
 
 
-def test_what_all_owe_needs_no_claim() -> None:
+def test_functional_guarantee_needs_no_claim() -> None:
     assert (
         card(Guarantee.FUNCTIONAL, PASSED).verdicts[Guarantee.FUNCTIONAL]
         is GuaranteeVerdict.VERIFIED
@@ -68,7 +68,7 @@ def test_what_all_owe_needs_no_claim() -> None:
         (OPEN, True, True),
     ],
 )
-def test_a_card_passes_that_is_as_it_says(
+def test_card_passes_when_claims_match_outcomes(
     outcome: RuleOutcome, claimed: bool, passes: bool
 ) -> None:
     guarantee = Guarantee.POWER_SAFE
@@ -81,7 +81,7 @@ class Memory(StorageConformance):
 
 
 @pytest.mark.parametrize(("outcome", "fails"), [(PASSED, True), (FAILED, False), (OPEN, False)])
-def test_what_is_kept_by_accident_fails_the_class(
+def test_conformance_class_fails_on_missing_claim(
     outcome: RuleOutcome, fails: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def outcomes(rule: Rule, _: BackendUnderTest) -> RuleResult:
@@ -89,7 +89,9 @@ def test_what_is_kept_by_accident_fails_the_class(
 
     monkeypatch.setattr(conformance, "run_rule", outcomes)
     if fails:
-        with pytest.raises(AssertionError, match="every rule of power-safe is kept; declare it"):
+        with pytest.raises(
+            AssertionError, match="passes every power-safe rule; declare that capability"
+        ):
             Memory().test_unclaimed_guarantee_is_not_met(Guarantee.POWER_SAFE)
     else:
         Memory().test_unclaimed_guarantee_is_not_met(Guarantee.POWER_SAFE)
@@ -104,6 +106,6 @@ def test_what_is_kept_by_accident_fails_the_class(
         ("postgresql://u@h:5432/a:b@c", "postgresql://u@h:5432/a:b@c"),
     ],
 )
-def test_passwords_are_not_shown(template: str, shown: str) -> None:
+def test_backend_template_hides_password(template: str, shown: str) -> None:
     assert BackendUnderTest(template).redacted_template == shown
     assert shown in repr(BackendUnderTest(template))

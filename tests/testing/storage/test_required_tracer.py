@@ -1,4 +1,4 @@
-"""What is not tried for want of a tracer is skipped, and fails where the tracer is required."""
+"""Tests that need strace are skipped without it, and fail if `MOSAIK_REQUIRE` lists it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from tests.storage.stores import ROOT, require
 
-#: One test of the kit's own, and one of a store's conformance.
+#: One test of the kit itself and one conformance test.
 TRIED = (
     "tests/testing/storage/test_mutants.py::test_the_sound_store_is_not[POWER-01]",
     "tests/testing/storage/test_conformance.py::TestLmdb::test_rule[POWER-01]",
@@ -20,7 +20,7 @@ TRIED = (
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("required", "found"), [("", "skipped"), ("shared-data,strace", "failed")])
-def test_without_a_tracer(required: str, found: str, tmp_path: Path) -> None:
+def test_missing_strace_skips_unless_required(required: str, found: str, tmp_path: Path) -> None:
     require("lmdb")
     environment = {**os.environ, "MOSAIK_REQUIRE": required, "PATH": str(tmp_path)}
     options = ["-q", "-p", "no:cacheprovider", "-p", "no:xdist"]

@@ -1,4 +1,4 @@
-"""The kit's processes: what they said counts, however they end, and what is done to them is seen."""
+"""The kit's worker processes, system call injection, and workload."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def context() -> Iterator[RuleContext]:
         yield context
 
 
-def test_what_it_said_before_it_was_killed_can_be_read(context: RuleContext) -> None:
+def test_replies_sent_before_kill_can_be_received(context: RuleContext) -> None:
     worker = context.start_worker()
     worker.call("open", "memory://", str(context.directory))
     worker.send("run", 0, 1, 3)
@@ -39,7 +39,7 @@ def test_what_it_said_before_it_was_killed_can_be_read(context: RuleContext) -> 
     assert worker.receive() == ""
 
 
-def test_one_that_lives_has_said_all_when_it_has_written(context: RuleContext) -> None:
+def test_drain_stops_at_end_of_run_for_live_worker(context: RuleContext) -> None:
     worker = context.start_worker()
     worker.call("open", "memory://", str(context.directory))
     worker.send("run", 0, 1, 1)
@@ -47,9 +47,9 @@ def test_one_that_lives_has_said_all_when_it_has_written(context: RuleContext) -
     assert worker.call("idle") == "idle"
 
 
-def test_one_that_dies_by_itself_has_ended(context: RuleContext) -> None:
+def test_worker_reports_errors_and_raises_worker_died_after_exit(context: RuleContext) -> None:
     worker = context.start_worker()
-    worker.send("open")  # without its arguments it refuses, and lives
+    worker.send("open")  # Missing arguments cause an error reply, not an exit.
     assert worker.receive_until("untyped")[-1].startswith("untyped TypeError")
     worker.call("file_size", 0)
     with pytest.raises(RuleViolation, match="untyped"):
@@ -60,14 +60,14 @@ def test_one_that_dies_by_itself_has_ended(context: RuleContext) -> None:
     assert caught.value.status == -signal.SIGKILL
 
 
-def test_one_that_says_nothing_is_killed(context: RuleContext) -> None:
+def test_silent_worker_is_killed_after_timeout(context: RuleContext) -> None:
     worker = context.start_worker()
     with pytest.raises(WorkerTimeout):
         worker.receive(0.01)
     assert worker.status == -signal.SIGKILL
 
 
-def test_an_injected_failure_is_seen_and_told_from_others(context: RuleContext) -> None:
+def test_trace_marks_only_injected_failure(context: RuleContext) -> None:
     try:
         require_strace()
     except NotVerifiable as reason:
@@ -84,13 +84,13 @@ def test_an_injected_failure_is_seen_and_told_from_others(context: RuleContext) 
         assert "failed 1 StoragePoisoned" in " ".join(call.reply for call in calls)
 
 
-def test_a_history_is_the_same_for_everybody() -> None:
+def test_workload_is_deterministic_per_seed() -> None:
     one, other = Workload(7), Workload(7)
     assert [one.state(step) for step in range(40)] == [other.state(step) for step in range(40)]
     assert one.state(40) != Workload(8).state(40)
 
 
-def test_twelve_steps_hold_every_kind_of_batch() -> None:
+def test_workload_cycle_covers_every_kind_of_batch() -> None:
     history = Workload(0)
     steps = [history.step(number) for number in range(1, 13)]
     parts = [part for step in steps for part in step.values()]
@@ -103,12 +103,12 @@ def test_twelve_steps_hold_every_kind_of_batch() -> None:
     assert all(before != after for before, after in pairwise(states))
 
 
-def test_every_step_changes_something() -> None:
-    """A store that is asked for nothing new may write nothing, and has nothing to sync."""
+def test_every_workload_step_changes_state() -> None:
+    """A store may skip the write and the sync for a step that changes nothing."""
     for seed in range(60):
         states = [Workload(seed).state(step) for step in range(25)]
         assert all(before != after for before, after in pairwise(states))
 
 
-def test_a_long_history_has_a_thousand_entries() -> None:
+def test_long_workload_has_over_thousand_entries() -> None:
     assert sum(len(view.entries) for view in Workload("long 0").state(32)) > 1000

@@ -1,8 +1,7 @@
-"""Bugs, at least one for each rule that says what a store does, planted in this process's framework.
+"""Bugs that tests patch into the storage framework, to show that the conformance rules catch them.
 
-What only an engine can do wrong is a store of ``tests/testing/storage/mutants``; these are the mistakes of the
-framework above it, or of a backend that has none. Each names the rule that has to notice, and what the
-rule has to say of it.
+Each bug replaces functions by name in this process, and states the rule that must fail and a part
+of its message. Bugs in an engine are modelled by the backends in `tests/testing/storage/mutants`.
 """
 
 from __future__ import annotations

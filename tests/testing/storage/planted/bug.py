@@ -1,4 +1,4 @@
-"""What a planted bug is, and the list of them."""
+"""The definition and the registry of planted bugs."""
 
 from __future__ import annotations
 
@@ -11,19 +11,20 @@ from mosaik.storage.store.batch import _BatchError
 
 __all__ = ["BUGS", "Bug", "Original", "forgiven", "found_by"]
 
-#: What is called in place of a function of the framework: with that function, and what it is called with.
+#: A replacement function. It receives the original function, followed by the call's arguments.
 Instead = Callable[..., Any]
 Original = Callable[..., Any]
 
 
 class Bug(NamedTuple):
-    """A bug, and who finds it.
+    """A planted bug and the rule that must catch it.
 
     Attributes:
-        rule: the id of the rule that has to be broken.
-        says: stands in what the rule says then.
-        name: what is wrong.
-        places: the functions that are replaced, each by its owner and name.
+        rule: The id of the rule that must fail.
+        message: Text that the failure message must contain.
+        name: The test id.
+        replacement: The faulty function.
+        targets: The functions to replace, each as its class or module and its name.
     """
 
     rule: str
@@ -33,7 +34,7 @@ class Bug(NamedTuple):
     places: tuple[tuple[Any, str], ...]
 
     def plant(self, patch: pytest.MonkeyPatch) -> None:
-        """Puts it there."""
+        """Patch the bug in."""
         for owner, name in self.places:
             patch.setattr(owner, name, _wrapped(getattr(owner, name), self.instead))
 
@@ -49,7 +50,7 @@ BUGS: list[Bug] = []
 
 
 def found_by(rule: str, says: str, *places: tuple[Any, str]) -> Callable[[Instead], Instead]:
-    """Lists a function that is called in place of these, as a bug that this rule has to find."""
+    """Register the decorated function as a replacement for `targets` that `rule` must catch."""
 
     def register(instead: Instead) -> Instead:
         name = f"{rule}-{instead.__name__.replace('_', '-')}"

@@ -1,4 +1,4 @@
-"""What can be wrong with several batches, and with several logs."""
+"""Planted bugs in commits of several batches and in stores with several logs."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ COMMIT = (EngineStore, "commit")
 RETIRE = (EngineStore, "delete_log")
 
 
-@found_by("BATCH-01", "pruned into the same batch", COMMIT)
+@found_by("BATCH-01", "after a batch that prunes its own entries", COMMIT)
 def pruning_comes_first(of: Original, store: EngineStore, batches: Batches) -> None:
     for log, batch in batches:
         prune = None if batch.prune_to is None else min(batch.prune_to, log.last_id.index)
@@ -32,8 +32,8 @@ def pruning_comes_first(of: Original, store: EngineStore, batches: Batches) -> N
         of(store, [(log, replace(batch, prune_to=None))])
 
 
-@found_by("BATCH-02", "and yet changed a log", COMMIT)
-@found_by("BATCH-03", "two batches of one log", COMMIT)
+@found_by("BATCH-02", "but changed a log", COMMIT)
+@found_by("BATCH-03", "two batches for one log", COMMIT)
 def batches_are_committed_one_by_one(of: Original, store: EngineStore, batches: Batches) -> None:
     for batch in batches:
         of(store, [batch])
@@ -61,7 +61,7 @@ def a_cut_goes_through_all_logs(
     of(engine, changes)
 
 
-@found_by("GROUP-01", "one log's term has become another's", (EngineStore, "_apply"))
+@found_by("GROUP-01", "changed the term of another log", (EngineStore, "_apply"))
 def terms_are_the_stores(of: Original, store: EngineStore, *given: Any) -> None:
     of(store, *given)
     slots = store._slots.values()
@@ -70,15 +70,15 @@ def terms_are_the_stores(of: Original, store: EngineStore, *given: Any) -> None:
         slot.state = replace(slot.state, hard_state=replace(slot.state.hard_state, term=term))
 
 
-@found_by("GROUP-02", "it names", (store_module, "plain_identity"))
-@found_by("GROUP-04", "the store names", (store_module, "plain_identity"))
+@found_by("GROUP-02", "but logs() returns", (store_module, "plain_identity"))
+@found_by("GROUP-04", "after reopening, logs() returns", (store_module, "plain_identity"))
 def parts_are_forgotten(of: Original, asked: LogIdentity) -> Any:
     return replace(of(asked), components={})
 
 
-@found_by("GROUP-03", "an append to a retired log", RETIRE)
+@found_by("GROUP-03", "an append to a deleted log", RETIRE)
 def a_retired_log_goes_on(*_: object) -> None:
-    """Nothing is retired."""
+    """Do nothing."""
 
 
 def _retire(store: EngineStore, slot: LogSlot, *changes: Change) -> None:
@@ -88,7 +88,7 @@ def _retire(store: EngineStore, slot: LogSlot, *changes: Change) -> None:
     del store._slots[slot.identity.group]
 
 
-@found_by("GROUP-03", "the store names", RETIRE)
+@found_by("GROUP-03", "was deleted, logs() returns", RETIRE)
 def a_retired_log_keeps_its_record(_: Original, store: EngineStore, slot: LogSlot) -> None:
     _retire(store, slot, Change(log=slot.identity.group, drop=True))
 

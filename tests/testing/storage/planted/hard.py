@@ -1,4 +1,4 @@
-"""What can be wrong with the hard state."""
+"""Planted bugs in the handling of the hard state."""
 
 from __future__ import annotations
 
@@ -74,14 +74,14 @@ def terms_go_on_in_a_new_life(of: Original, old: HardState, new: HardState) -> N
         raise planning._BatchError("the term goes back")
 
 
-@found_by("HARD-06", "opened again the log says", (RecordCodec, "encode"))
+@found_by("HARD-06", "after reopening read back", (RecordCodec, "encode"))
 def floors_are_not_kept(of: Original, codec: Any, record: Any) -> Any:
     if isinstance(record, LogRecord):
         record = replace(record, hard_state=replace(record.hard_state, acked_positions=()))
     return of(codec, record)
 
 
-@found_by("HARD-06", "has another store id", (EngineStore, "transact"))
+@found_by("HARD-06", "has a different store id", (EngineStore, "transact"))
 def a_log_is_made_with_its_first_batch(
     of: Original, store: EngineStore, engine: Any, changes: Sequence[Change]
 ) -> None:

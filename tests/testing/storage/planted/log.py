@@ -1,4 +1,4 @@
-"""What can be wrong with entries."""
+"""Planted bugs in appending, reading, truncating and pruning entries."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ FOLLOW = (_Draft, "_validate_entries")
 RECORDS = (RecordCodec, "encode")
 
 
-@found_by("LOG-01", "not 16 random bytes", (store_module, "new_log_record"))
+@found_by("LOG-01", "expected 16 random bytes", (store_module, "new_log_record"))
 def store_ids_are_zeros(of: Original, *given: Any) -> Any:
     return replace(of(*given), hard_state=HardState(store=bytes(16)))
 
@@ -38,7 +38,7 @@ def logs_have_one_store_id(of: Original, _: LogIdentity, store: bytes) -> Any:
     return replace(of(_, store), hard_state=HardState(store=store))
 
 
-@found_by("LOG-02", "a log from 0 to 1 gives []", GET_RANGE)
+@found_by("LOG-02", "returns the indexes [], but last_pruned is 0 and last_id is 1", GET_RANGE)
 def the_last_entry_is_seen_late(of: Original, *given: Any, **named: Any) -> Any:
     return of(*given, **named)[:-1]
 
@@ -81,12 +81,12 @@ def the_largest_entry_is_too_large(
     return of(entries, sealed)
 
 
-@found_by("LOG-06", "the terms begin at", (planning, "starts_before"))
+@found_by("LOG-06", "expected term_starts", (planning, "starts_before"))
 def cut_terms_stay_in_the_table(_: Original, starts: Any, _index: int) -> Any:
     return starts
 
 
-@found_by("LOG-06", "the terms begin at", (planning, "starts_from"))
+@found_by("LOG-06", "expected term_starts", (planning, "starts_from"))
 def pruned_terms_stay_in_the_table(_: Original, starts: Any, _index: int) -> Any:
     return starts
 
@@ -96,10 +96,10 @@ def the_entry_at_the_cut_stays(of: Original, draft: _Draft, at: int) -> None:
     of(draft, at + (at == draft.last_id.index))
 
 
-@found_by("LOG-08", "in a batch that cuts", (_Draft, "append"))
+@found_by("LOG-08", "in a batch that truncates", (_Draft, "append"))
 def nothing_follows_a_cut(of: Original, draft: _Draft, entries: Sequence[Any]) -> None:
     if draft.cut is not None:
-        raise planning._BatchError("entries in a batch that cuts")
+        raise planning._BatchError("entries in a batch that truncates")
     of(draft, entries)
 
 
@@ -108,7 +108,7 @@ def one_more_is_pruned(of: Original, draft: _Draft, up_to: int) -> None:
     of(draft, up_to + bool(up_to))
 
 
-@found_by("LOG-09", "after all was pruned", (_Draft, "prune"))
+@found_by("LOG-09", "after pruning all entries", (_Draft, "prune"))
 def pruning_all_forgets_the_end(of: Original, draft: _Draft, up_to: int) -> None:
     of(draft, up_to)
     if draft.last_pruned == draft.last_id:
@@ -132,7 +132,7 @@ def _anyway(_: _Draft, entries: Sequence[Any]) -> Any:
 
 
 def _nothing(*_: object) -> None:
-    """What is asked for is not done, and not refused."""
+    """Ignore the request without raising."""
 
 
 forgiven("LOG-11", "a batch with a gap ", FOLLOW, "cannot follow", _anyway)
@@ -143,13 +143,13 @@ for part, verb in {"truncate": "truncation", "prune": "pruning", "reset": "reset
     forgiven("LOG-11", f"a batch with a negative {verb}", (_Draft, part), "is not a", _nothing)
 
 
-@found_by("LOG-11", "a batch with a gap within", FOLLOW)
+@found_by("LOG-11", "a batch with a gap between its entries", FOLLOW)
 def only_the_first_entry_is_checked(of: Original, draft: _Draft, entries: Sequence[Any]) -> Any:
     of(draft, entries[:1])
     return _anyway(draft, entries)
 
 
-@found_by("LOG-11", "and yet changed the log", (EngineStore, "commit"))
+@found_by("LOG-11", "but changed the log", (EngineStore, "commit"))
 def the_good_part_of_a_bad_batch_is_written(
     of: Original, store: EngineStore, batches: Sequence[tuple[Any, WriteBatch[Any]]]
 ) -> None:
@@ -168,12 +168,12 @@ def the_first_snapshot_stays(
     return of(replace(batch, snapshot=newer), state, *given, **named)
 
 
-@found_by("LOG-13", "opened again once", RECORDS)
+@found_by("LOG-13", "after reopening once", RECORDS)
 def snapshots_are_not_kept(of: Original, codec: Any, record: Any) -> Any:
     return of(codec, replace(record, snapshot=None) if isinstance(record, LogRecord) else record)
 
 
-@found_by("LOG-13", "has term 1, and term_at says 4", RECORDS)
+@found_by("LOG-13", "has term 1, but term_at returns 4", RECORDS)
 def the_terms_of_old_entries_are_not_kept(of: Original, codec: Any, record: Any) -> Any:
     if isinstance(record, LogRecord):
         record = replace(record, term_starts=record.term_starts[-1:])

@@ -1,4 +1,4 @@
-"""What can be wrong with reading, and with who may open what."""
+"""Planted bugs in closing, verifying and opening stores, and in their identity checks."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from .bug import Original, found_by
 __all__: list[str] = []
 
 
-@found_by("READ-02", "get of a closed store should", (SharedStore, "close"))
+@found_by("READ-02", "get on a closed store should", (SharedStore, "close"))
 def a_closed_store_stays_open(*_: object) -> None:
-    """Nothing is closed."""
+    """Do nothing."""
 
 
-@found_by("READ-02", "should raise StorageClosed, and raised", (EngineStore, "_require_usable"))
+@found_by("READ-02", "should raise StorageClosed, but raised", (EngineStore, "_require_usable"))
 def a_closed_store_raises_what_happens(of: Original, *given: Any) -> Any:
     try:
         return of(*given)
@@ -45,12 +45,12 @@ def closing_twice_is_a_mistake(of: Original, store: SharedStore) -> None:
     of(store)
 
 
-@found_by("READ-03", "it told of []", (store_module, "verify"))
+@found_by("READ-03", "reported the progress []", (store_module, "verify"))
 def verify_tells_nothing(of: Original, log: Any, url: str, _: object) -> None:
     of(log, url)
 
 
-@found_by("READ-04", "has become", (EngineStore, "describe"))
+@found_by("READ-04", "the description changed", (EngineStore, "describe"))
 def the_description_follows_the_content(of: Original, store: EngineStore) -> Any:
     return replace(of(store), settings={"logs": str(len(store.logs()))})
 
@@ -62,7 +62,7 @@ def openings_are_not_shared(
     return open_()
 
 
-@found_by("ERR-08", "fit into a map", (LmdbEngine, "commit"))
+@found_by("ERR-08", "were accepted into a map", (LmdbEngine, "commit"))
 def a_full_map_is_not_told(of: Original, *given: Any) -> None:
     with suppress(StorageFull):
         of(*given)
@@ -76,10 +76,10 @@ _STORE = (ownership, "_check_store")
 
 @found_by("IDENT-02", "another node's store", _STORE, _IDENTITY, _PARTS)
 @found_by("IDENT-03", "opening a log for another node", _IDENTITY)
-@found_by("IDENT-04", "other parameters", _PARTS, _PARTS_OF_OTHERS)
-@found_by("IDENT-06", "another node's files lie", _STORE, _IDENTITY, _PARTS)
+@found_by("IDENT-04", "different components", _PARTS, _PARTS_OF_OTHERS)
+@found_by("IDENT-06", "replaced with another node's files", _STORE, _IDENTITY, _PARTS)
 def nobody_compares(*_: object) -> None:
-    """Whatever is there is taken for what it should be."""
+    """Accept any identity."""
 
 
 @found_by("IDENT-04", "the error says", (ownership, "_difference"))
@@ -87,7 +87,7 @@ def another_parameter_is_named(*_: object) -> tuple[str, str, str]:
     return "machine", "0.5", "0.25"
 
 
-@found_by("IDENT-05", "another key", (store_module, "check_components"))
+@found_by("IDENT-05", "a different key", (store_module, "check_components"))
 def keys_are_not_compared(of: Original, asked: LogIdentity, stored: LogIdentity, url: str) -> None:
     if asked.group != stored.group:
         of(asked, stored, url)
@@ -105,17 +105,18 @@ def formats_are_not_compared(of: Original, codec: Any, blob: bytes, **named: Any
     return of(codec, old, **named)
 
 
-@found_by("IDENT-09", "after the machine restarted", (ownership, "_was_unsynced_at_reboot"))
+@found_by("IDENT-09", "after a reboot", (ownership, "_was_unsynced_at_reboot"))
 def the_start_of_the_machine_is_not_compared(*_: object) -> bool:
     return False
 
 
 @found_by(
-    "IDENT-09", "has kept its store id", (open, "is_invalidated_by_reboot"), (ownership, "_emptied")
+    "IDENT-09", "kept its store id", (open, "is_invalidated_by_reboot"), (ownership, "_emptied")
 )
 def an_emptied_log_keeps_its_store_id(of: Original, *given: Any) -> Any:
     if of.__name__ == "is_invalidated_by_reboot":
-        return False  # as of a store whose watermark does not say whose it is: it is emptied, not removed
+        # Act as if the watermark named no owner, so that the store is emptied, not removed.
+        return False
     engine, key, *_ = given
     old = log_record.decode(engine.meta(key), url="")
     fresh = log_record.decode(of(*given), url="")

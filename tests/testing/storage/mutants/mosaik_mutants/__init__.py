@@ -1,1 +1,1 @@
-"""A store that keeps every rule of the kit, and stores that break one each."""
+"""A correct journal backend, and mutants of it that each violate a conformance rule."""

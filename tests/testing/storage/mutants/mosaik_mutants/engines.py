@@ -1,4 +1,4 @@
-"""Journals with one thing wrong each."""
+"""Journal engines with one bug each."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .journal import JournalEngine, frame, made_of
 
 
 class AcksEarly(JournalEngine):
-    """Syncs a commit when the next one comes."""
+    """Syncs a commit only when the next commit arrives."""
 
     def commit(self, changes: Sequence[Change]) -> None:
         self.sync_commit()
@@ -29,7 +29,7 @@ class AcksEarly(JournalEngine):
 
 
 class TruncatesLazily(JournalEngine):
-    """Does not sync what only removes entries."""
+    """Does not sync commits that truncate."""
 
     def commit(self, changes: Sequence[Change]) -> None:
         if all(change.delete_from is not None for change in changes):
@@ -40,7 +40,7 @@ class TruncatesLazily(JournalEngine):
 
 
 class CutsLast(JournalEngine):
-    """Puts new rows before it removes the old ones, and some of the new with them."""
+    """Writes new segments before it truncates, and so deletes some of the new ones."""
 
     def commit(self, changes: Sequence[Change]) -> None:
         self.write(frame(changes))
@@ -54,7 +54,7 @@ class CutsLast(JournalEngine):
 
 
 class KeepsTails(JournalEngine):
-    """Does not repeat, when it is opened again, what was cut off."""
+    """Ignores truncations when it replays the journal."""
 
     def open(self) -> None:
         self.replay = self.replay_without_cuts  # type: ignore[method-assign]  # the planted bug
@@ -66,7 +66,7 @@ class KeepsTails(JournalEngine):
 
 
 class Buffers(JournalEngine):
-    """Writes a commit when the next one comes, and the last one never."""
+    """Writes a commit only when the next one arrives, so the last one is never written."""
 
     waiting: Sequence[Change] | None = None
 
@@ -79,7 +79,7 @@ class Buffers(JournalEngine):
 
 
 class DeniesSharing(JournalEngine):
-    """Syncs once for all logs of a commit, and does not say so."""
+    """Syncs once for all logs of a commit, but does not declare `shared-sync`."""
 
     def describe(self) -> Description:
         told = super().describe()
@@ -87,14 +87,14 @@ class DeniesSharing(JournalEngine):
 
 
 class ForgetsDirectory(JournalEngine):
-    """Never syncs the directory in which it renames."""
+    """Does not sync the directory after a rename."""
 
     def sync_directory(self) -> None:
-        """Forgets to."""
+        """Do nothing."""
 
 
 class HalfCommits(JournalEngine):
-    """Writes a commit of two logs as two frames."""
+    """Writes a commit to two logs as two frames."""
 
     def commit(self, changes: Sequence[Change]) -> None:
         for change in changes:
@@ -102,7 +102,7 @@ class HalfCommits(JournalEngine):
 
 
 class SplitsBatches(JournalEngine):
-    """Writes what a batch removes and what it adds as two frames."""
+    """Writes a batch's deletions and its additions as separate frames."""
 
     writing: Sequence[Change] = ()
 
@@ -118,7 +118,7 @@ class SplitsBatches(JournalEngine):
 
 
 class ForgetsVote(JournalEngine):
-    """Keeps in memory what has nothing to do with entries."""
+    """Does not persist commits that change only metadata."""
 
     def commit(self, changes: Sequence[Change]) -> None:
         if all(self.logs().count(each.log) and _only_meta(each) for each in changes):
@@ -134,7 +134,7 @@ def _only_meta(change: Change) -> bool:
 
 
 class MixesGroups(JournalEngine):
-    """Replays all rows of a commit into its first log."""
+    """Replays all segments of a commit into the commit's first log."""
 
     def replay(self, changes: Sequence[Change]) -> None:
         rows = [row for change in changes for row in change.segments]
@@ -144,7 +144,7 @@ class MixesGroups(JournalEngine):
 
 
 class SharesRows(JournalEngine):
-    """Looks up rows by their index alone."""
+    """Looks up segments by index alone, in any log."""
 
     def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
         found = super().segments(log, first, last, limit)
@@ -154,7 +154,7 @@ class SharesRows(JournalEngine):
 
 
 class SwallowsErrors(JournalEngine):
-    """Takes no notice of a sync that fails."""
+    """Ignores a failed sync."""
 
     def sync_commit(self) -> None:
         with suppress(OSError):
@@ -162,7 +162,7 @@ class SwallowsErrors(JournalEngine):
 
 
 class TidiesQuietly(JournalEngine):
-    """Has more to do once the journal is long, and takes no notice when that fails."""
+    """Does extra work once the journal is large, and ignores a failed sync in that work."""
 
     def commit(self, changes: Sequence[Change]) -> None:
         if self.size > 4 << 20:
@@ -172,7 +172,7 @@ class TidiesQuietly(JournalEngine):
 
 
 class TriesAgain(JournalEngine):
-    """Repeats a sync that failed; the second one finds nothing to do and succeeds."""
+    """Retries a failed sync. The retry finds no dirty pages and succeeds."""
 
     def sync_commit(self) -> None:
         try:
@@ -182,7 +182,7 @@ class TriesAgain(JournalEngine):
 
 
 class SwallowsWrites(JournalEngine):
-    """Takes no notice of a write that fails."""
+    """Ignores a failed write."""
 
     def append(self, data: bytes) -> None:
         try:
@@ -193,7 +193,7 @@ class SwallowsWrites(JournalEngine):
 
 
 class AcksFull(JournalEngine):
-    """Goes on in memory when the disk is full."""
+    """Acknowledges commits from memory when the disk is full."""
 
     def write(self, data: bytes) -> None:
         try:
@@ -205,7 +205,7 @@ class AcksFull(JournalEngine):
 
 
 class ServesUnsynced(JournalEngine):
-    """Opens the journal as it lies there, in the kernel's cache or on the disk."""
+    """Serves the journal on open without making it durable first."""
 
     def sync(self) -> None:
         if not self.path.exists():
@@ -216,7 +216,7 @@ class ServesUnsynced(JournalEngine):
 
 
 class SyncsAsItLies(ServesUnsynced):
-    """Syncs what it opens; but no sync writes what an earlier one failed to write."""
+    """Syncs the journal on open without rewriting it, which misses the pages of a failed sync."""
 
     def sync(self) -> None:
         super().sync()
@@ -225,7 +225,7 @@ class SyncsAsItLies(ServesUnsynced):
 
 
 class SettlesRegardless(JournalEngine):
-    """Opens although what it wrote anew could not be synced."""
+    """Opens successfully even if the rewritten journal could not be synced."""
 
     def sync_new(self) -> None:
         with suppress(OSError):
@@ -233,7 +233,7 @@ class SettlesRegardless(JournalEngine):
 
 
 class RewritesInPlace(JournalEngine):
-    """Empties the journal before it writes it anew."""
+    """Truncates the journal in place before it rewrites it."""
 
     def sync(self) -> None:
         everything, self.size = frame(self.everything()), 0
@@ -244,16 +244,16 @@ class RewritesInPlace(JournalEngine):
 
 
 class OpensSlowly(RewritesInPlace):
-    """Takes its time between emptying the journal and writing it anew."""
+    """Pauses between truncating the journal and rewriting it."""
 
     def write(self, data: bytes) -> None:
         if self.size == 0:
-            time.sleep(0.2)  # so that a kill meets it
+            time.sleep(0.2)  # Widen the window for a kill.
         super().write(data)
 
 
 class FallsBack(JournalEngine):
-    """Keeps the journal of the opening before, and takes it when the newer one is gone."""
+    """Keeps the previous journal, and silently uses it if the current one is missing."""
 
     def open(self) -> None:
         older = self.path.with_name("journal.old")
@@ -265,7 +265,7 @@ class FallsBack(JournalEngine):
 
 
 class TidiesUp(JournalEngine):
-    """Cuts off, when its interpreter ends, what lies behind the last frame that it knows of."""
+    """Truncates the journal at interpreter exit to the last frame that this process knows of."""
 
     def open(self) -> None:
         super().open()
@@ -276,14 +276,14 @@ class TidiesUp(JournalEngine):
 
 
 class DropsAfterDamage(JournalEngine):
-    """Takes the first damaged frame for the end of the journal."""
+    """Treats the first corrupt frame as the end of the journal."""
 
     def damaged(self, at: int) -> None:
-        """Says nothing."""
+        """Ignore the corruption."""
 
 
 class CutsDamage(JournalEngine):
-    """Refuses a journal with a damaged frame, and removes that frame and all behind it."""
+    """Reports a corrupt frame, but also truncates the journal there."""
 
     def damaged(self, at: int) -> None:
         os.truncate(self.path, at)
@@ -291,14 +291,14 @@ class CutsDamage(JournalEngine):
 
 
 class DiesOfDamage(JournalEngine):
-    """Is killed by a frame that is damaged."""
+    """Crashes on a corrupt frame."""
 
     def damaged(self, at: int) -> None:
         os.kill(os.getpid(), signal.SIGSEGV)
 
 
 class DiesOfHoles(JournalEngine):
-    """Is killed by a last frame that is as long as it should be, and yet not whole."""
+    """Crashes on a last frame that has its full length but incomplete contents."""
 
     def body(self, content: bytes, at: int, *, torn: bool = False) -> bytes | None:
         whole = super().body(content, at, torn=torn)
@@ -309,7 +309,7 @@ class DiesOfHoles(JournalEngine):
 
 
 class Maps(JournalEngine):
-    """Nothing is wrong with it, but it writes through a mapping, and nobody can see what."""
+    """Is correct, but writes through a memory mapping, which cannot be traced."""
 
     def append(self, data: bytes) -> None:
         os.ftruncate(self.file, self.size + len(data))
@@ -319,7 +319,7 @@ class Maps(JournalEngine):
 
 
 class Trusts(JournalEngine):
-    """Takes every frame of full length for a good one."""
+    """Accepts every full-length frame, whatever its checksum."""
 
     def body(self, content: bytes, at: int, *, torn: bool = False) -> bytes | None:
         whole = super().body(content, at)

@@ -1,7 +1,8 @@
-"""The sound store: a journal of commits, replayed into memory when it is opened.
+"""The correct backend: a journal of commits that is replayed into memory on open.
 
-A frame is ``length ‖ CRC-32 ‖ changes``, and a commit is one frame and one sync. An opening writes all that
-it found into a new journal, so that what it shows is on the disk whatever became of the old one.
+A frame is `length ‖ CRC-32 ‖ changes`, and each commit is one frame and one sync. Opening rewrites
+the contents into a new journal, so that everything served is durable whatever happened to the old
+file.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _LAST: Final = (1 << 63) - 1
 
 
 class Options(msgspec.Struct, frozen=True):
-    """There are none."""
+    """The backend has no URL options."""
 
 
 def frame(changes: Sequence[Change]) -> bytes:
@@ -36,11 +37,11 @@ def frame(changes: Sequence[Change]) -> bytes:
 
 
 def _checksum(body: bytes) -> int:
-    return crc32(body, len(body) + 1)  # zeros are no frame
+    return crc32(body, len(body) + 1)  # The seed keeps a run of zeros from being a valid frame.
 
 
 class JournalEngine(MemoryEngine):
-    """Implements `Engine`, in small methods of which mutants change one."""
+    """An `Engine` made of small methods, so that a mutant can override just one."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(f"journal://{path}")
@@ -60,10 +61,10 @@ class JournalEngine(MemoryEngine):
         self.size = at
 
     def body(self, content: bytes, at: int, *, torn: bool = False) -> bytes | None:
-        """The changes of the frame there; None if there is none, or it is not whole.
+        """Return the body of the frame at offset `at`, or None if there is no valid frame.
 
         Args:
-            torn: gives those of one that is of full length and damaged, with more behind it.
+            torn: Skip the checksum, and return the body only if more data follows the frame.
         """
         if at + _HEAD.size > len(content):
             return None
@@ -75,12 +76,12 @@ class JournalEngine(MemoryEngine):
         return body if len(body) == length and _checksum(body) == checksum else None
 
     def damaged(self, at: int) -> None:
-        raise CorruptEntry(0, f"the frame at byte {at} of the journal is damaged")
+        raise CorruptEntry(0, f"the frame at byte {at} of the journal is corrupt")
 
     def replay(self, changes: Sequence[Change]) -> None:
         super().commit(changes)
 
-    # -- opening anew -------------------------------------------------------------------------------
+    # Rewriting on open
 
     def sync(self) -> None:
         everything, self.size = frame(self.everything()), 0
@@ -107,7 +108,7 @@ class JournalEngine(MemoryEngine):
         finally:
             os.close(descriptor)
 
-    # -- writing ------------------------------------------------------------------------------------
+    # Writing
 
     def commit(self, changes: Sequence[Change]) -> None:
         self.write(frame(changes))
@@ -115,7 +116,7 @@ class JournalEngine(MemoryEngine):
         super().commit(changes)
 
     def write(self, data: bytes) -> None:
-        """Appends, or leaves the file as it was."""
+        """Append data. On a full disk, leave the file unchanged and raise `StorageFull`."""
         try:
             self.append(data)
         except OSError as error:
@@ -149,7 +150,7 @@ class JournalEngine(MemoryEngine):
 
 
 def made_of(scheme: str, engine: type[JournalEngine]) -> EnginePlugin[Options]:
-    """The plugin of an engine."""
+    """Return the plugin for an engine class."""
 
     def connect(place: Location, _options: Options) -> JournalEngine:
         assert place.path is not None

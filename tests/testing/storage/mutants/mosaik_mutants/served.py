@@ -1,6 +1,6 @@
-"""Journals as a server would hold them: an opening ends when the server is started anew.
+"""Journals that behave like a database server: a connection fails once the server has restarted.
 
-How often that was stands in the file ``starts`` beside the stores' directories.
+The file `starts`, next to the stores' directories, grows by one byte per restart.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from .journal import JournalEngine, frame, made_of
 
 
 class Served(JournalEngine):
-    """Nothing is wrong with it."""
+    """A correct server."""
 
     def __init__(self, path: Path) -> None:
         self.starts = path.parent / "starts"
@@ -32,7 +32,7 @@ class Served(JournalEngine):
 
 
 class AcksEarly(Served):
-    """The server writes a commit when the next one comes."""
+    """A server that writes a commit only when the next one arrives."""
 
     waiting: Sequence[Change] | None = None
 
@@ -43,7 +43,7 @@ class AcksEarly(Served):
         MemoryEngine.commit(self, changes)
 
     def close(self) -> None:
-        """It writes the last one in peace, and not when it was killed."""
+        """Write the last commit, unless the server was killed."""
         if self.waiting is not None and self.starts.read_bytes() == self.started:
             self.write(frame(self.waiting))
         super().close()

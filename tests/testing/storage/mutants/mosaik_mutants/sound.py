@@ -1,4 +1,4 @@
-"""Journals with nothing wrong, that go about it in another way than the first."""
+"""Correct journals that achieve durability in other ways than `JournalEngine`."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ _LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 class NeedsDisk(JournalEngine):
-    """Cannot be opened in memory, as one that bypasses the kernel's cache on older kernels."""
+    """Cannot be opened on tmpfs, like an engine that uses direct I/O on an older kernel."""
 
     def open(self) -> None:
         if self.path.is_relative_to("/dev/shm"):
-            raise OSError(errno.EINVAL, "this file system cannot do without its cache")
+            raise OSError(errno.EINVAL, "this file system does not support direct I/O")
         super().open()
 
 
@@ -29,14 +29,14 @@ class SyncsAll(JournalEngine):
 
 
 class SyncsTimes(JournalEngine):
-    """Syncs a file with its times."""
+    """Uses `fsync` instead of `fdatasync`."""
 
     def sync_commit(self) -> None:
         os.fsync(self.file)
 
 
 class WritesAtOnce(JournalEngine):
-    """Needs no sync after writes that wait for the disk."""
+    """Uses synchronous writes instead of a sync."""
 
     def append(self, data: bytes) -> None:
         at = self.size
@@ -45,7 +45,7 @@ class WritesAtOnce(JournalEngine):
             at, data = at + done, data[done:]
 
     def sync_commit(self) -> None:
-        """It has been done."""
+        """Do nothing: the write was synchronous."""
 
 
 needs_disk = made_of("journal-needs-disk", NeedsDisk)

@@ -1,4 +1,4 @@
-"""Stores with one thing wrong above their engine."""
+"""Stores with one bug each in the layer above the engine."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _HEADER = struct.Struct(">BBHIQQQII")
 
 
 class Log:
-    """Stands for a log."""
+    """A proxy for a log."""
 
     def __init__(self, inner: EngineLog[Any], store: Environment) -> None:
         self.inner = inner
@@ -54,7 +54,7 @@ class Log:
 
 
 class Environment:
-    """Stands for an environment."""
+    """A proxy for a store."""
 
     log_type: type[Log] = Log
 
@@ -75,7 +75,7 @@ class Environment:
 
 
 class Plugin(EnginePlugin[Options]):
-    """A journal below, something wrong above."""
+    """A journal plugin with an optional faulty proxy, and optionally no lock or no watermark."""
 
     def __init__(
         self,
@@ -111,7 +111,7 @@ class Plugin(EnginePlugin[Options]):
 
 
 class AcceptsGaps(Environment):
-    """Takes entries that do not follow the log, and leaves them out."""
+    """Silently drops entries that leave a gap, instead of rejecting them."""
 
     def commit(self, batches: Sequence[tuple[Any, WriteBatch[Any]]]) -> None:
         try:
@@ -126,7 +126,7 @@ class AcceptsGaps(Environment):
 
 
 class TakesSecondVotes(Environment):
-    """Forgets for whom it has voted in a term when it is asked again."""
+    """Accepts a second vote in a term without raising."""
 
     def commit(self, batches: Sequence[tuple[Any, WriteBatch[Any]]]) -> None:
         try:
@@ -140,7 +140,7 @@ class TakesSecondVotes(Environment):
 
 
 class UnpagedLog(Log):
-    """Gives all that was asked for, however much that is."""
+    """Ignores the `limit` of `get_range`."""
 
     def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[Any]]:
         del limit
@@ -148,13 +148,13 @@ class UnpagedLog(Log):
 
 
 class Unpaged(Environment):
-    """Knows no limit."""
+    """A store of `UnpagedLog`s."""
 
     log_type = UnpagedLog
 
 
 class HoldsBack(Environment):
-    """Lets the second half of a batch be seen when the next one comes."""
+    """Makes the second half of a batch visible only when the next batch arrives."""
 
     def __init__(self, inner: Store) -> None:
         super().__init__(inner)
@@ -177,7 +177,7 @@ class HoldsBack(Environment):
 
 
 class CutsSuspects(Environment):
-    """Removes what is suspect while it still says that it is."""
+    """Truncates a suspect tail on open, so that the next open no longer reports it."""
 
     def log(self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None) -> Any:
         log = super().log(identity, decode)
@@ -188,7 +188,7 @@ class CutsSuspects(Environment):
 
 
 class UncheckedLog(Log):
-    """Serves an entry whose checksum is wrong."""
+    """Serves entries with wrong checksums."""
 
     def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[Any]]:
         try:
@@ -215,13 +215,13 @@ class UncheckedLog(Log):
 
 
 class Unchecked(Environment):
-    """Serves entries whose checksums are wrong."""
+    """A store of `UncheckedLog`s."""
 
     log_type = UncheckedLog
 
 
 class Careless(Plugin):
-    """Has files of its own, and lets everybody have the system's errors."""
+    """Opens files of its own and lets `OSError` escape."""
 
     def open(self, url: StorageURL, options: Options, *, data_dir: Path | None, peer: bytes) -> Any:
         Path(url.path).mkdir(exist_ok=True)
@@ -232,13 +232,13 @@ class Careless(Plugin):
 
 
 class SyncOptions(Struct, frozen=True):
-    """As the built-in backends have it."""
+    """The `sync` option of the built-in backends."""
 
     sync: SyncMode = SyncMode.FULL
 
 
 class MarksEnds(Environment):
-    """Remembers where logs ended, and nothing else that was acknowledged."""
+    """Records only the end of each log in the watermark, and not the metadata revision."""
 
     def __init__(self, inner: Store) -> None:
         super().__init__(inner)
@@ -249,7 +249,7 @@ class MarksEnds(Environment):
 
 
 def _connect_unsynced(place: Location, options: SyncOptions) -> JournalEngine:
-    """Without syncs, a commit waits for the next one."""
+    """With `sync=os`, return an engine that buffers each commit until the next."""
     assert place.path is not None
     return (Buffers if options.sync is SyncMode.OS else JournalEngine)(place.path)
 
