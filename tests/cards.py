@@ -39,11 +39,11 @@ from tests.storage.backends.sql.servers import (
     start_private_server,
 )
 
-__all__ = ["SERVERS", "SUBJECTS", "card_of", "main", "table"]
+__all__ = ["BACKENDS", "SERVERS", "card_of", "main", "table"]
 
-PLACE: Final = "cards"
+SECTION: Final = "cards"
 #: The URL template of each backend that needs no server.
-SUBJECTS: Final[Mapping[str, str]] = {
+BACKENDS: Final[Mapping[str, str]] = {
     "memory": "memory://",
     "sqlite": "sqlite://{dir}/store.db",
     "lmdb": "lmdb://{dir}/store",
@@ -61,19 +61,19 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "--write", action="store_true", help="write the table into the documentation"
     )
-    given = parser.parse_args(arguments)
+    options = parser.parse_args(arguments)
     logging.getLogger("mosaik").setLevel(logging.ERROR)  # The rules provoke warnings on purpose.
     cards: dict[str, ReportCard | str] = {}
     with example_plugin.installed():
-        for name in given.backend or [*SUBJECTS, *SERVERS]:
+        for name in options.backend or [*BACKENDS, *SERVERS]:
             sys.stderr.write(f"{name}\n")
             cards[name] = card_of(name)
     today = datetime.now(UTC).date().isoformat()
     system = f"{platform.system()} {platform.release().partition('-')[0]}"
     text = f"Run {today} on {system}, Python {platform.python_version()}.\n\n{table(cards)}"
     print(text)
-    if given.write:
-        write(DOCS / "reference" / "storage-backends.md", PLACE, text)
+    if options.write:
+        write(DOCS / "reference" / "storage-backends.md", SECTION, text)
     return 0 if all(isinstance(card, str) or card.passed for card in cards.values()) else 1
 
 
@@ -82,44 +82,47 @@ def card_of(name: str) -> ReportCard | str:
     problems = {each.scheme: each.problem for each in list_backends()}
     if problem := problems.get(name, "not installed"):
         return problem
-    if name in SUBJECTS:
-        return check_backend(BackendUnderTest(SUBJECTS[name]))
+    if name in BACKENDS:
+        return check_backend(BackendUnderTest(BACKENDS[name]))
     kind = SERVERS[name]
     own: PrivateServer | None = None
     try:
         own = start_private_server(kind)
         url = own.url
-    except NoServer as why:
+    except NoServer as reason:
         url = os.environ.get(kind.variable, "")
         if not url:
-            return f"{kind.variable} is not set; {why}"
-    subject = ServerUnderTest(kind, url, own)
+            return f"{kind.variable} is not set; {reason}"
+    backend = ServerUnderTest(kind, url, own)
     try:
-        return msgspec.structs.replace(check_backend(subject), url=kind.scheme)
+        return msgspec.structs.replace(check_backend(backend), url=kind.scheme)
     finally:
-        subject.close()
+        backend.close()
 
 
 def table(cards: Mapping[str, ReportCard | str]) -> str:
     """Return the cards as a Markdown table, followed by notes on failed and unverified rules."""
-    marks = list(Guarantee)
-    lines = [f"| store | {' | '.join(marks)} | rules passed |", "|---" * (len(marks) + 2) + "|"]
+    guarantees = list(Guarantee)
+    lines = [
+        f"| store | {' | '.join(guarantees)} | rules passed |",
+        "|---" * (len(guarantees) + 2) + "|",
+    ]
     notes: list[str] = []
     for name, card in cards.items():
         if isinstance(card, str):
-            lines.append(f"| `{name}` |{' not run |' * len(marks)} {card} |")
+            lines.append(f"| `{name}` |{' not run |' * len(guarantees)} {card} |")
             continue
-        told = " | ".join(_told(card.verdicts[mark]) for mark in marks)
+        verdicts = " | ".join(_format_verdict(card.verdicts[guarantee]) for guarantee in guarantees)
         count = Counter(result.outcome for result in card.results)
-        applied = len(card.results) - count[RuleOutcome.NOT_APPLICABLE]
+        applicable = len(card.results) - count[RuleOutcome.NOT_APPLICABLE]
         lines.append(
-            f"| `{name}`, {card.engine} | {told} | {count[RuleOutcome.PASSED]} of {applied} |"
+            f"| `{name}`, {card.engine} | {verdicts} | {count[RuleOutcome.PASSED]} of {applicable} |"
         )
         notes += _notes(name, card)
     return "\n".join([*lines, *([""] if notes else []), *notes])
 
 
-def _told(verdict: GuaranteeVerdict) -> str:
+def _format_verdict(verdict: GuaranteeVerdict) -> str:
     return (
         f"**{verdict}**"
         if verdict in {GuaranteeVerdict.FAILED, GuaranteeVerdict.CLAIM_MISSING}
@@ -129,15 +132,15 @@ def _told(verdict: GuaranteeVerdict) -> str:
 
 def _notes(name: str, card: ReportCard) -> Iterator[str]:
     """Yield one note per reason why rules of a claimed guarantee failed or were not verified."""
-    told: dict[str, list[str]] = {}
+    by_reason: dict[str, list[str]] = {}
     for result in card.results:
         claimed = result.guarantee is Guarantee.FUNCTIONAL or result.guarantee in card.claims
-        unkept = {RuleOutcome.NOT_VERIFIED, RuleOutcome.FAILED}
-        if result.outcome in unkept and claimed:
+        problems = {RuleOutcome.NOT_VERIFIED, RuleOutcome.FAILED}
+        if result.outcome in problems and claimed:
             detail = result.detail.partition("\n")[0]
-            told.setdefault(f"{result.outcome}: {detail}", []).append(result.rule)
-    for why, ids in told.items():
-        yield f"- `{name}`, {', '.join(ids)}, {why}"
+            by_reason.setdefault(f"{result.outcome}: {detail}", []).append(result.rule)
+    for reason, ids in by_reason.items():
+        yield f"- `{name}`, {', '.join(ids)}, {reason}"
 
 
 if __name__ == "__main__":

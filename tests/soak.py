@@ -25,10 +25,10 @@ import msgspec
 from tests.admin.million import around
 from tests.docs.follow import follow
 from tests.testing.storage.soak import (
+    BACKENDS,
     CORRUPTION_ROUNDS,
     MODEL_ROUNDS,
     POWER_ROUNDS,
-    SUBJECTS,
     corruption,
     model,
     power,
@@ -182,7 +182,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
             POWER_ROUNDS,
             power(name),
         )
-        for name in SUBJECTS
+        for name in BACKENDS
     },
     **{
         f"model-{name}": SoakPart(
@@ -190,7 +190,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
             MODEL_ROUNDS,
             model(name),
         )
-        for name in SUBJECTS
+        for name in BACKENDS
     },
     **{
         f"damage-{name}": SoakPart(
@@ -198,7 +198,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
             CORRUPTION_ROUNDS,
             corruption(name),
         )
-        for name in SUBJECTS
+        for name in BACKENDS
     },
 }
 

@@ -15,9 +15,13 @@ def card(claims: set[Guarantee], **outcomes: RuleOutcome) -> ReportCard:
     """Return a card with one rule per guarantee, which passes unless an outcome is given for it."""
     results = [
         RuleResult(
-            f"{mark.name}-01", "…", mark, outcomes.get(mark.name, RuleOutcome.PASSED), "why\nmore"
+            f"{guarantee.name}-01",
+            "…",
+            guarantee,
+            outcomes.get(guarantee.name, RuleOutcome.PASSED),
+            "why\nmore",
         )
-        for mark in Guarantee
+        for guarantee in Guarantee
     ]
     return ReportCard("some://{dir}", "some 1", frozenset(claims), results)
 
@@ -47,7 +51,7 @@ def test_missing_claim_is_bold() -> None:
 
 
 def test_unclaimed_guarantee_has_no_note() -> None:
-    outcomes = {mark.name: RuleOutcome.FAILED for mark in ALL}
+    outcomes = {guarantee.name: RuleOutcome.FAILED for guarantee in ALL}
     (row,) = rows(card(set(), **outcomes))
     assert row.count("not claimed") == 3
 

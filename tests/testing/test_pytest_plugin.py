@@ -29,7 +29,7 @@ def run(directory: Path, text: str, *arguments: str) -> subprocess.CompletedProc
 
 
 def test_plugin_imports_nothing_when_fixture_is_unused(tmp_path: Path) -> None:
-    done = run(
+    result = run(
         tmp_path,
         "import sys\n"
         "def test_it(request):\n"
@@ -38,11 +38,11 @@ def test_plugin_imports_nothing_when_fixture_is_unused(tmp_path: Path) -> None:
         "    loaded = [name for name in sys.modules if name.startswith(heavy)]\n"
         "    assert sorted(loaded) == ['mosaik', 'mosaik.pytest_plugin'], loaded\n",
     )
-    assert done.returncode == 0, done.stdout
+    assert result.returncode == 0, result.stdout
 
 
 def test_marker_is_registered_and_configures_cluster(tmp_path: Path) -> None:
-    done = run(
+    result = run(
         tmp_path,
         "import pytest\n"
         "@pytest.mark.mosaik(nodes=5, storage='lmdb', consensus={'election_timeout': 0.9})\n"
@@ -54,14 +54,14 @@ def test_marker_is_registered_and_configures_cluster(tmp_path: Path) -> None:
         "    assert tmp_path in cluster.directory.parents\n",
         "--strict-markers",
     )
-    assert done.returncode == 0, done.stdout
-    asked = run(tmp_path, "", "--markers")
-    assert "@pytest.mark.mosaik(nodes=3, storage='sqlite', machine=..." in asked.stdout
+    assert result.returncode == 0, result.stdout
+    listing = run(tmp_path, "", "--markers")
+    assert "@pytest.mark.mosaik(nodes=3, storage='sqlite', machine=..." in listing.stdout
 
 
 @pytest.mark.slow
 def test_marker_on_test_is_merged_with_marker_on_module(tmp_path: Path) -> None:
-    done = run(
+    result = run(
         tmp_path,
         "import pytest\n"
         "pytestmark = pytest.mark.mosaik(machine='bank:Bank', nodes=5, consensus={'max_voters': 3})\n"
@@ -72,12 +72,12 @@ def test_marker_on_test_is_merged_with_marker_on_module(tmp_path: Path) -> None:
         "    assert cluster.settings['election_timeout'] == 0.9\n"
         "    assert cluster.settings['max_voters'] == 3\n",
     )
-    assert done.returncode == 0, done.stdout
+    assert result.returncode == 0, result.stdout
 
 
 def test_closest_marker_wins(tmp_path: Path) -> None:
     """A class overrides its base class, and a parameter overrides its function."""
-    done = run(
+    result = run(
         tmp_path,
         "import pytest\n"
         "def nodes(count, **more): return pytest.mark.mosaik(nodes=count, **more)\n"
@@ -92,12 +92,12 @@ def test_closest_marker_wins(tmp_path: Path) -> None:
         "@pytest.mark.parametrize('count', [1, pytest.param(2, marks=nodes(2))])\n"
         "def test_it(cluster, count): assert len(cluster.nodes) == count\n",
     )
-    assert done.returncode == 0, done.stdout
+    assert result.returncode == 0, result.stdout
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("argument", "cure"),
+    ("argument", "remedy"),
     [
         ("nods=3", "has no argument nods; valid arguments: directory, nodes, storage"),
         (
@@ -108,15 +108,15 @@ def test_closest_marker_wins(tmp_path: Path) -> None:
     ],
 )
 def test_invalid_marker_argument_is_reported_with_remedy(
-    tmp_path: Path, argument: str, cure: str
+    tmp_path: Path, argument: str, remedy: str
 ) -> None:
     text = f"import pytest\n@pytest.mark.mosaik({argument})\ndef test_it(cluster): pass\n"
-    assert cure in run(tmp_path, text).stdout
+    assert remedy in run(tmp_path, text).stdout
 
 
 @pytest.mark.slow
 def test_cluster_works_across_consecutive_event_loops(tmp_path: Path) -> None:
-    done = run(
+    result = run(
         tmp_path,
         "import asyncio, pytest\n"
         "from mosaik.machines import Map\n"
@@ -128,20 +128,22 @@ def test_cluster_works_across_consecutive_event_loops(tmp_path: Path) -> None:
         "    asyncio.run(ask(cluster, 'execute', Map.Insert('a', 'b')))\n"
         "    assert asyncio.run(ask(cluster, 'query', Map.Get('a'))) == 'b'\n",
     )
-    assert done.returncode == 0, done.stdout
+    assert result.returncode == 0, result.stdout
 
 
 def test_positional_marker_argument_is_rejected(tmp_path: Path) -> None:
-    done = run(tmp_path, "import pytest\n@pytest.mark.mosaik(5)\ndef test_it(cluster): pass\n")
-    assert "@pytest.mark.mosaik(5,) in test_it.py::test_it: use keyword arguments" in done.stdout
+    result = run(tmp_path, "import pytest\n@pytest.mark.mosaik(5)\ndef test_it(cluster): pass\n")
+    assert "@pytest.mark.mosaik(5,) in test_it.py::test_it: use keyword arguments" in result.stdout
 
 
 @pytest.mark.slow
 def test_nodes_import_modules_from_project_paths(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\npythonpath = src\n")
-    for place, name in ((".", "rooted"), ("tests", "beside"), ("src", "packed")):
-        (tmp_path / place).mkdir(exist_ok=True)
-        (tmp_path / place / f"{name}.py").write_text("from mosaik.machines import Counter as Tally")
+    for directory, name in ((".", "rooted"), ("tests", "beside"), ("src", "packed")):
+        (tmp_path / directory).mkdir(exist_ok=True)
+        (tmp_path / directory / f"{name}.py").write_text(
+            "from mosaik.machines import Counter as Tally"
+        )
     lines = [
         "import asyncio, pytest",
         "from mosaik.machines import Counter",
@@ -155,9 +157,9 @@ def test_nodes_import_modules_from_project_paths(tmp_path: Path) -> None:
             f"@pytest.mark.mosaik(machine='{name}:Tally')",
             f"def test_{name}(cluster): assert asyncio.run(count(cluster))[1] == 7",
         ]
-    done = run(tmp_path / "tests", "\n".join(lines))
-    assert done.returncode == 0, done.stdout
-    assert "3 passed" in done.stdout
+    result = run(tmp_path / "tests", "\n".join(lines))
+    assert result.returncode == 0, result.stdout
+    assert "3 passed" in result.stdout
 
 
 @pytest.mark.slow
@@ -174,13 +176,13 @@ def test_module_in_test_package_does_not_shadow_stdlib_for_nodes(tmp_path: Path)
         "        async with cluster: await cluster.leader()\n"
         "    asyncio.run(lead())\n"
     )
-    done = run(tmp_path, "", "tests/test_bank.py")
-    assert done.returncode == 0, done.stdout
+    result = run(tmp_path, "", "tests/test_bank.py")
+    assert result.returncode == 0, result.stdout
 
 
 @pytest.mark.slow
 def test_fixture_kills_leftover_nodes_and_fails_test(tmp_path: Path) -> None:
-    done = run(
+    result = run(
         tmp_path,
         "import asyncio, pytest\n"
         "@pytest.mark.mosaik(nodes=1, storage='memory')\n"
@@ -193,10 +195,10 @@ def test_fixture_kills_leftover_nodes_and_fails_test(tmp_path: Path) -> None:
         "    import threading\n"
         "    assert [each.name for each in threading.enumerate()] == ['MainThread']\n",
     )
-    assert done.returncode == 1, done.stdout
-    assert "PASSED test_it.py::test_its_proxy_is_gone" in done.stdout
-    assert "the test left node-1 running" in done.stdout
-    pid = done.stdout.partition("pid ")[2].split()[0]
+    assert result.returncode == 1, result.stdout
+    assert "PASSED test_it.py::test_its_proxy_is_gone" in result.stdout
+    assert "the test left node-1 running" in result.stdout
+    pid = result.stdout.partition("pid ")[2].split()[0]
     with pytest.raises(ProcessLookupError):
         os.kill(int(pid), 0)
 

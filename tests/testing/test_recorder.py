@@ -24,29 +24,29 @@ SET = Map.Insert("colour", "red")
 GET = Map.Get("colour")
 
 
-class Node(ClusterNode):
+class FakeNode(ClusterNode):
     """A node that returns or raises a fixed reply."""
 
-    def __init__(self, answer: Any) -> None:
-        self.answer = answer
+    def __init__(self, reply: Any) -> None:
+        self.reply = reply
 
     async def execute(self, command: Any, *, timeout: float = 0) -> tuple[int, Any]:
-        answer: tuple[int, Any] = await self._answer()
-        return answer
+        reply: tuple[int, Any] = await self._reply()
+        return reply
 
     async def query(self, query: Any, *, strong: bool = True, timeout: float = 0) -> Any:
-        return await self._answer()
+        return await self._reply()
 
-    async def _answer(self) -> Any:
-        if isinstance(self.answer, BaseException):
-            raise self.answer
-        return self.answer
+    async def _reply(self) -> Any:
+        if isinstance(self.reply, BaseException):
+            raise self.reply
+        return self.reply
 
 
 async def test_recorder_keeps_applied_command_with_its_index() -> None:
     recorder = Recorder()
-    assert await recorder.execute(Node((7, None)), SET, client="anna") is None
-    assert await recorder.query(Node("red"), GET) == "red"
+    assert await recorder.execute(FakeNode((7, None)), SET, client="anna") is None
+    assert await recorder.query(FakeNode("red"), GET) == "red"
     write, read = recorder.history.operations()
     assert (write.key, write.input, write.output, write.client) == ("colour", SET, None, "anna")
     assert (read.input, read.output) == (GET, "red")
@@ -57,11 +57,11 @@ async def test_recorder_keeps_applied_command_with_its_index() -> None:
 
 async def test_recorder_copies_commands_and_results() -> None:
     recorder = Recorder()
-    asked, answer = Map.Insert("colours", ["red"]), ["blue"]
-    assert await recorder.execute(Node((7, answer)), asked) is answer
-    assert await recorder.query(Node(answer), GET) is answer
-    asked.value.append("green")
-    answer.append("green")
+    command, reply = Map.Insert("colours", ["red"]), ["blue"]
+    assert await recorder.execute(FakeNode((7, reply)), command) is reply
+    assert await recorder.query(FakeNode(reply), GET) is reply
+    command.value.append("green")
+    reply.append("green")
     assert [each.output for each in recorder.history.operations()] == [["blue"], ["blue"]]
     assert recorder.history.operations()[0].input.value == ["red"]
     assert recorder.acknowledged[0].command.value == ["red"]
@@ -69,12 +69,12 @@ async def test_recorder_copies_commands_and_results() -> None:
 
 async def test_recorder_times_leader_changes_on_history_clock() -> None:
     recorder = Recorder()
-    await recorder.query(Node("red"), GET)
+    await recorder.query(FakeNode("red"), GET)
     with recorder.leader_change():
-        await recorder.query(Node("red"), GET)
-    ((began, over),) = recorder.leader_changes
-    before, meanwhile = recorder.history.operations()
-    assert (before.ended or 0) < began < meanwhile.call < (meanwhile.ended or 0) < over
+        await recorder.query(FakeNode("red"), GET)
+    ((began, ended),) = recorder.leader_changes
+    before, during = recorder.history.operations()
+    assert (before.ended or 0) < began < during.call < (during.ended or 0) < ended
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ async def test_recorder_times_leader_changes_on_history_clock() -> None:
 async def test_recorder_leaves_operation_open_on_unknown_outcome(error: BaseException) -> None:
     recorder = Recorder()
     with pytest.raises(type(error)):
-        await recorder.execute(Node(error), SET)
+        await recorder.execute(FakeNode(error), SET)
     (operation,) = recorder.history.operations()
     assert operation.output is UNKNOWN
     assert operation.ended is None
@@ -103,23 +103,23 @@ async def test_recorder_leaves_operation_open_on_unknown_outcome(error: BaseExce
 async def test_recorder_drops_rejected_command(error: MosaikError) -> None:
     recorder = Recorder()
     with pytest.raises(type(error)):
-        await recorder.execute(Node(error), SET)
+        await recorder.execute(FakeNode(error), SET)
     assert recorder.history.operations() == []
 
 
 async def test_recorder_drops_failed_query() -> None:
     recorder = Recorder()
     with pytest.raises(OutcomeUnknown):
-        await recorder.query(Node(OutcomeUnknown("?")), GET)
+        await recorder.query(FakeNode(OutcomeUnknown("?")), GET)
     assert recorder.history.operations() == []
 
 
 async def test_recorder_uses_key_of_and_defaults_to_no_key() -> None:
-    recorder = Recorder(key_of=lambda asked: asked.key[0])
-    await recorder.execute(Node((1, None)), SET)
+    recorder = Recorder(key_of=lambda command: command.key[0])
+    await recorder.execute(FakeNode((1, None)), SET)
     assert recorder.history.operations()[0].key == "c"
     recorder = Recorder()
-    await recorder.execute(Node((1, 0)), Map.Clear())
+    await recorder.execute(FakeNode((1, 0)), Map.Clear())
     assert recorder.history.operations()[0].key is None
 
 
@@ -127,18 +127,18 @@ async def test_recorder_rejects_mix_of_keyed_and_keyless_operations() -> None:
     """A keyless operation may change any key, which a per-key check would miss."""
     for first, then, which in ((SET, Map.Clear(), "no key"), (Map.Clear(), SET, "a key")):
         recorder = Recorder()
-        await recorder.execute(Node((1, None)), first)
+        await recorder.execute(FakeNode((1, None)), first)
         with pytest.raises(ValueError, match=f"has {which}, unlike the earlier operations"):
-            await recorder.execute(Node((2, None)), then)
+            await recorder.execute(FakeNode((2, None)), then)
         assert len(recorder.history) == 1
 
 
 async def test_recorded_nan_is_linearizable() -> None:
     recorder = Recorder()
-    await recorder.execute(Node((1, None)), Map.Insert("colour", float("nan")))
-    await recorder.query(Node(float("nan")), GET)
+    await recorder.execute(FakeNode((1, None)), Map.Insert("colour", float("nan")))
+    await recorder.query(FakeNode(float("nan")), GET)
     assert_linearizable(recorder.history, MapModel())
-    await recorder.query(Node(1.5), GET)
+    await recorder.query(FakeNode(1.5), GET)
     with pytest.raises(NotLinearizable):
         assert_linearizable(recorder.history, MapModel())
 

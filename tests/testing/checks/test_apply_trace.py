@@ -59,19 +59,19 @@ def test_trace_records_state_only_at_end_of_apply_batch(tmp_path: Path) -> None:
     trace.reset()
 
 
-class Refusing(Map[str, int]):
+class Raising(Map[str, int]):
     def apply(self, command: Any, context: ApplyContext) -> Any:
         if context.cursor.index == 4:
             raise KeyError(command.key)
         return super().apply(command, context)
 
 
-class RefusingBatches(Refusing):
+class RaisingBatches(Raising):
     def apply_batch(self, commands: Any) -> list[Any]:
         return [self.apply(command, context) for command, context in commands]
 
 
-@pytest.mark.parametrize(("machine", "index"), [(Refusing, 4), (RefusingBatches, 1)])
+@pytest.mark.parametrize(("machine", "index"), [(Raising, 4), (RaisingBatches, 1)])
 def test_exception_from_apply_is_traced_and_reported_as_divergence(
     tmp_path: Path, machine: type[Map[str, int]], index: int
 ) -> None:
@@ -91,20 +91,20 @@ def test_exception_from_apply_is_traced_and_reported_as_divergence(
     assert difference is not None
     assert difference.index == index
     assert "node-1 raised KeyError('key-4')" in str(difference)
-    assert "node-2 answered None" in str(difference)
+    assert "node-2 returned None" in str(difference)
 
 
-class Careless(Counter):
+class MutatingQuery(Counter):
     def __init__(self) -> None:
         super().__init__()
         self.seen = defaultdict[str, int](int)
 
     def query(self, query: Any) -> int:
-        return super().query(query) + self.seen["nobody"]
+        return super().query(query) + self.seen["missing"]
 
 
 def test_query_that_modifies_state_raises(tmp_path: Path) -> None:
-    trace = trace_machine(Careless(), tmp_path)
+    trace = trace_machine(MutatingQuery(), tmp_path)
     trace.apply(Counter.Increment(1), context(1))
     with pytest.raises(ValueError, match=r"query\(\) modified seen while handling _Value"):
         trace.query(Counter.Value())
@@ -114,7 +114,7 @@ def test_query_that_modifies_state_raises(tmp_path: Path) -> None:
 def test_query_that_modifies_state_is_recorded_in_file(tmp_path: Path) -> None:
     """The client may ignore the error, so the check must find it later."""
     assert read_query_mutations(tmp_path) == []
-    trace = trace_machine(Careless(), tmp_path)
+    trace = trace_machine(MutatingQuery(), tmp_path)
     trace.apply(Counter.Increment(1), context(3))
     with pytest.raises(ValueError, match="only apply"):
         trace.query(Counter.Value())
@@ -127,14 +127,14 @@ def test_query_that_modifies_state_is_recorded_in_file(tmp_path: Path) -> None:
     trace.reset()
 
 
-class Asking(Careless):
+class MutatingRaisingQuery(MutatingQuery):
     def query(self, query: Any) -> int:
         super().query(query)
-        raise LookupError("nobody")
+        raise LookupError("missing")
 
 
 def test_query_that_modifies_state_and_raises_is_reported(tmp_path: Path) -> None:
-    trace = trace_machine(Asking(), tmp_path)
+    trace = trace_machine(MutatingRaisingQuery(), tmp_path)
     with pytest.raises(ValueError, match="modified seen"):
         trace.query(Counter.Value())
     trace.apply(Counter.Increment(1), context(1))
@@ -163,19 +163,19 @@ def test_trace_shows_command_before_apply_modifies_it(
     trace.reset()
 
 
-class Unshown:
+class FailingRepr:
     def __repr__(self) -> str:
         raise RuntimeError("not now")
 
 
 def test_trace_tolerates_failing_and_long_repr(tmp_path: Path) -> None:
     machine = Counter()
-    vars(machine).update(odd=Unshown(), long=list(range(1000)))
+    vars(machine).update(odd=FailingRepr(), long=list(range(1000)))
     trace = trace_machine(machine, tmp_path)
     trace.apply(Counter.Increment(5), context(3))
     (record,) = read_traces(tmp_path)[0].values()
     assert record.state is not None
-    assert record.state["odd"].text == "<Unshown>"
+    assert record.state["odd"].text == "<FailingRepr>"
     assert record.state["long"].text.endswith("…")
     trace.reset()
 
@@ -218,8 +218,8 @@ def test_first_difference_reports_first_differing_state(tmp_path: Path) -> None:
     assert "the replicas diverge at entry 3, _Insert(key='key-3', value=3)" in str(found)
     assert found.parts == ["_items"]
     assert "the results agree, and the states differ in _items" in str(found)
-    assert "node-0 answered None\n    _items = {'key-1': 1, 'key-2': 2, 'key-3': 3}" in str(found)
-    assert "node-1 answered None\n    _items = {}" in str(found)
+    assert "node-0 returned None\n    _items = {'key-1': 1, 'key-2': 2, 'key-3': 3}" in str(found)
+    assert "node-1 returned None\n    _items = {}" in str(found)
 
 
 def test_first_difference_reports_skipped_command(tmp_path: Path) -> None:
@@ -262,8 +262,8 @@ def test_first_difference_reports_first_differing_result(tmp_path: Path) -> None
     found = first_difference(traces(tmp_path, Map(str, int), Map(str, int), Wrong(str, int)))
     assert found is not None
     assert found.index == 4
-    assert "node-2 answered 'wrong'" in str(found)
-    assert "node-1 answered None" in str(found)
+    assert "node-2 returned 'wrong'" in str(found)
+    assert "node-1 returned None" in str(found)
     assert "the results differ\n" in str(found)
     assert not found.parts
 

@@ -131,7 +131,7 @@ def test_digest_ignores_set_order() -> None:
         "words = {str(n) for n in range(50)}\n"
         "print(digest_of([words, Tagged(words)]), list(words)[:9])"
     )
-    message = [
+    outputs = [
         subprocess.run(
             [sys.executable, "-c", program],
             env={"PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join(sys.path)},
@@ -141,8 +141,8 @@ def test_digest_ignores_set_order() -> None:
         ).stdout.split(maxsplit=1)
         for seed in ("1", "2")
     ]
-    assert message[0][1] != message[1][1], "the two sets must iterate in different orders"
-    assert message[0][0] == message[1][0]
+    assert outputs[0][1] != outputs[1][1], "the two sets must iterate in different orders"
+    assert outputs[0][0] == outputs[1][0]
 
 
 def test_digest_visits_shared_and_cyclic_objects_once() -> None:
@@ -151,10 +151,10 @@ def test_digest_visits_shared_and_cyclic_objects_once() -> None:
     shared: list[Any] = [1]
     for _ in range(100):
         shared = [shared, shared]
-    again: list[Any] = [1]
+    copy: list[Any] = [1]
     for _ in range(100):
-        again = [again, list(again)]
-    assert digest_of(shared) == digest_of(again), (
+        copy = [copy, list(copy)]
+    assert digest_of(shared) == digest_of(copy), (
         "equal values must have one digest, whether or not they are the same object"
     )
 
@@ -172,8 +172,8 @@ def keeping_by_name(value: int) -> Any:
 
 
 def test_digest_covers_closures_and_default_arguments() -> None:
-    for made in (keeping, keeping_as_default, keeping_by_name):
-        assert digest_of(made(1)) == digest_of(made(1)) != digest_of(made(2))
+    for factory in (keeping, keeping_as_default, keeping_by_name):
+        assert digest_of(factory(1)) == digest_of(factory(1)) != digest_of(factory(2))
 
     def unfilled() -> object:
         return later
@@ -201,7 +201,7 @@ def test_set_with_cycle_through_members_is_reported_opaque() -> None:
     assert digest_with_opaque(bank)[1] == (), "a set with one member has only one order"
 
 
-class Keeper(Counter):
+class WithSlot(Counter):
     """A machine with an attribute, a slot, and an attribute that `__getstate__` excludes."""
 
     __slots__ = ("slot",)
@@ -217,7 +217,7 @@ class Keeper(Counter):
         return {name: each for name, each in attributes.items() if name != "own"}, state[1]
 
 
-class Shared(Counter):
+class WithClassState(Counter):
     """A machine with state in class attributes."""
 
     items: ClassVar[dict[str, int]] = {}
@@ -225,7 +225,7 @@ class Shared(Counter):
     of = int | None
 
 
-class Said(Shared):
+class CustomState(WithClassState):
     def __getstate__(self) -> object:
         return {"_value": self._value}
 
@@ -237,11 +237,11 @@ class Queue(Counter):
 
 def test_parts_of_returns_attributes_or_custom_state() -> None:
     assert parts_of(Counter()) == {"_value": 0}
-    assert parts_of(Keeper()) == {"_value": 0, "slot": [1]}
-    assert parts_of(Shared()) == {"_value": 0, "items": {}, "size": 5}, (
+    assert parts_of(WithSlot()) == {"_value": 0, "slot": [1]}
+    assert parts_of(WithClassState()) == {"_value": 0, "items": {}, "size": 5}, (
         "class attributes can be rebound"
     )
-    assert parts_of(Said()) == {"_value": 0}
+    assert parts_of(CustomState()) == {"_value": 0}
     assert digest_of(parts_of(Queue())) != digest_of(parts_of(Counter()))
     assert list(parts_of(Queue())) == ["itself"]
 

@@ -14,7 +14,7 @@ from mosaik.testing import AcknowledgedCommand, AcknowledgedCommandLost, assert_
 
 CODEC = Codec[Any](Map(str, int).command_type)
 COMMANDS = [Map.Insert(f"key-{number}", number) for number in range(1, 6)]
-TOLD = [AcknowledgedCommand(index, command) for index, command in enumerate(COMMANDS, 1)]
+ACKNOWLEDGED = [AcknowledgedCommand(index, command) for index, command in enumerate(COMMANDS, 1)]
 
 
 def log_of(*commands: object) -> list[Entry[Any]]:
@@ -28,11 +28,15 @@ def log_of(*commands: object) -> list[Entry[Any]]:
 
 
 def test_check_passes_when_logs_hold_all_acknowledged_commands() -> None:
-    assert_nothing_lost(TOLD, {"one": log_of(*COMMANDS), "two": log_of(*COMMANDS, COMMANDS[0])})
+    assert_nothing_lost(
+        ACKNOWLEDGED, {"one": log_of(*COMMANDS), "two": log_of(*COMMANDS, COMMANDS[0])}
+    )
 
 
 def test_check_allows_unacknowledged_commands_to_be_missing() -> None:
-    assert_nothing_lost(TOLD[:3], {"one": log_of(*COMMANDS[:3]), "two": log_of(*COMMANDS[:4])})
+    assert_nothing_lost(
+        ACKNOWLEDGED[:3], {"one": log_of(*COMMANDS[:3]), "two": log_of(*COMMANDS[:4])}
+    )
 
 
 class Move(msgspec.Struct, eq=False):
@@ -66,7 +70,7 @@ def test_check_finds_command_that_decodes_to_other_type_or_order() -> None:
 
 def test_missing_command_is_reported_with_replica_name() -> None:
     with pytest.raises(AcknowledgedCommandLost) as error:
-        assert_nothing_lost(TOLD, {"one": log_of(*COMMANDS), "two": log_of(*COMMANDS[:4])})
+        assert_nothing_lost(ACKNOWLEDGED, {"one": log_of(*COMMANDS), "two": log_of(*COMMANDS[:4])})
     assert "two lacks 1 of 5 acknowledged commands" in str(error.value)
     assert "5: " in str(error.value)
     assert "found: nothing" in str(error.value)
@@ -76,12 +80,12 @@ def test_replaced_command_is_reported_with_stored_one() -> None:
     other = Map.Insert("another", 9)
     mutation = log_of(COMMANDS[0], other, *COMMANDS[2:])
     with pytest.raises(AcknowledgedCommandLost) as error:
-        assert_nothing_lost(TOLD, {"one": mutation})
+        assert_nothing_lost(ACKNOWLEDGED, {"one": mutation})
     assert f"2: {COMMANDS[1]}; found: {other}" in str(error.value)
 
 
 def test_duplicate_acknowledged_index_is_reported() -> None:
-    twice = [*TOLD, AcknowledgedCommand(2, Map.Insert("another", 9))]
+    twice = [*ACKNOWLEDGED, AcknowledgedCommand(2, Map.Insert("another", 9))]
     with pytest.raises(
         AcknowledgedCommandLost, match="two commands were acknowledged with index 2"
     ):
@@ -91,19 +95,19 @@ def test_duplicate_acknowledged_index_is_reported() -> None:
 def test_logs_that_diverge_at_unacknowledged_entry_are_reported() -> None:
     one = log_of(*COMMANDS, Map.Insert("x", 1), COMMANDS[0])
     two = log_of(*COMMANDS, Map.Insert("y", 2), COMMANDS[0])
-    told = [*TOLD, AcknowledgedCommand(7, COMMANDS[0])]
+    acknowledged = [*ACKNOWLEDGED, AcknowledgedCommand(7, COMMANDS[0])]
     with pytest.raises(AcknowledgedCommandLost, match="one and two diverge at entry 6"):
-        assert_nothing_lost(told, {"one": one, "two": two})
+        assert_nothing_lost(acknowledged, {"one": one, "two": two})
 
 
 def test_logs_may_diverge_after_last_acknowledged_entry() -> None:
     """A deposed leader may hold uncommitted entries, which are truncated when it rejoins."""
     one = log_of(*COMMANDS, Map.Insert("x", 1))
     two = log_of(*COMMANDS, Map.Insert("y", 2))
-    assert_nothing_lost(TOLD, {"one": one, "two": two})
+    assert_nothing_lost(ACKNOWLEDGED, {"one": one, "two": two})
 
 
-@pytest.mark.parametrize("nothing", [([], {"one": []}), (TOLD, {})])
+@pytest.mark.parametrize("nothing", [([], {"one": []}), (ACKNOWLEDGED, {})])
 def test_check_rejects_empty_input(nothing: tuple[Any, Any]) -> None:
     with pytest.raises(ValueError, match="nothing to check"):
         assert_nothing_lost(*nothing)

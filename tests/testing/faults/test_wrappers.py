@@ -97,8 +97,8 @@ def test_failed_sync_poisons_store_and_keeps_batch(opened: Opener) -> None:
     for use in (lambda: append(log), lambda: log.get(1), store.logs, store.idle):
         with pytest.raises(StoragePoisoned):
             use()
-    again = opened(url).log(identity())  # The poisoned handle is still open.
-    assert again.last().index == 6
+    reopened = opened(url).log(identity())  # The poisoned handle is still open.
+    assert reopened.last().index == 6
 
 
 def test_failed_write_poisons_store_and_drops_batch(opened: Opener) -> None:
@@ -107,8 +107,8 @@ def test_failed_write_poisons_store_and_drops_batch(opened: Opener) -> None:
     append(log, 2)
     with pytest.raises(StoragePoisoned, match="write of commit 3 failed"):
         append(log)
-    again = opened(url).log(identity())
-    assert again.last().index == 2
+    reopened = opened(url).log(identity())
+    assert reopened.last().index == 2
 
 
 def test_fault_fires_once_until_healthy_store_is_closed(opened: Opener) -> None:
@@ -184,14 +184,14 @@ def test_full_store_stays_full_until_closed(opened: Opener) -> None:
     log = store.log(identity())
     with pytest.raises(StorageFull):
         append(log, 100)
-    held = log.get_range(1, 100)
-    assert 0 < sum(len(entry.sealed) for entry in held) <= 1024
+    stored = log.get_range(1, 100)
+    assert 0 < sum(len(entry.sealed) for entry in stored) <= 1024
     with pytest.raises(StorageFull):
         log.write(WriteBatch(hard_state=make_hard_state(log, term=9)))
     assert store.poisoned is None
     store.close()
     log = opened(url).log(identity())
-    assert log.get_range(1, 100) == held
+    assert log.get_range(1, 100) == stored
     append(log)
 
 
@@ -212,17 +212,17 @@ def test_tee_writes_to_both_stores(opened: Opener) -> None:
     store.verify(log)
     store.close()
     for url in ("lmdb://{}/a", "sqlite://{}/b.db"):
-        alone = opened(url).log(identity())
-        assert (alone.hard_state.term, alone.last_pruned.index, alone.last_id.index) == (1, 1, 3)
+        single = opened(url).log(identity())
+        assert (single.hard_state.term, single.last_pruned.index, single.last_id.index) == (1, 1, 3)
 
 
 def test_tee_detects_separately_modified_store_on_open(opened: Opener) -> None:
     store = opened(TEE)
     append(store.log(identity()), 3)
     store.close()
-    alone = opened("sqlite://{}/b.db")
-    append(alone.log(identity()))
-    alone.close()
+    single = opened("sqlite://{}/b.db")
+    append(single.log(identity()))
+    single.close()
     store = opened(TEE)
     with pytest.raises(
         StoresDiffer, match=r"differ in log \w+ at index 4: last_id gives .*3.* and .*4"
@@ -251,36 +251,36 @@ class Lying(WrappedStore):
 
 class LyingLog(WrappedLog[Any]):
     def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[Any]]:
-        found = super().get_range(first, last, limit=limit)
+        result = super().get_range(first, last, limit=limit)
         other = entries(5, size=17)[4]
-        return [other if entry.index == 5 else entry for entry in found]
+        return [other if entry.index == 5 else entry for entry in result]
 
 
 @pytest.fixture
-def lied_to() -> Iterator[TeeStore]:
+def diverging_tee() -> Iterator[TeeStore]:
     store = TeeStore(open_storage("memory", peer=PEER), Lying(open_storage("memory", peer=PEER)))
     with store:
         yield store
 
 
-def test_tee_reports_differing_read_with_both_results(lied_to: TeeStore) -> None:
-    log = lied_to.log(identity())
+def test_tee_reports_differing_read_with_both_results(diverging_tee: TeeStore) -> None:
+    log = diverging_tee.log(identity())
     log.append(entries(5))
     assert len(log.get_range(1, 4)) == 4
     with pytest.raises(StoresDiffer) as caught:
         log.get_range(2, 5)
-    found = caught.value
-    assert (found.log, found.index) == (identity().group, 5)
-    assert found.operation == "get_range(2, 5, limit=None)"
-    assert found.first == entries(5)[1:]
-    assert isinstance(found.second, list)
-    assert lied_to.poisoned is found
+    result = caught.value
+    assert (result.log, result.index) == (identity().group, 5)
+    assert result.operation == "get_range(2, 5, limit=None)"
+    assert result.first == entries(5)[1:]
+    assert isinstance(result.second, list)
+    assert diverging_tee.poisoned is result
     with pytest.raises(StoragePoisoned):
         log.get(1)
 
 
-def test_tee_reports_commit_that_only_one_store_accepts(lied_to: TeeStore) -> None:
-    log = lied_to.log(identity())
+def test_tee_reports_commit_that_only_one_store_accepts(diverging_tee: TeeStore) -> None:
+    log = diverging_tee.log(identity())
     log.append(entries(5))
     with pytest.raises(StoresDiffer, match=r"commit\(\) gives None .* and StorageFull\('no room"):
         append(log)
@@ -368,8 +368,8 @@ for room in range(64):
     except StorageError:
         pass
 """
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
-    assert 0 < int(done.stdout or 0) < 63, done.stderr
+    process = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert 0 < int(process.stdout or 0) < 63, process.stderr
 
 
 def test_opening_twice_shares_wrapper_and_inner_store(opened: Opener) -> None:
@@ -424,16 +424,16 @@ def test_backend_list_marks_wrappers(capsys: pytest.CaptureFixture[str]) -> None
 
 
 FUNCTIONAL = rules(Guarantee.FUNCTIONAL)
-WRAPPED = BackendUnderTest("slow+faulty+full+lmdb://{dir}/a?delay=0&after=1GiB")
-TEED = BackendUnderTest("tee+lmdb://{dir}/a?second=sqlite%3A//{dir}/b.db")
+WRAPPED_BACKEND = BackendUnderTest("slow+faulty+full+lmdb://{dir}/a?delay=0&after=1GiB")
+TEE_BACKEND = BackendUnderTest("tee+lmdb://{dir}/a?second=sqlite%3A//{dir}/b.db")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", FUNCTIONAL, ids=[rule.id for rule in FUNCTIONAL])
-@pytest.mark.parametrize("subject", [WRAPPED, TEED], ids=["wrapped", "tee"])
-def test_wrapped_store_passes_functional_rules(rule: Rule, subject: BackendUnderTest) -> None:
-    result = run_rule(rule, subject)
-    if (rule.id, subject) == ("ERR-08", TEED):
+@pytest.mark.parametrize("backend", [WRAPPED_BACKEND, TEE_BACKEND], ids=["wrapped", "tee"])
+def test_wrapped_store_passes_functional_rules(rule: Rule, backend: BackendUnderTest) -> None:
+    result = run_rule(rule, backend)
+    if (rule.id, backend) == ("ERR-08", TEE_BACKEND):
         # Only LMDB has a map that can fill up, so the two stores do differ.
         assert "StoresDiffer: two stores differ" in result.detail
         return
@@ -451,23 +451,23 @@ async def test_replica_reopens_failed_store_and_continues(
     async with Network("test", data_dir=tmp_path / "node") as network, join(network, url) as group:
         await group.when().online()
         peer = network.peer
-        done = unknown = 0
+        applied = unknown = 0
         for _ in range(30):
             try:
                 await group.execute(Counter.Increment(1))
-                done += 1
+                applied += 1
             except Offline:  # The command was rejected.
                 await group.when().online()
             except OutcomeUnknown:
                 unknown += 1
                 await group.when().online()
-        assert done >= 28
-        assert done <= await group.query(Counter.Value()) <= done + unknown
+        assert applied >= 28
+        assert applied <= await group.query(Counter.Value()) <= applied + unknown
     failed = [each for each in caplog.messages if "the store failed (1 of 3)" in each]
     assert len(failed) == (fault != "full_at")
     store = open_storage(url, peer=peer)
     (identity_,) = store.logs()
-    assert store.log(identity_).last().index >= done
+    assert store.log(identity_).last().index >= applied
     store.close()
 
 
@@ -488,11 +488,11 @@ async def test_three_replicas_agree_after_each_disk_fails(
         for number, (node, fault) in enumerate(zip(nodes, faults, strict=True))
     ]
     await settle(groups)
-    done = unknown = 0
+    applied = unknown = 0
     for number in range(60):
         try:
             await groups[number % 3].execute(Counter.Increment(1))
-            done += 1
+            applied += 1
         except Offline:
             await settle(groups)
         except OutcomeUnknown:
@@ -501,7 +501,7 @@ async def test_three_replicas_agree_after_each_disk_fails(
     await settle(groups)
     values = {await group.query(Counter.Value(), Consistency.STRONG) for group in groups}
     assert len(values) == 1
-    assert done <= values.pop() <= done + unknown
+    assert applied <= values.pop() <= applied + unknown
     assert sum("the store failed (1 of 3)" in each for each in caplog.messages) == 2
     await close_all(groups)
     await world.close()

@@ -27,7 +27,7 @@ from mosaik.testing import (
     assert_nothing_lost,
     assert_replicas_agree,
 )
-from mosaik.testing.processes import fault_injection as instruments_module
+from mosaik.testing.processes import fault_injection
 
 FAST: dict[str, Any] = {
     "bootstrap_delay": 0.3,
@@ -47,11 +47,11 @@ def sqlite() -> None:
         pytest.skip(row.problem)
 
 
-def made(directory: Path, **options: Any) -> Cluster:
+def make_cluster(directory: Path, **options: Any) -> Cluster:
     return Cluster(directory, consensus=FAST, instrumented=True, **options)
 
 
-async def require_all_there(cluster: Cluster, recorder: Recorder) -> None:
+async def assert_no_loss(cluster: Cluster, recorder: Recorder) -> None:
     for node in cluster.nodes:
         await node.wait_applied(recorder.acknowledged[-1].index)
     assert await assert_replicas_agree(cluster) >= len(recorder.acknowledged)
@@ -60,7 +60,7 @@ async def require_all_there(cluster: Cluster, recorder: Recorder) -> None:
     assert_nothing_lost(recorder.acknowledged, await cluster.read_logs(COMMANDS))
 
 
-async def led_by_another(cluster: Cluster, others: Sequence[ClusterNode]) -> ClusterNode:
+async def wait_for_new_leader(cluster: Cluster, others: Sequence[ClusterNode]) -> ClusterNode:
     leader = await cluster.leader(among=others)
     assert leader in others
     return leader
@@ -68,31 +68,31 @@ async def led_by_another(cluster: Cluster, others: Sequence[ClusterNode]) -> Clu
 
 async def test_partitioned_leader_acknowledges_nothing(tmp_path: Path) -> None:
     recorder = Recorder()
-    async with made(tmp_path) as cluster:
+    async with make_cluster(tmp_path) as cluster:
         await cluster.wait_online()
         leader = await cluster.leader()
         others = [node for node in cluster.nodes if node is not leader]
         await recorder.execute(leader, Map.Insert("a", "before"))
         seen = leader.event_count
         cluster.partition([leader], others)
-        doomed = asyncio.ensure_future(recorder.execute(leader, Map.Insert("a", "lost?")))
-        successor = await led_by_another(cluster, others)
+        pending = asyncio.ensure_future(recorder.execute(leader, Map.Insert("a", "lost?")))
+        successor = await wait_for_new_leader(cluster, others)
         await recorder.execute(successor, Map.Insert("a", "after"))
         await leader.wait_for_event("offline", after=seen)
         with pytest.raises(RequestFailed) as error:
-            await doomed
+            await pending
         assert error.value.kind == "OutcomeUnknown"
         cluster.heal()
         await leader.wait_for_event("online", after=seen)
         assert await recorder.query(leader, Map.Get("a")) == "after"
-        await require_all_there(cluster, recorder)
+        await assert_no_loss(cluster, recorder)
 
 
 @pytest.mark.slow
 async def test_one_way_cut_removes_follower_from_quorum(tmp_path: Path) -> None:
     """The leader cannot hear the cut follower, so it needs the third node for a quorum."""
     recorder = Recorder()
-    async with made(tmp_path) as cluster:
+    async with make_cluster(tmp_path) as cluster:
         await cluster.wait_online()
         leader = await cluster.leader()
         follower, third = [node for node in cluster.nodes if node is not leader]
@@ -107,12 +107,12 @@ async def test_one_way_cut_removes_follower_from_quorum(tmp_path: Path) -> None:
         await cluster.leader()
         await cluster.wait_online()
         await recorder.execute(third, Map.Insert("a", "3"))
-        await require_all_there(cluster, recorder)
+        await assert_no_loss(cluster, recorder)
 
 
 async def test_failed_sync_loses_no_acknowledged_command(tmp_path: Path) -> None:
     recorder = Recorder()
-    async with made(tmp_path) as cluster:
+    async with make_cluster(tmp_path) as cluster:
         await cluster.wait_online()
         for node in cluster.nodes:
             await recorder.execute(node, Map.Insert(node.name, "before"))
@@ -123,7 +123,7 @@ async def test_failed_sync_loses_no_acknowledged_command(tmp_path: Path) -> None
             await node.wait_for_event("offline", after=seen)
             await node.wait_for_event("online", after=seen)
             await recorder.execute(node, Map.Insert(node.name, "after"))
-        await require_all_there(cluster, recorder)
+        await assert_no_loss(cluster, recorder)
 
 
 @pytest.mark.slow
@@ -131,7 +131,7 @@ async def test_node_exits_after_three_failed_syncs_and_recovers_on_restart(
     tmp_path: Path,
 ) -> None:
     recorder = Recorder()
-    async with made(tmp_path, nodes=1) as cluster:
+    async with make_cluster(tmp_path, nodes=1) as cluster:
         (node,) = cluster.nodes
         await cluster.leader()
         await recorder.execute(node, Map.Insert("a", "before"))
@@ -152,7 +152,7 @@ async def test_node_exits_after_three_failed_syncs_and_recovers_on_restart(
 @pytest.mark.slow
 async def test_full_disk_rejects_commands_until_healed(tmp_path: Path) -> None:
     recorder = Recorder()
-    async with made(tmp_path, nodes=1) as cluster:
+    async with make_cluster(tmp_path, nodes=1) as cluster:
         (node,) = cluster.nodes
         await cluster.leader()
         await recorder.execute(node, Map.Insert("a", "1"))
@@ -172,7 +172,7 @@ async def test_full_disk_rejects_commands_until_healed(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 async def test_slow_disk_delays_commands(tmp_path: Path) -> None:
-    async with made(tmp_path, nodes=1) as cluster:
+    async with make_cluster(tmp_path, nodes=1) as cluster:
         (node,) = cluster.nodes
         await cluster.leader()
         cluster.disk(node).slow_down(0.3)
@@ -183,7 +183,7 @@ async def test_slow_disk_delays_commands(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 async def test_failed_cluster_start_closes_proxy(tmp_path: Path) -> None:
-    cluster = made(tmp_path, nodes=1, machine="nowhere:Nothing")
+    cluster = make_cluster(tmp_path, nodes=1, machine="nowhere:Nothing")
     with pytest.raises(ProcessEnded, match="'nowhere:Nothing' cannot be made"):
         await cluster.__aenter__()
     host, _, port = cluster.addresses[0].rpartition(":")
@@ -204,7 +204,9 @@ async def test_set_order_divergence_is_found_despite_fixed_hash_seed(
         "            self.order = list({str(n) for n in range(20)})\n"
         "        return super().apply(command, context)\n"
     )
-    async with made(tmp_path, nodes=3, machine="shuffled:Shuffled", path=[tmp_path]) as cluster:
+    async with make_cluster(
+        tmp_path, nodes=3, machine="shuffled:Shuffled", path=[tmp_path]
+    ) as cluster:
         leader = await cluster.leader()
         await cluster.wait_online()
         await leader.execute(Counter.Increment(1))
@@ -215,7 +217,7 @@ async def test_set_order_divergence_is_found_despite_fixed_hash_seed(
         with pytest.raises(ReplicasDiffer) as error:
             await assert_replicas_agree(cluster)
     assert (error.value.index, error.value.parts) == (index, ["order"])
-    assert 'f"the replicas diverge at entry {index}, _Increment(by=7): "' in str(error.value)
+    assert f"the replicas diverge at entry {index}, _Increment(by=7): " in str(error.value)
 
 
 @pytest.mark.slow
@@ -232,7 +234,7 @@ async def test_exception_on_one_node_is_reported_as_divergence(
         "            raise LookupError('seven')\n"
         "        return super().apply(command, context)\n"
     )
-    async with made(tmp_path, machine="partial:Partial", path=[tmp_path]) as cluster:
+    async with make_cluster(tmp_path, machine="partial:Partial", path=[tmp_path]) as cluster:
         await cluster.wait_online()
         one, two, _ = cluster.nodes
         index, _ = await one.execute(Counter.Increment(7))
@@ -242,9 +244,9 @@ async def test_exception_on_one_node_is_reported_as_divergence(
         assert await two.process.wait() == 1
         with pytest.raises(ReplicasDiffer):
             await assert_replicas_agree(cluster)
-        said = (cluster.directory / "node-2.log").read_text()
-    assert f"Partial raised LookupError while it applied entry {index}: seven" in said
-    assert "partial.py" in said, "the log must include the application's traceback"
+        text = (cluster.directory / "node-2.log").read_text()
+    assert f"Partial raised LookupError while it applied entry {index}: seven" in text
+    assert "partial.py" in text, "the log must include the application's traceback"
 
 
 @pytest.mark.slow
@@ -261,7 +263,7 @@ async def test_divergence_from_earlier_run_is_reported_and_noted_on_error(tmp_pa
     options: dict[str, Any] = {"nodes": 1, "machine": "fickle:Fickle", "path": [tmp_path]}
 
     async def restarted() -> None:
-        async with made(tmp_path, **options) as cluster:
+        async with make_cluster(tmp_path, **options) as cluster:
             node = await cluster.leader()
             await node.execute(Counter.Increment(7))
             (tmp_path / "lapsed").touch()
@@ -286,7 +288,7 @@ async def test_agreement_check_rejects_opaque_state(tmp_path: Path) -> None:
         "        super().__init__()\n"
         "        self.database = sqlite3.connect(':memory:')\n"
     )
-    async with made(tmp_path, nodes=2, machine="closed:Closed", path=[tmp_path]) as cluster:
+    async with make_cluster(tmp_path, nodes=2, machine="closed:Closed", path=[tmp_path]) as cluster:
         await (await cluster.leader()).execute(Counter.Increment(7))
         with pytest.raises(ValueError, match=r"holds a sqlite3\.Connection in database"):
             await assert_replicas_agree(cluster)
@@ -304,10 +306,10 @@ async def test_modifying_query_is_reported_even_if_client_ignored_error(tmp_path
     )
 
     options: dict[str, Any] = {"nodes": 2, "machine": "asked:Asked", "path": [tmp_path]}
-    said = r"node-1 after entry \d+: query\(\) modified asked while handling _Value\(\)"
+    text = r"node-1 after entry \d+: query\(\) modified asked while handling _Value\(\)"
 
     async def ask_all() -> None:
-        async with made(tmp_path, **options) as cluster:
+        async with make_cluster(tmp_path, **options) as cluster:
             await cluster.wait_online()
             index, _ = await cluster.nodes[0].execute(Counter.Increment(7))
             for node in cluster.nodes:
@@ -315,14 +317,14 @@ async def test_modifying_query_is_reported_even_if_client_ignored_error(tmp_path
                 with contextlib.suppress(RequestFailed):  # The client ignores the error.
                     await node.query(Counter.Value())
             await cluster.nodes[0].execute(Counter.Increment(7))
-            with pytest.raises(ReplicasDiffer, match=said):
+            with pytest.raises(ReplicasDiffer, match=text):
                 await assert_replicas_agree(cluster)  # All replicas changed in the same way.
             raise AssertionError("too much")
 
     with pytest.raises(AssertionError, match="too much") as error:
         await ask_all()
     (note,) = error.value.__notes__
-    assert re.match(said, note)
+    assert re.match(text, note)
 
 
 @pytest.mark.slow
@@ -344,7 +346,7 @@ async def test_results_are_converted_to_result_type(tmp_path: Path) -> None:
         parts: tuple[bytes, ...]
 
     options: dict[str, Any] = {"nodes": 1, "machine": "scale:Scale", "path": [tmp_path]}
-    async with made(tmp_path, result_type=Reading | int, **options) as cluster:
+    async with make_cluster(tmp_path, result_type=Reading | int, **options) as cluster:
         node = await cluster.leader()
         assert (await node.execute(Counter.Increment(7)))[1] == 7
         assert await node.query(Counter.Value()) == Reading(7, (b"a",))
@@ -362,7 +364,7 @@ async def test_application_output_and_subprocesses_do_not_block_node(tmp_path: P
         "        return super().apply(command, context)\n"
     )
     options: dict[str, Any] = {"nodes": 1, "machine": "talkative:Talkative", "path": [tmp_path]}
-    async with made(tmp_path, **options) as cluster:
+    async with make_cluster(tmp_path, **options) as cluster:
         node = await cluster.leader()
         assert (await node.execute(Counter.Increment(7), timeout=5))[1] == 7
         async with asyncio.timeout(3):
@@ -371,7 +373,7 @@ async def test_application_output_and_subprocesses_do_not_block_node(tmp_path: P
 
 @pytest.mark.slow
 async def test_blocked_test_event_loop_does_not_stall_proxy(tmp_path: Path) -> None:
-    async with made(tmp_path) as cluster:
+    async with make_cluster(tmp_path) as cluster:
         await cluster.wait_online()
         seen = [node.event_count for node in cluster.nodes]
         time.sleep(2)  # Block the loop, as a synchronous client would.
@@ -382,14 +384,14 @@ async def test_blocked_test_event_loop_does_not_stall_proxy(tmp_path: Path) -> N
 
 
 async def test_waiting_on_unstarted_cluster_raises_not_running(tmp_path: Path) -> None:
-    cluster = made(tmp_path)
+    cluster = make_cluster(tmp_path)
     for waiting in (cluster.leader(), cluster.wait_online()):
         with pytest.raises(NotRunning, match="start the cluster with `async with cluster:`"):
             await waiting
 
 
 def test_partition_with_one_side_isolates_it(tmp_path: Path) -> None:
-    cluster = made(tmp_path)
+    cluster = make_cluster(tmp_path)
     cut: list[tuple[str, str]] = []
 
     def note(_: Cluster, source: ClusterNode, target: ClusterNode) -> None:
@@ -408,27 +410,27 @@ def test_partition_with_one_side_isolates_it(tmp_path: Path) -> None:
 
 def test_disk_rejects_memory_store_and_excessive_delay(tmp_path: Path) -> None:
     for storage in ("memory", "memory://"):
-        (node,) = (cluster := made(tmp_path / "memory", nodes=1, storage=storage)).nodes
+        (node,) = (cluster := make_cluster(tmp_path / "memory", nodes=1, storage=storage)).nodes
         with pytest.raises(ConfigError, match="keeps its store in memory"):
             cluster.disk(node)
-    (node,) = (cluster := made(tmp_path / "sqlite", nodes=1)).nodes
+    (node,) = (cluster := make_cluster(tmp_path / "sqlite", nodes=1)).nodes
     with pytest.raises(ConfigError, match="from 0 to 60 s, not 90"):
         cluster.disk(node).slow_down(90)
 
 
 def test_fault_injection_requires_instrumented_cluster(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
-    for asked in (cluster.heal, lambda: cluster.disk(cluster.nodes[0])):
+    for call in (cluster.heal, lambda: cluster.disk(cluster.nodes[0])):
         with pytest.raises(ConfigError, match="instrumented=True"):
-            asked()
+            call()
 
 
 async def test_missing_source_address_is_reported_with_remedy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def elsewhere(number: int) -> str:
+    def unavailable(number: int) -> str:
         return f"192.0.2.{number}"
 
-    monkeypatch.setattr(instruments_module, "source_address", elsewhere)
+    monkeypatch.setattr(fault_injection, "source_address", unavailable)
     with pytest.raises(ConfigError, match=r"needs the address 192\.0\.2\.1.*on Linux"):
-        await made(tmp_path).start()
+        await make_cluster(tmp_path).start()

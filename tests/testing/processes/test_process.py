@@ -22,20 +22,20 @@ Make = Callable[[str], Process]
 @pytest.fixture
 async def make(tmp_path: Path) -> AsyncIterator[Make]:
     """Create processes that run a Python program, and kill them after the test."""
-    made: list[Process] = []
+    processes: list[Process] = []
 
     def make(program: str) -> Process:
         lines = "import json,sys,signal,time\ndef say(**e): print(json.dumps(e), flush=True)\n"
         process = Process([sys.executable, "-c", lines + program], log=tmp_path / "log")
-        made.append(process)
+        processes.append(process)
         return process
 
     yield make
-    for process in made:
+    for process in processes:
         await process.kill()
 
 
-def gone(pid: int) -> bool:
+def has_exited(pid: int) -> bool:
     try:
         os.kill(pid, 0)
     except ProcessLookupError:
@@ -81,7 +81,7 @@ async def test_kill_reaps_process_and_is_idempotent(make: Make) -> None:
     pid = process.pid
     await process.kill()
     await process.kill()
-    assert gone(pid)
+    assert has_exited(pid)
     assert not process.is_running
 
 
@@ -119,7 +119,8 @@ async def test_restart_discards_previous_events(make: Make) -> None:
 async def test_replies_are_matched_to_requests_in_any_order(make: Make) -> None:
     process = make(
         "a, b = (json.loads(sys.stdin.readline()) for _ in 'ab')\n"
-        "say(event='response', id=b['id'], error='no'); say(event='response', id=a['id'], result=a['value'])\n"
+        "say(event='response', id=b['id'], error='no')\n"
+        "say(event='response', id=a['id'], result=a['value'])\n"
         "sys.stdin.readline()"
     )
     await process.start()

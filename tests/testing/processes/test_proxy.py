@@ -25,12 +25,12 @@ RESET = struct.pack("ii", 1, 0)
 End = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
-class Wires:
+class Link:
     """Two nodes, of which `a` dials `b` through the proxy."""
 
     def __init__(self) -> None:
-        self.front, self.behind = (f"127.0.0.1:{port}" for port in free_ports(2))
-        self.proxy = Proxy({"b": (self.front, self.behind)}, {"127.0.1.1": "a"})
+        self.front, self.backend = (f"127.0.0.1:{port}" for port in free_ports(2))
+        self.proxy = Proxy({"b": (self.front, self.backend)}, {"127.0.1.1": "a"})
         self.arrived: asyncio.Queue[End] = asyncio.Queue()
         self._server: asyncio.Server | None = None
         self._ends: list[End] = []
@@ -40,7 +40,7 @@ class Wires:
             self._ends.append((reader, writer))
             await self.arrived.put((reader, writer))
 
-        host, _, port = self.behind.rpartition(":")
+        host, _, port = self.backend.rpartition(":")
         self._server = await asyncio.start_server(accept, host, int(port))
 
     async def dial(self, source: str = "127.0.1.1") -> End:
@@ -63,82 +63,82 @@ class Wires:
 
 
 @pytest.fixture
-async def wires() -> AsyncIterator[Wires]:
-    made = Wires()
-    await made.serve()
-    await made.proxy.start()
-    yield made
-    await made.close()
+async def link() -> AsyncIterator[Link]:
+    fixture = Link()
+    await fixture.serve()
+    await fixture.proxy.start()
+    yield fixture
+    await fixture.close()
 
 
-async def hears_nothing(end: End) -> None:
+async def assert_silent(end: End) -> None:
     """Assert that nothing arrives within about a hundred times the proxy's normal latency."""
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(end[0].read(1), 0.1)
 
 
-async def test_held_back_data_arrives_in_order_after_heal(wires: Wires) -> None:
-    a, b = await wires.connected()
-    wires.proxy.cut(BOTH)
+async def test_held_back_data_arrives_in_order_after_heal(link: Link) -> None:
+    a, b = await link.connected()
+    link.proxy.cut(BOTH)
     a[1].write(b"one ")
-    await hears_nothing(b)
+    await assert_silent(b)
     a[1].write(b"two")
     a[1].write_eof()
-    wires.proxy.heal()
+    link.proxy.heal()
     assert await b[0].read() == b"one two"
 
 
-async def test_one_way_cut_leaves_other_direction_open(wires: Wires) -> None:
-    a, b = await wires.connected()
-    wires.proxy.cut([("a", "b")])
+async def test_one_way_cut_leaves_other_direction_open(link: Link) -> None:
+    a, b = await link.connected()
+    link.proxy.cut([("a", "b")])
     a[1].write(b"unheard")
     b[1].write(b"heard")
     assert await a[0].readexactly(5) == b"heard"
-    await hears_nothing(b)
+    await assert_silent(b)
 
 
-async def test_new_connection_waits_until_heal(wires: Wires) -> None:
-    wires.proxy.cut([("b", "a")])
-    a = await wires.dial()
+async def test_new_connection_waits_until_heal(link: Link) -> None:
+    link.proxy.cut([("b", "a")])
+    a = await link.dial()
     a[1].write(b"hello")
-    await hears_nothing(a)
-    assert wires.arrived.empty()
-    wires.proxy.heal()
-    reader, _ = await wires.arrived.get()
+    await assert_silent(a)
+    assert link.arrived.empty()
+    link.proxy.heal()
+    reader, _ = await link.arrived.get()
     assert await reader.readexactly(5) == b"hello"
 
 
-async def test_unknown_source_is_never_cut(wires: Wires) -> None:
-    wires.proxy.cut(BOTH)
-    _, writer = await wires.dial("127.0.0.1")
+async def test_unknown_source_is_never_cut(link: Link) -> None:
+    link.proxy.cut(BOTH)
+    _, writer = await link.dial("127.0.0.1")
     writer.write(b"hello")
-    reader, _ = await wires.arrived.get()
+    reader, _ = await link.arrived.get()
     assert await reader.readexactly(5) == b"hello"
 
 
 @pytest.mark.parametrize("dialler", [True, False])
-@pytest.mark.parametrize("speaks", [True, False])
+@pytest.mark.parametrize("sends", [True, False])
 async def test_connection_reset_is_held_back_until_heal(
-    wires: Wires, dialler: bool, speaks: bool
+    link: Link, dialler: bool, sends: bool
 ) -> None:
-    a, b = await wires.connected()
-    dies, survivor = (a, b) if dialler else (b, a)
-    wires.proxy.cut(BOTH)
-    connection: socket.socket = dies[1].get_extra_info("socket")
+    a, b = await link.connected()
+    victim, survivor = (a, b) if dialler else (b, a)
+    link.proxy.cut(BOTH)
+    connection: socket.socket = victim[1].get_extra_info("socket")
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
-    dies[1].transport.abort()
-    if speaks:
+    victim[1].transport.abort()
+    if sends:
         survivor[1].write(b"are you there?")
-    await hears_nothing(survivor)
-    wires.proxy.heal()
+    await assert_silent(survivor)
+    link.proxy.heal()
     async with asyncio.timeout(5):
         with contextlib.suppress(ConnectionResetError):
             assert await survivor[0].read() == b""
 
 
-async def test_connection_to_stopped_node_is_closed(wires: Wires) -> None:
-    wires.proxy._nodes = {"b": (wires.front, f"127.0.0.1:{free_ports(1)[0]}")}  # type: ignore[misc]  # final, and this test's own
-    reader, _ = await wires.dial()
+async def test_connection_to_stopped_node_is_closed(link: Link) -> None:
+    link.proxy._nodes = {"b": (link.front, f"127.0.0.1:{free_ports(1)[0]}")}  # type: ignore[misc]  # overrides a Final attribute
+    reader, _ = await link.dial()
     async with asyncio.timeout(5):
         assert await reader.read() == b""
 
@@ -155,13 +155,13 @@ async def test_failed_start_leaves_no_listener() -> None:
 
 
 async def test_silence_assertion_fails_when_proxy_ignores_cuts(
-    wires: Wires, monkeypatch: pytest.MonkeyPatch
+    link: Link, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def passes(*_: object) -> None: ...
 
     monkeypatch.setattr(proxy_module.Proxy, "_wait_until_connected", passes)
-    a, b = await wires.connected()
-    wires.proxy.cut(BOTH)
+    a, b = await link.connected()
+    link.proxy.cut(BOTH)
     a[1].write(b"!")
     with pytest.raises(pytest.fail.Exception):
-        await hears_nothing(b)
+        await assert_silent(b)

@@ -25,16 +25,16 @@ from mosaik.testing.storage.rulebook.power import power_loss, power_loss_with_ho
 from tests.storage.backends import example_plugin
 
 __all__ = [
+    "BACKENDS",
     "CORRUPTION_ROUNDS",
     "MODEL_ROUNDS",
     "POWER_ROUNDS",
-    "SUBJECTS",
     "corruption",
     "model",
     "power",
 ]
 
-SUBJECTS: Mapping[str, str] = {
+BACKENDS: Mapping[str, str] = {
     "sqlite": "sqlite://{dir}/store.db",
     "lmdb": "lmdb://{dir}/store",
     "rocksdb": "rocksdb://{dir}/store",
@@ -62,7 +62,7 @@ def _context(backend: str, number: int) -> Generator[RuleContext]:
     """
     with (
         example_plugin.installed(),
-        RuleContext(BackendUnderTest(SUBJECTS[backend]), seed=number, thorough=True) as context,
+        RuleContext(BackendUnderTest(BACKENDS[backend]), seed=number, thorough=True) as context,
     ):
         yield context
 
@@ -70,43 +70,48 @@ def _context(backend: str, number: int) -> Generator[RuleContext]:
 def power(backend: str) -> Callable[[int], Mapping[str, int]]:
     """Return a round that traces a workload and checks all of its crash states."""
 
-    def lose(number: int) -> Mapping[str, int]:
+    def run_round(number: int) -> Mapping[str, int]:
         with _context(backend, number) as context:
             power_loss(context)
-            whole = context.crash_states
+            without_holes = context.crash_states
             power_loss_with_holes(context)
-        return {"crashes": whole, "with holes": context.crash_states - whole}
+        return {"crashes": without_holes, "with holes": context.crash_states - without_holes}
 
-    return lose
+    return run_round
 
 
 def model(backend: str) -> Callable[[int], Mapping[str, int]]:
     """Return a round that compares long sequences of batches, reopens and kills with the model."""
 
-    def compare(number: int) -> Mapping[str, int]:
+    def run_round(number: int) -> Mapping[str, int]:
         with _context(backend, number) as context:
             check_sequences(context, with_restarts=True, examples=_SEQUENCES, steps=_STEPS)
         return {"sequences": _SEQUENCES}
 
-    return compare
+    return run_round
 
 
 def corruption(backend: str) -> Callable[[int], Mapping[str, int]]:
     """Return a round that corrupts its share of all header, footer and last-batch bytes, and random ones."""
 
-    def corrupt(number: int) -> Mapping[str, int]:
+    def run_round(number: int) -> Mapping[str, int]:
         outcomes: Counter[CorruptionOutcome] = Counter()
         with _context(backend, number) as context:
             images, rng = build_images(context), random.Random(number)
             none: FileTree = {}
-            for image, tried in ((images.killed, none), (images.closed, images.killed.tree)):
-                every = islice(_every_byte(image, tried, rng), number, None, CORRUPTION_ROUNDS)
+            for image, already_covered in (
+                (images.killed, none),
+                (images.closed, images.killed.tree),
+            ):
+                exhaustive = islice(
+                    _every_byte(image, already_covered, rng), number, None, CORRUPTION_ROUNDS
+                )
                 count = _RANDOM // 2 // CORRUPTION_ROUNDS
-                some = chain(
+                sampled = chain(
                     islice(_anywhere(image, rng), count),
                     islice(random_corruptions(image, rng), count),
                 )
-                for each in chain(every, some):
+                for each in chain(exhaustive, sampled):
                     outcomes[check_corruption(context, images.directory, image, each)] += 1
             for each in islice(
                 _last_batch(images.unwatermarked, rng), number, None, CORRUPTION_ROUNDS
@@ -116,12 +121,14 @@ def corruption(backend: str) -> Callable[[int], Mapping[str, int]]:
                 ] += 1
         return {str(outcome): count for outcome, count in outcomes.items()}
 
-    return corrupt
+    return run_round
 
 
-def _every_byte(image: StoreImage, tried: FileTree, rng: random.Random) -> Iterator[FileCorruption]:
+def _every_byte(
+    image: StoreImage, already_covered: FileTree, rng: random.Random
+) -> Iterator[FileCorruption]:
     for path, content in image.contents.items():
-        if tried.get(path) == content:
+        if already_covered.get(path) == content:
             continue
         head = min(HEADER_BYTES, len(content))
         for at in chain(range(head), range(max(head, len(content) - _FOOT), len(content))):

@@ -157,12 +157,12 @@ def test_replay_follows_hard_link() -> None:
         opened = Descriptor(3, paths[0], deleted=False) if name == "open" else None
         return Syscall(1, name, text, 0, opened, injected=False, began=0, ended=0)
 
-    made, linked, removed = (
+    created, linked, removed = (
         call("open", "/s/a"),
         call("link", "/s/a", "/s/b"),
         call("unlink", "/s/a"),
     )
-    replay = SyscallReplay(Path("/s")).add_process([made, linked, removed])
+    replay = SyscallReplay(Path("/s")).add_process([created, linked, removed])
     assert trees(replay.disk.add_crash_point("")) == [
         {},
         {"a": b""},
@@ -276,17 +276,17 @@ def test_sample_states_draws_evenly_from_crash_points(machine: Machine) -> None:
     assert [sum(crash.point is point for crash in chosen) for point in points] == [2] * 10
 
 
-class Unharmed:
+class LosslessReopener:
     """A stand-in for `Reopener` that reports no loss in any crash state."""
 
     def __init__(self, *_: object) -> None:
-        self.reading = Observation("state", complete_step=0)
+        self.observation = Observation("state", complete_step=0)
 
     def observe(self, _: FileTree) -> Observation:
-        return self.reading
+        return self.observation
 
     def observe_after_kill(self) -> Observation:
-        return self.reading
+        return self.observation
 
     def close(self) -> None:
         """Do nothing."""
@@ -307,7 +307,7 @@ def test_thorough_option_checks_every_crash_state(
         return power.Recording(Path(), (), machine.disk, ())
 
     monkeypatch.setattr(power, "record", recorded)
-    monkeypatch.setattr(power, "Reopener", Unharmed)
+    monkeypatch.setattr(power, "Reopener", LosslessReopener)
     for options, tried in ((), minimum + 120), (("--thorough",), every):
         assert main(["storage", "check", "memory", "--only", "POWER-03", *options]) == 0
         assert f"; {tried} disks tried that a power" in capsys.readouterr().out

@@ -28,7 +28,7 @@ from mosaik.testing.storage.harness.strace import require_strace
 from mosaik.testing.storage.worker.client import _servers, start_worker
 
 MUTANTS = Path(__file__).parent / "mutants"
-SOUND = "journal"
+CORRECT = "journal"
 
 #: For each mutant, the rule that must fail and a part of its message. Matching the message ensures
 #: that the mutant fails for the intended reason.
@@ -45,11 +45,11 @@ CAUGHT_BY = {
     "admits-all": ("IDENT-01", "a store that was in use: expected StorageLocked, observed opened"),
     "buffers": ("READ-06", "a log lacks the last vote, truncation or other change"),
     "careless": ("ERR-06", "available: expected a StorageError, observed untyped OSError"),
-    "cuts-damage": ("CORR-05", "after the byte was restored, observed a storage error"),
+    "cuts-corruption": ("CORR-05", "after the byte was restored, observed a storage error"),
     "cuts-last": ("LOG-08", "CorruptEntry: entry 1 is damaged: it is missing"),
     "cuts-suspects": ("CORR-02", "the first open gave the state of step 32 with a suspect tail"),
     "denies-sharing": ("BATCH-05", "declare shared-sync"),
-    "dies-of-damage": ("CORR-01", "a crash: the worker process died with SIGSEGV"),
+    "dies-of-corruption": ("CORR-01", "a crash: the worker process died with SIGSEGV"),
     "dies-of-holes": ("POWER-04", "a crash: the worker process died with SIGSEGV"),
     "falls-back": ("CORR-03", "with store/journal deleted: observed the state of step"),
     "forgets-directory": (
@@ -115,7 +115,7 @@ CAUGHT_BY = {
 }
 
 #: Correct backends that work in an unusual way, and the rules that must accept them.
-SOUND_TOO = (
+ALSO_CORRECT = (
     ("needs-disk", "KILL-01"),
     ("syncs-all", "POWER-01"),
     ("syncs-times", "KILL-03"),
@@ -127,7 +127,7 @@ SOUND_TOO = (
 KILLED_SERVER = "KILL-04"
 
 #: Further rules that must also catch a mutant.
-CAUGHT_TOO = (
+ALSO_CAUGHT_BY = (
     ("half-commits", "BATCH-05", "and 12 with two logs"),
     ("half-commits", "KILL-01", "observed a state that matches no step: a:"),
     ("cuts-last", "MODEL-01", "it is missing"),
@@ -151,7 +151,7 @@ def installed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(autouse=True)
-def unshrunk(monkeypatch: pytest.MonkeyPatch) -> None:
+def no_shrinking(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable shrinking. Any failing sequence will do, and shrinking takes a hundred times as long."""
     run = stateful.run_state_machine_as_test
 
@@ -161,7 +161,7 @@ def unshrunk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stateful, "run_state_machine_as_test", first)
 
 
-class Server(BackendUnderTest):
+class FakeServer(BackendUnderTest):
     """A simulated server, which keeps its data in a directory that the kit does not know.
 
     Args:
@@ -170,7 +170,7 @@ class Server(BackendUnderTest):
 
     def __init__(self, scheme: str, directory: Path, *, killable: bool = True) -> None:
         super().__init__(f"{scheme}://{directory}/{{name}}")
-        share_forks(self, scheme)
+        share_fork_server(self, scheme)
         self.starts = directory / "starts"
         self.starts.touch()
         self.killable = killable
@@ -182,27 +182,27 @@ class Server(BackendUnderTest):
         return self.killable
 
 
-def share_forks(store: BackendUnderTest, scheme: str) -> None:
+def share_fork_server(store: BackendUnderTest, scheme: str) -> None:
     """Reuse the correct backend's fork server. Starting one takes longer than catching a mutant."""
-    start_worker(backend(SOUND)).close()
-    server = _servers[store] = _servers[backend(SOUND)]
+    start_worker(backend(CORRECT)).close()
+    server = _servers[store] = _servers[backend(CORRECT)]
     server.request("import", scheme)
 
 
 @cache
 def backend(scheme: str) -> BackendUnderTest:
     store = BackendUnderTest(f"{scheme}://{{dir}}/store")
-    if scheme != SOUND:
-        share_forks(store, scheme)
+    if scheme != CORRECT:
+        share_fork_server(store, scheme)
     return store
 
 
-def tried(scheme: str, id_: str, seed: int = 0) -> RuleResult:
+def run_by_id(scheme: str, id_: str, seed: int = 0) -> RuleResult:
     each = next(rule for rule in rules() if rule.id == id_)
     return run_rule(each, backend(scheme), seed=seed)
 
 
-def requires(id_: str) -> None:
+def skip_without_strace(id_: str) -> None:
     """Skip the test if the rule needs strace and strace is unavailable."""
     if id_.startswith(("POWER", "BATCH-05", "ERR-0", "KILL-03")):
         try:
@@ -211,116 +211,121 @@ def requires(id_: str) -> None:
             pytest.skip(str(reason))
 
 
-def caught(result: RuleResult, says: str) -> bool:
-    return result.outcome is RuleOutcome.FAILED and says in result.detail
+def is_caught(result: RuleResult, message: str) -> bool:
+    return result.outcome is RuleOutcome.FAILED and message in result.detail
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("mutant", CAUGHT_BY)
 def test_mutant_fails_intended_rule(mutant: str) -> None:
-    id_, says = CAUGHT_BY[mutant]
-    requires(id_)
-    result = tried(f"{SOUND}-{mutant}", id_)
-    assert caught(result, says), result.detail
+    id_, message = CAUGHT_BY[mutant]
+    skip_without_strace(id_)
+    result = run_by_id(f"{CORRECT}-{mutant}", id_)
+    assert is_caught(result, message), result.detail
 
 
 def test_mutant_that_cannot_be_opened_does_not_count_as_caught() -> None:
     """It fails every rule, but not with any of the expected messages."""
-    found = [
-        tried(f"{SOUND}-unknown", id_) for id_, _ in [CAUGHT_BY["unpaged"], CAUGHT_BY["acks-full"]]
+    results = [
+        run_by_id(f"{CORRECT}-unknown", id_)
+        for id_, _ in [CAUGHT_BY["unpaged"], CAUGHT_BY["acks-full"]]
     ]
-    assert not any(caught(result, says) for result in found for _, says in CAUGHT_BY.values())
+    assert not any(
+        is_caught(result, message) for result in results for _, message in CAUGHT_BY.values()
+    )
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("mutant", "id_", "says"), CAUGHT_TOO)
-def test_mutant_also_fails_further_rules(mutant: str, id_: str, says: str) -> None:
-    requires(id_)
+@pytest.mark.parametrize(("mutant", "id_", "message"), ALSO_CAUGHT_BY)
+def test_mutant_also_fails_further_rules(mutant: str, id_: str, message: str) -> None:
+    skip_without_strace(id_)
     # The examples for a seed differ between Hypothesis versions, so one seed may miss the bug.
     seeds = range(5 if id_.startswith("MODEL") else 1)
-    results = (tried(f"{SOUND}-{mutant}", id_, seed) for seed in seeds)
-    assert any(caught(result, says) for result in results)
+    results = (run_by_id(f"{CORRECT}-{mutant}", id_, seed) for seed in seeds)
+    assert any(is_caught(result, message) for result in results)
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("id_", sorted({id_ for id_, _ in CAUGHT_BY.values()}))
 def test_correct_backend_passes_rule(id_: str) -> None:
-    requires(id_)
-    result = tried(SOUND, id_)
+    skip_without_strace(id_)
+    result = run_by_id(CORRECT, id_)
     assert result.outcome is RuleOutcome.PASSED, result.detail
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("way", "id_"), SOUND_TOO)
-def test_unusual_correct_backend_passes_rule(way: str, id_: str) -> None:
-    requires(id_)
-    if way == "writes-at-once" and not hasattr(os, "RWF_DSYNC"):
+@pytest.mark.parametrize(("variant", "id_"), ALSO_CORRECT)
+def test_unusual_correct_backend_passes_rule(variant: str, id_: str) -> None:
+    skip_without_strace(id_)
+    if variant == "writes-at-once" and not hasattr(os, "RWF_DSYNC"):
         pytest.skip("this Python was built without os.RWF_DSYNC")
-    result = tried(f"{SOUND}-{way}", id_)
+    result = run_by_id(f"{CORRECT}-{variant}", id_)
     assert result.outcome is RuleOutcome.PASSED, result.detail
 
 
-def killed(backend: BackendUnderTest) -> RuleResult:
+def run_server_kill_rule(backend: BackendUnderTest) -> RuleResult:
     [each] = [rule for rule in rules() if rule.id == KILLED_SERVER]
     return run_rule(each, backend)
 
 
 def test_server_that_loses_data_on_kill_fails_rule(tmp_path: Path) -> None:
-    result = killed(Server("served-acks-early", tmp_path))
+    result = run_server_kill_rule(FakeServer("served-acks-early", tmp_path))
     assert result.outcome is RuleOutcome.FAILED
     assert "the server was killed after step" in result.detail
 
 
 def test_correct_server_passes_kill_rule(tmp_path: Path) -> None:
-    result = killed(Server("served", tmp_path))
+    result = run_server_kill_rule(FakeServer("served", tmp_path))
     assert result.outcome is RuleOutcome.PASSED, result.detail
 
 
 def test_server_without_kill_hook_is_not_verified(tmp_path: Path) -> None:
-    store = Server("served", tmp_path, killable=False)
-    assert killed(store).outcome is RuleOutcome.NOT_VERIFIED
+    store = FakeServer("served", tmp_path, killable=False)
+    assert run_server_kill_rule(store).outcome is RuleOutcome.NOT_VERIFIED
     [rule] = [rule for rule in rules() if rule.id == KILLED_SERVER]
     card = check_backend(store, only=[rule])
     assert card.verdicts[Guarantee.KILL_SAFE] is GuaranteeVerdict.NOT_VERIFIED
 
 
 def test_server_kill_rule_is_not_applicable_to_local_store() -> None:
-    assert killed(backend(SOUND)).outcome is RuleOutcome.NOT_APPLICABLE
+    assert run_server_kill_rule(backend(CORRECT)).outcome is RuleOutcome.NOT_APPLICABLE
 
 
 @pytest.mark.parametrize("id_", ["POWER-01", "POWER-03", "KILL-03", "ERR-02"])
 def test_backend_that_writes_through_mapping_is_not_verified(id_: str) -> None:
-    requires("POWER")
-    result = tried(f"{SOUND}-maps", id_)
+    skip_without_strace("POWER")
+    result = run_by_id(f"{CORRECT}-maps", id_)
     assert (result.outcome, "mapping" in result.detail) == (RuleOutcome.NOT_VERIFIED, True), (
         result.detail
     )
 
 
 @pytest.fixture
-def no_tracer(monkeypatch: pytest.MonkeyPatch) -> None:
+def no_strace(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(strace, "_unavailable_reason", lambda: "strace is not installed")
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("no_tracer")
+@pytest.mark.usefixtures("no_strace")
 def test_random_kills_catch_half_commit_without_strace() -> None:
-    results = (tried(f"{SOUND}-half-commits", "KILL-01", seed) for seed in range(2))
-    assert any(caught(result, "observed a state that matches no step: a:") for result in results)
+    results = (run_by_id(f"{CORRECT}-half-commits", "KILL-01", seed) for seed in range(2))
+    assert any(is_caught(result, "observed a state that matches no step: a:") for result in results)
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("no_tracer")
+@pytest.mark.usefixtures("no_strace")
 def test_kill_safety_is_verified_without_strace() -> None:
-    card = check_backend(backend(SOUND), only=rules(Guarantee.KILL_SAFE))
+    card = check_backend(backend(CORRECT), only=rules(Guarantee.KILL_SAFE))
     assert card.verdicts[Guarantee.KILL_SAFE] is GuaranteeVerdict.VERIFIED
     assert (
-        tried(SOUND, "BATCH-05").outcome is RuleOutcome.NOT_APPLICABLE
+        run_by_id(CORRECT, "BATCH-05").outcome is RuleOutcome.NOT_APPLICABLE
     )  # It does not block the verdict.
 
 
-@pytest.mark.usefixtures("no_tracer")
+@pytest.mark.usefixtures("no_strace")
 def test_power_rules_are_not_verified_without_strace() -> None:
     power = [rule for rule in rules(Guarantee.POWER_SAFE) if rule.id.startswith("POWER")]
     assert len(power) >= 4
-    assert {run_rule(rule, backend(SOUND)).outcome for rule in power} == {RuleOutcome.NOT_VERIFIED}
+    assert {run_rule(rule, backend(CORRECT)).outcome for rule in power} == {
+        RuleOutcome.NOT_VERIFIED
+    }

@@ -7,7 +7,7 @@ import pytest
 from mosaik.testing.storage import BackendUnderTest, Guarantee, Rule, RuleOutcome, rules, run_rule
 from tests.storage.stores import require
 from tests.testing.storage.planted import BUGS, Bug
-from tests.testing.storage.test_mutants import CAUGHT_BY, CAUGHT_TOO, KILLED_SERVER
+from tests.testing.storage.test_mutants import ALSO_CAUGHT_BY, CAUGHT_BY, KILLED_SERVER
 
 #: Functional rules run in memory for speed. The others run on LMDB, the fastest durable backend.
 MEMORY = BackendUnderTest("memory://{name}")
@@ -17,7 +17,7 @@ RULES = {rule.id: rule for rule in rules()}
 SERVERS = {"CORR-04"}
 
 
-def backend(rule: Rule) -> BackendUnderTest:
+def backend_for(rule: Rule) -> BackendUnderTest:
     if rule.guarantee is Guarantee.FUNCTIONAL and rule.id != "ERR-08":  # ERR-08 needs a memory map.
         return MEMORY
     require("lmdb")
@@ -28,21 +28,21 @@ def backend(rule: Rule) -> BackendUnderTest:
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 def test_planted_bug_fails_intended_rule(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
     rule = RULES[bug.rule]
-    store = backend(rule)
+    backend = backend_for(rule)
     bug.plant(monkeypatch)
-    result = run_rule(rule, store)
+    result = run_rule(rule, backend)
     assert result.outcome is RuleOutcome.FAILED
-    assert bug.says in result.detail
+    assert bug.message in result.detail
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("id_", sorted({bug.rule for bug in BUGS}))
 def test_rule_passes_without_planted_bug(id_: str) -> None:
-    result = run_rule(RULES[id_], backend(RULES[id_]))
+    result = run_rule(RULES[id_], backend_for(RULES[id_]))
     assert result.outcome is RuleOutcome.PASSED, result.detail
 
 
 def test_every_rule_has_a_bug_or_mutant() -> None:
-    found = {bug.rule for bug in BUGS} | {id_ for id_, _ in CAUGHT_BY.values()}
-    found |= {id_ for _, id_, _ in CAUGHT_TOO} | {KILLED_SERVER}
-    assert RULES.keys() - found == SERVERS
+    covered = {bug.rule for bug in BUGS} | {id_ for id_, _ in CAUGHT_BY.values()}
+    covered |= {id_ for _, id_, _ in ALSO_CAUGHT_BY} | {KILLED_SERVER}
+    assert RULES.keys() - covered == SERVERS

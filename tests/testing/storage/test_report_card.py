@@ -17,7 +17,7 @@ from mosaik.testing.storage import (
 from mosaik.testing.storage.report_card import GuaranteeVerdict
 
 PASSED, FAILED = RuleOutcome.PASSED, RuleOutcome.FAILED
-OPEN, NONE = RuleOutcome.NOT_VERIFIED, RuleOutcome.NOT_APPLICABLE
+UNVERIFIED, INAPPLICABLE = RuleOutcome.NOT_VERIFIED, RuleOutcome.NOT_APPLICABLE
 
 
 def card(
@@ -34,11 +34,11 @@ def card(
     ("outcomes", "claimed", "unclaimed"),
     [
         ((PASSED, PASSED), GuaranteeVerdict.VERIFIED, GuaranteeVerdict.CLAIM_MISSING),
-        ((PASSED, NONE), GuaranteeVerdict.VERIFIED, GuaranteeVerdict.CLAIM_MISSING),
+        ((PASSED, INAPPLICABLE), GuaranteeVerdict.VERIFIED, GuaranteeVerdict.CLAIM_MISSING),
         ((PASSED, FAILED), GuaranteeVerdict.FAILED, GuaranteeVerdict.NOT_CLAIMED),
-        ((OPEN, FAILED), GuaranteeVerdict.FAILED, GuaranteeVerdict.NOT_CLAIMED),
-        ((PASSED, OPEN), GuaranteeVerdict.NOT_VERIFIED, GuaranteeVerdict.NOT_VERIFIED),
-        ((NONE,), GuaranteeVerdict.NOT_VERIFIED, GuaranteeVerdict.NOT_VERIFIED),
+        ((UNVERIFIED, FAILED), GuaranteeVerdict.FAILED, GuaranteeVerdict.NOT_CLAIMED),
+        ((PASSED, UNVERIFIED), GuaranteeVerdict.NOT_VERIFIED, GuaranteeVerdict.NOT_VERIFIED),
+        ((INAPPLICABLE,), GuaranteeVerdict.NOT_VERIFIED, GuaranteeVerdict.NOT_VERIFIED),
         ((), GuaranteeVerdict.NOT_VERIFIED, GuaranteeVerdict.NOT_VERIFIED),
     ],
 )
@@ -65,7 +65,7 @@ def test_functional_guarantee_needs_no_claim() -> None:
         (PASSED, False, False),
         (FAILED, True, False),
         (FAILED, False, True),
-        (OPEN, True, True),
+        (UNVERIFIED, True, True),
     ],
 )
 def test_card_passes_when_claims_match_outcomes(
@@ -80,14 +80,16 @@ class Memory(StorageConformance):
     backend = BackendUnderTest("memory://")
 
 
-@pytest.mark.parametrize(("outcome", "fails"), [(PASSED, True), (FAILED, False), (OPEN, False)])
+@pytest.mark.parametrize(
+    ("outcome", "fails"), [(PASSED, True), (FAILED, False), (UNVERIFIED, False)]
+)
 def test_conformance_class_fails_on_missing_claim(
     outcome: RuleOutcome, fails: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def outcomes(rule: Rule, _: BackendUnderTest) -> RuleResult:
+    def fake_run_rule(rule: Rule, _: BackendUnderTest) -> RuleResult:
         return RuleResult(rule.id, rule.statement, rule.guarantee, outcome)
 
-    monkeypatch.setattr(conformance, "run_rule", outcomes)
+    monkeypatch.setattr(conformance, "run_rule", fake_run_rule)
     if fails:
         with pytest.raises(
             AssertionError, match="passes every power-safe rule; declare that capability"
@@ -98,7 +100,7 @@ def test_conformance_class_fails_on_missing_claim(
 
 
 @pytest.mark.parametrize(
-    ("template", "shown"),
+    ("template", "redacted"),
     [
         ("sqlite://{dir}/store.db", "sqlite://{dir}/store.db"),
         ("postgresql://u:p@h/db?store={name}", "postgresql://u:***@h/db?store={name}"),
@@ -106,6 +108,6 @@ def test_conformance_class_fails_on_missing_claim(
         ("postgresql://u@h:5432/a:b@c", "postgresql://u@h:5432/a:b@c"),
     ],
 )
-def test_backend_template_hides_password(template: str, shown: str) -> None:
-    assert BackendUnderTest(template).redacted_template == shown
-    assert shown in repr(BackendUnderTest(template))
+def test_backend_template_hides_password(template: str, redacted: str) -> None:
+    assert BackendUnderTest(template).redacted_template == redacted
+    assert redacted in repr(BackendUnderTest(template))

@@ -16,12 +16,12 @@ from mosaik.testing.storage.worker.client import WorkerDied, WorkerTimeout
 from mosaik.testing.storage.workload import LOG_NAMES, Workload
 from tests.storage.durability.strace import sync_of
 
-SUBJECT = BackendUnderTest("memory://")
+BACKEND = BackendUnderTest("memory://")
 
 
 @pytest.fixture
 def context() -> Iterator[RuleContext]:
-    with RuleContext(SUBJECT) as context:
+    with RuleContext(BACKEND) as context:
         yield context
 
 
@@ -72,9 +72,12 @@ def test_trace_marks_only_injected_failure(context: RuleContext) -> None:
         require_strace()
     except NotVerifiable as reason:
         pytest.skip(str(reason))
-    with RuleContext(BackendUnderTest("sqlite://{dir}/store.db")) as files:
-        worker, directory = files.start_worker(), files.make_fast_directory("traced")
-        worker.call("open", files.backend.url(directory), str(directory))
+    with RuleContext(BackendUnderTest("sqlite://{dir}/store.db")) as sqlite_context:
+        worker, directory = (
+            sqlite_context.start_worker(),
+            sqlite_context.make_fast_directory("traced"),
+        )
+        worker.call("open", sqlite_context.backend.url(directory), str(directory))
         with trace_syscalls(worker, f"{sync_of('sqlite')}:error=EIO:when=1") as calls:
             worker.send("run", 0, 1, 1)
             assert worker.receive_until("ran")[-2].startswith("failed 1 StoragePoisoned")
@@ -91,15 +94,15 @@ def test_workload_is_deterministic_per_seed() -> None:
 
 
 def test_workload_cycle_covers_every_kind_of_batch() -> None:
-    history = Workload(0)
-    steps = [history.step(number) for number in range(1, 13)]
-    parts = [part for step in steps for part in step.values()]
-    assert any(part.vote and not part.entries for part in parts)
-    assert any(part.vote and part.truncate_from and part.entries for part in parts)
-    assert any(part.truncate_from and not part.entries for part in parts)
-    assert any(part.prune_to for part in parts)
+    workload = Workload(0)
+    steps = [workload.step(number) for number in range(1, 13)]
+    specs = [spec for step in steps for spec in step.values()]
+    assert any(spec.vote and not spec.entries for spec in specs)
+    assert any(spec.vote and spec.truncate_from and spec.entries for spec in specs)
+    assert any(spec.truncate_from and not spec.entries for spec in specs)
+    assert any(spec.prune_to for spec in specs)
     assert any(len(step) == len(LOG_NAMES) for step in steps)
-    states = [history.state(number) for number in range(13)]
+    states = [workload.state(number) for number in range(13)]
     assert all(before != after for before, after in pairwise(states))
 
 

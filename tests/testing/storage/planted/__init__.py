@@ -6,7 +6,7 @@ of its message. Bugs in an engine are modelled by the backends in `tests/testing
 
 from __future__ import annotations
 
-from . import group, hard, log, opened
+from . import group, hard_state, log, store
 from .bug import BUGS, Bug
 
-__all__ = ["BUGS", "Bug", "group", "hard", "log", "opened"]
+__all__ = ["BUGS", "Bug", "group", "hard_state", "log", "store"]

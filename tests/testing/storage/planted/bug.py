@@ -9,10 +9,10 @@ import pytest
 
 from mosaik.storage.store.batch import _BatchError
 
-__all__ = ["BUGS", "Bug", "Original", "forgiven", "found_by"]
+__all__ = ["BUGS", "Bug", "Original", "caught_by", "missing_check"]
 
 #: A replacement function. It receives the original function, followed by the call's arguments.
-Instead = Callable[..., Any]
+Replacement = Callable[..., Any]
 Original = Callable[..., Any]
 
 
@@ -28,20 +28,20 @@ class Bug(NamedTuple):
     """
 
     rule: str
-    says: str
+    message: str
     name: str
-    instead: Instead
-    places: tuple[tuple[Any, str], ...]
+    replacement: Replacement
+    targets: tuple[tuple[Any, str], ...]
 
     def plant(self, patch: pytest.MonkeyPatch) -> None:
         """Patch the bug in."""
-        for owner, name in self.places:
-            patch.setattr(owner, name, _wrapped(getattr(owner, name), self.instead))
+        for owner, name in self.targets:
+            patch.setattr(owner, name, _wrap(getattr(owner, name), self.replacement))
 
 
-def _wrapped(original: Original, instead: Instead) -> Callable[..., Any]:
-    def call(*given: Any, **named: Any) -> Any:
-        return instead(original, *given, **named)
+def _wrap(original: Original, replacement: Replacement) -> Callable[..., Any]:
+    def call(*args: Any, **kwargs: Any) -> Any:
+        return replacement(original, *args, **kwargs)
 
     return call
 
@@ -49,29 +49,43 @@ def _wrapped(original: Original, instead: Instead) -> Callable[..., Any]:
 BUGS: list[Bug] = []
 
 
-def found_by(rule: str, says: str, *places: tuple[Any, str]) -> Callable[[Instead], Instead]:
+def caught_by(
+    rule: str, message: str, *targets: tuple[Any, str]
+) -> Callable[[Replacement], Replacement]:
     """Register the decorated function as a replacement for `targets` that `rule` must catch."""
 
-    def register(instead: Instead) -> Instead:
-        name = f"{rule}-{instead.__name__.replace('_', '-')}"
-        BUGS.append(Bug(rule, says, name, instead, places))
-        return instead
+    def register(replacement: Replacement) -> Replacement:
+        name = f"{rule}-{replacement.__name__.replace('_', '-')}"
+        BUGS.append(Bug(rule, message, name, replacement, targets))
+        return replacement
 
     return register
 
 
-def forgiven(
-    rule: str, says: str, place: tuple[Any, str], reason: str, instead: Callable[..., Any]
+def missing_check(
+    rule: str,
+    case: str,
+    target: tuple[Any, str],
+    condition: Callable[..., bool],
+    accept: Callable[..., Any],
 ) -> None:
-    """Lists the bug that a batch is taken which should be refused for this reason."""
+    """Register a bug that accepts one kind of invalid batch.
 
-    def check(original: Original, *given: Any, **named: Any) -> Any:
+    Args:
+        rule: The id of the rule that must catch it.
+        case: The rule's name for that kind of batch, as in "a batch with ...".
+        target: The method of the batch planner that rejects it.
+        condition: Tells from the method's arguments whether the batch is of that kind.
+        accept: Runs in place of the method for such a batch.
+    """
+
+    def replacement(original: Original, *args: Any, **kwargs: Any) -> Any:
         try:
-            return original(*given, **named)
-        except _BatchError as misfit:
-            if reason not in str(misfit):
+            return original(*args, **kwargs)
+        except _BatchError:
+            if not condition(*args):
                 raise
-            return instead(*given)
+            return accept(*args)
 
-    name = f"{rule}-forgives-{says.rpartition('with ')[2].strip().replace(' ', '-')}"
-    BUGS.append(Bug(rule, says, name, check, (place,)))
+    name = f"{rule}-accepts-{case.replace(' ', '-')}"
+    BUGS.append(Bug(rule, f"a batch with {case} should raise", name, replacement, (target,)))

@@ -8,6 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from mosaik.errors import InvalidBatch
+from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.storage import LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE
@@ -19,162 +20,192 @@ from mosaik.storage.store.format.segments import Segment
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.store import EngineStore
 
-from .bug import Original, forgiven, found_by
+from .bug import Original, caught_by, missing_check
 
 __all__: list[str] = []
 
 GET_RANGE = (EngineLog, "get_range")
-FOLLOW = (_Draft, "_validate_entries")
+VALIDATE_ENTRIES = (_Draft, "_validate_entries")
 RECORDS = (RecordCodec, "encode")
 
 
-@found_by("LOG-01", "expected 16 random bytes", (store_module, "new_log_record"))
-def store_ids_are_zeros(of: Original, *given: Any) -> Any:
-    return replace(of(*given), hard_state=HardState(store=bytes(16)))
+@caught_by("LOG-01", "expected 16 random bytes", (store_module, "new_log_record"))
+def store_ids_are_zeros(original: Original, *args: Any) -> Any:
+    return replace(original(*args), hard_state=HardState(store=bytes(16)))
 
 
-@found_by("LOG-01", "the same store id", (store_module, "new_log_record"))
-def logs_have_one_store_id(of: Original, _: LogIdentity, store: bytes) -> Any:
-    return replace(of(_, store), hard_state=HardState(store=store))
+@caught_by("LOG-01", "the same store id", (store_module, "new_log_record"))
+def logs_share_a_store_id(original: Original, _: LogIdentity, store: bytes) -> Any:
+    return replace(original(_, store), hard_state=HardState(store=store))
 
 
-@found_by("LOG-02", "returns the indexes [], but last_pruned is 0 and last_id is 1", GET_RANGE)
-def the_last_entry_is_seen_late(of: Original, *given: Any, **named: Any) -> Any:
-    return of(*given, **named)[:-1]
+@caught_by("LOG-02", "returns the indexes [], but last_pruned is 0 and last_id is 1", GET_RANGE)
+def last_entry_is_not_returned(original: Original, *args: Any, **kwargs: Any) -> Any:
+    return original(*args, **kwargs)[:-1]
 
 
-@found_by("LOG-03", "get_range(1, 7)", GET_RANGE)
-def ends_are_exclusive(
-    of: Original, log: EngineLog[Any], first: int, last: int, **named: Any
+@caught_by("LOG-03", "get_range(1, 7)", GET_RANGE)
+def range_end_is_exclusive(
+    original: Original, log: EngineLog[Any], first: int, last: int, **kwargs: Any
 ) -> Any:
-    return of(log, first, last - (last < log.last_id.index), **named)
+    return original(log, first, last - (last < log.last_id.index), **kwargs)
 
 
-@found_by("LOG-03", "get_range(0, 99)", GET_RANGE)
-def what_begins_too_early_is_nothing(
-    of: Original, log: EngineLog[Any], first: int, last: int, **named: Any
+@caught_by("LOG-03", "get_range(0, 99)", GET_RANGE)
+def range_start_is_not_clamped(
+    original: Original, log: EngineLog[Any], first: int, last: int, **kwargs: Any
 ) -> Any:
-    return of(log, first, last, **named) if first > log.last_pruned.index else []
+    return original(log, first, last, **kwargs) if first > log.last_pruned.index else []
 
 
-@found_by("LOG-04", "with limit=0 the pages end at entry 0", GET_RANGE)
-def a_page_may_be_empty(of: Original, *given: Any, limit: int | None = None) -> Any:
-    return of(*given, limit=limit) if limit != 0 else []
+@caught_by("LOG-04", "with limit=0 the pages end at entry 0", GET_RANGE)
+def page_may_be_empty(original: Original, *args: Any, limit: int | None = None) -> Any:
+    return original(*args, limit=limit) if limit != 0 else []
 
 
-@found_by("LOG-04", "a page of 1 entries", GET_RANGE)
-def a_page_is_one_entry(of: Original, *given: Any, limit: int | None = None) -> Any:
-    return of(*given, limit=limit and 1)
+@caught_by("LOG-04", "a page of 1 entries", GET_RANGE)
+def page_has_only_one_entry(original: Original, *args: Any, limit: int | None = None) -> Any:
+    return original(*args, limit=limit and 1)
 
 
-@found_by("LOG-05", "it is missing", (planning, "pack"))
-def large_rows_are_dropped(of: Original, *run: Any) -> list[Segment]:
-    return [row for row in of(*run) if len(row.blob) <= SEGMENT_SIZE + 200]
+@caught_by("LOG-05", "it is missing", (planning, "pack"))
+def large_segments_are_dropped(original: Original, *run: Any) -> list[Segment]:
+    return [row for row in original(*run) if len(row.blob) <= SEGMENT_SIZE + 200]
 
 
-@found_by("LOG-05", "it is too large", (planning, "pack"))
-def the_largest_entry_is_too_large(
-    of: Original, entries: Sequence[Any], sealed: Sequence[bytes]
+@caught_by("LOG-05", "it is too large", (planning, "pack"))
+def largest_entry_is_rejected(
+    original: Original, entries: Sequence[Any], sealed: Sequence[bytes]
 ) -> Any:
     if max(map(len, sealed)) > 1 << 20:
         raise planning._BatchError("it is too large")
-    return of(entries, sealed)
+    return original(entries, sealed)
 
 
-@found_by("LOG-06", "expected term_starts", (planning, "starts_before"))
-def cut_terms_stay_in_the_table(_: Original, starts: Any, _index: int) -> Any:
+@caught_by("LOG-06", "expected term_starts", (planning, "starts_before"))
+def truncated_terms_stay_in_the_table(_: Original, starts: Any, _index: int) -> Any:
     return starts
 
 
-@found_by("LOG-06", "expected term_starts", (planning, "starts_from"))
+@caught_by("LOG-06", "expected term_starts", (planning, "starts_from"))
 def pruned_terms_stay_in_the_table(_: Original, starts: Any, _index: int) -> Any:
     return starts
 
 
-@found_by("LOG-07", "after truncate(200)", (_Draft, "truncate"))
-def the_entry_at_the_cut_stays(of: Original, draft: _Draft, at: int) -> None:
-    of(draft, at + (at == draft.last_id.index))
+@caught_by("LOG-07", "after truncate(200)", (_Draft, "truncate"))
+def truncation_keeps_entry_at_index(original: Original, draft: _Draft, at: int) -> None:
+    original(draft, at + (at == draft.last_id.index))
 
 
-@found_by("LOG-08", "in a batch that truncates", (_Draft, "append"))
-def nothing_follows_a_cut(of: Original, draft: _Draft, entries: Sequence[Any]) -> None:
+@caught_by("LOG-08", "in a batch that truncates", (_Draft, "append"))
+def append_after_truncation_is_rejected(
+    original: Original, draft: _Draft, entries: Sequence[Any]
+) -> None:
     if draft.cut is not None:
         raise planning._BatchError("entries in a batch that truncates")
-    of(draft, entries)
+    original(draft, entries)
 
 
-@found_by("LOG-09", "after prune_prefix(1)", (_Draft, "prune"))
-def one_more_is_pruned(of: Original, draft: _Draft, up_to: int) -> None:
-    of(draft, up_to + bool(up_to))
+@caught_by("LOG-09", "after prune_prefix(1)", (_Draft, "prune"))
+def prune_removes_one_entry_too_many(original: Original, draft: _Draft, up_to: int) -> None:
+    original(draft, up_to + bool(up_to))
 
 
-@found_by("LOG-09", "after pruning all entries", (_Draft, "prune"))
-def pruning_all_forgets_the_end(of: Original, draft: _Draft, up_to: int) -> None:
-    of(draft, up_to)
+@caught_by("LOG-09", "after pruning all entries", (_Draft, "prune"))
+def pruning_everything_clears_last_id(original: Original, draft: _Draft, up_to: int) -> None:
+    original(draft, up_to)
     if draft.last_pruned == draft.last_id:
         draft.last_pruned = draft.last_id = LogId()
 
 
-@found_by("LOG-10", "after reset_to(1099511627776)", (_Draft, "reset"))
-def indices_have_32_bits(of: Original, draft: _Draft, anchor: LogId) -> None:
-    of(draft, anchor._replace(index=anchor.index & 0xFFFFFFFF))
+@caught_by("LOG-10", "after reset_to(1099511627776)", (_Draft, "reset"))
+def indices_have_32_bits(original: Original, draft: _Draft, last_pruned: LogId) -> None:
+    original(draft, last_pruned._replace(index=last_pruned.index & 0xFFFFFFFF))
 
 
-@found_by("LOG-10", "after reset_to(100)", (_Draft, "reset"))
-def a_reset_keeps_the_terms(of: Original, draft: _Draft, anchor: LogId) -> None:
+@caught_by("LOG-10", "after reset_to(100)", (_Draft, "reset"))
+def reset_keeps_term_starts(original: Original, draft: _Draft, last_pruned: LogId) -> None:
     starts = draft.starts
-    of(draft, anchor)
+    original(draft, last_pruned)
     draft.starts = starts
 
 
-def _anyway(_: _Draft, entries: Sequence[Any]) -> Any:
+def _accept(_: _Draft, entries: Sequence[Any]) -> Any:
     return [entry.sealed for entry in entries], [(entries[0].index, entries[0].term)]
 
 
-def _nothing(*_: object) -> None:
+def _ignore(*_: object) -> None:
     """Ignore the request without raising."""
 
 
-forgiven("LOG-11", "a batch with a gap ", FOLLOW, "cannot follow", _anyway)
-forgiven("LOG-11", "a batch with an earlier term", FOLLOW, "after term", _anyway)
-forgiven("LOG-11", "a batch with another predecessor", FOLLOW, "continues an entry", _anyway)
-forgiven("LOG-11", "a batch with an earlier time", FOLLOW, "ms, after", _anyway)
-for part, verb in {"truncate": "truncation", "prune": "pruning", "reset": "reset"}.items():
-    forgiven("LOG-11", f"a batch with a negative {verb}", (_Draft, part), "is not a", _nothing)
+def _has_gap(draft: _Draft, entries: Sequence[Entry[Any]]) -> bool:
+    return entries[0].index > draft.last_id.index + 1
 
 
-@found_by("LOG-11", "a batch with a gap between its entries", FOLLOW)
-def only_the_first_entry_is_checked(of: Original, draft: _Draft, entries: Sequence[Any]) -> Any:
-    of(draft, entries[:1])
-    return _anyway(draft, entries)
+def _has_earlier_term(draft: _Draft, entries: Sequence[Entry[Any]]) -> bool:
+    return entries[0].term < draft.last_id.term
 
 
-@found_by("LOG-11", "but changed the log", (EngineStore, "commit"))
-def the_good_part_of_a_bad_batch_is_written(
-    of: Original, store: EngineStore, batches: Sequence[tuple[Any, WriteBatch[Any]]]
+def _has_wrong_predecessor(draft: _Draft, entries: Sequence[Entry[Any]]) -> bool:
+    first, last_id = entries[0], draft.last_id
+    return first.index == last_id.index + 1 and first.previous != last_id.checksum
+
+
+def _has_zero_timestamp(_: _Draft, entries: Sequence[Entry[Any]]) -> bool:
+    return entries[0].time_ms == 0
+
+
+def _always(*_: object) -> bool:
+    return True
+
+
+missing_check("LOG-11", "a gap", VALIDATE_ENTRIES, _has_gap, _accept)
+missing_check("LOG-11", "an earlier term", VALIDATE_ENTRIES, _has_earlier_term, _accept)
+missing_check(
+    "LOG-11", "a wrong predecessor checksum", VALIDATE_ENTRIES, _has_wrong_predecessor, _accept
+)
+missing_check("LOG-11", "an earlier timestamp", VALIDATE_ENTRIES, _has_zero_timestamp, _accept)
+missing_check("LOG-11", "a negative truncation index", (_Draft, "truncate"), _always, _ignore)
+missing_check("LOG-11", "a negative prune index", (_Draft, "prune"), _always, _ignore)
+missing_check("LOG-11", "a negative reset index", (_Draft, "reset"), _always, _ignore)
+
+
+@caught_by("LOG-11", "a batch with a gap between its entries", VALIDATE_ENTRIES)
+def only_the_first_entry_is_checked(
+    original: Original, draft: _Draft, entries: Sequence[Any]
+) -> Any:
+    original(draft, entries[:1])
+    return _accept(draft, entries)
+
+
+@caught_by("LOG-11", "but changed the log", (EngineStore, "commit"))
+def invalid_batch_is_partly_written(
+    original: Original, store: EngineStore, batches: Sequence[tuple[Any, WriteBatch[Any]]]
 ) -> None:
     try:
-        of(store, batches)
+        original(store, batches)
     except InvalidBatch:
-        of(store, [(log, WriteBatch(hard_state=batch.hard_state)) for log, batch in batches])
+        original(store, [(log, WriteBatch(hard_state=batch.hard_state)) for log, batch in batches])
         raise
 
 
-@found_by("LOG-12", "snapshot-7", (store_module, "plan_batch"))
-def the_first_snapshot_stays(
-    of: Original, batch: WriteBatch[Any], state: Any, *given: Any, **named: Any
+@caught_by("LOG-12", "snapshot-7", (store_module, "plan_batch"))
+def snapshot_is_never_replaced(
+    original: Original, batch: WriteBatch[Any], state: Any, *args: Any, **kwargs: Any
 ) -> Any:
     newer = None if state.snapshot is not None else batch.snapshot
-    return of(replace(batch, snapshot=newer), state, *given, **named)
+    return original(replace(batch, snapshot=newer), state, *args, **kwargs)
 
 
-@found_by("LOG-13", "after reopening once", RECORDS)
-def snapshots_are_not_kept(of: Original, codec: Any, record: Any) -> Any:
-    return of(codec, replace(record, snapshot=None) if isinstance(record, LogRecord) else record)
+@caught_by("LOG-13", "after reopening once", RECORDS)
+def snapshot_is_not_stored(original: Original, codec: Any, record: Any) -> Any:
+    return original(
+        codec, replace(record, snapshot=None) if isinstance(record, LogRecord) else record
+    )
 
 
-@found_by("LOG-13", "has term 1, but term_at returns 4", RECORDS)
-def the_terms_of_old_entries_are_not_kept(of: Original, codec: Any, record: Any) -> Any:
+@caught_by("LOG-13", "has term 1, but term_at returns 4", RECORDS)
+def only_last_term_start_is_stored(original: Original, codec: Any, record: Any) -> Any:
     if isinstance(record, LogRecord):
         record = replace(record, term_starts=record.term_starts[-1:])
-    return of(codec, record)
+    return original(codec, record)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from mosaik.storage import Capability, Change, Description
 from mosaik.storage.backends.memory import MemoryEngine
 
-from .journal import JournalEngine, frame, made_of
+from .journal import JournalEngine, frame, plugin_for
 
 
 class AcksEarly(JournalEngine):
@@ -68,13 +68,13 @@ class KeepsTails(JournalEngine):
 class Buffers(JournalEngine):
     """Writes a commit only when the next one arrives, so the last one is never written."""
 
-    waiting: Sequence[Change] | None = None
+    pending: Sequence[Change] | None = None
 
     def commit(self, changes: Sequence[Change]) -> None:
-        if self.waiting is not None:
-            self.write(frame(self.waiting))
+        if self.pending is not None:
+            self.write(frame(self.pending))
             self.sync_commit()
-        self.waiting = changes
+        self.pending = changes
         MemoryEngine.commit(self, changes)
 
 
@@ -82,8 +82,10 @@ class DeniesSharing(JournalEngine):
     """Syncs once for all logs of a commit, but does not declare `shared-sync`."""
 
     def describe(self) -> Description:
-        told = super().describe()
-        return replace(told, capabilities=told.capabilities - {Capability.SHARED_SYNC})
+        description = super().describe()
+        return replace(
+            description, capabilities=description.capabilities - {Capability.SHARED_SYNC}
+        )
 
 
 class ForgetsDirectory(JournalEngine):
@@ -104,16 +106,16 @@ class HalfCommits(JournalEngine):
 class SplitsBatches(JournalEngine):
     """Writes a batch's deletions and its additions as separate frames."""
 
-    writing: Sequence[Change] = ()
+    current: Sequence[Change] = ()
 
     def write(self, data: bytes) -> None:
-        for change in self.writing:
+        for change in self.current:
             removal = replace(change, segments=(), meta=None)
             super().write(frame([removal]))
         super().write(data)
 
     def commit(self, changes: Sequence[Change]) -> None:
-        self.writing = changes
+        self.current = changes
         super().commit(changes)
 
 
@@ -275,25 +277,25 @@ class TidiesUp(JournalEngine):
         os.truncate(self.path, self.size)
 
 
-class DropsAfterDamage(JournalEngine):
+class DropsAfterCorruption(JournalEngine):
     """Treats the first corrupt frame as the end of the journal."""
 
-    def damaged(self, at: int) -> None:
+    def on_corrupt_frame(self, at: int) -> None:
         """Ignore the corruption."""
 
 
-class CutsDamage(JournalEngine):
+class CutsCorruption(JournalEngine):
     """Reports a corrupt frame, but also truncates the journal there."""
 
-    def damaged(self, at: int) -> None:
+    def on_corrupt_frame(self, at: int) -> None:
         os.truncate(self.path, at)
-        super().damaged(at)
+        super().on_corrupt_frame(at)
 
 
-class DiesOfDamage(JournalEngine):
+class DiesOfCorruption(JournalEngine):
     """Crashes on a corrupt frame."""
 
-    def damaged(self, at: int) -> None:
+    def on_corrupt_frame(self, at: int) -> None:
         os.kill(os.getpid(), signal.SIGSEGV)
 
 
@@ -330,31 +332,31 @@ class Trusts(JournalEngine):
         return body if len(body) == length else None
 
 
-acks_early = made_of("journal-acks-early", AcksEarly)
-acks_full = made_of("journal-acks-full", AcksFull)
-buffers = made_of("journal-buffers", Buffers)
-cuts_damage = made_of("journal-cuts-damage", CutsDamage)
-cuts_last = made_of("journal-cuts-last", CutsLast)
-denies_sharing = made_of("journal-denies-sharing", DeniesSharing)
-dies_of_holes = made_of("journal-dies-of-holes", DiesOfHoles)
-dies_of_damage = made_of("journal-dies-of-damage", DiesOfDamage)
-forgets_directory = made_of("journal-forgets-directory", ForgetsDirectory)
-forgets_vote = made_of("journal-forgets-vote", ForgetsVote)
-half_commits = made_of("journal-half-commits", HalfCommits)
-keeps_tails = made_of("journal-keeps-tails", KeepsTails)
-maps = made_of("journal-maps", Maps)
-mixes_groups = made_of("journal-mixes-groups", MixesGroups)
-opens_slowly = made_of("journal-opens-slowly", OpensSlowly)
-rewrites_in_place = made_of("journal-rewrites-in-place", RewritesInPlace)
-serves_unsynced = made_of("journal-serves-unsynced", ServesUnsynced)
-settles_regardless = made_of("journal-settles-regardless", SettlesRegardless)
-shares_rows = made_of("journal-shares-rows", SharesRows)
-splits_batches = made_of("journal-splits-batches", SplitsBatches)
-swallows_errors = made_of("journal-swallows-errors", SwallowsErrors)
-swallows_writes = made_of("journal-swallows-writes", SwallowsWrites)
-syncs_as_it_lies = made_of("journal-syncs-as-it-lies", SyncsAsItLies)
-tidies_quietly = made_of("journal-tidies-quietly", TidiesQuietly)
-tidies_up = made_of("journal-tidies-up", TidiesUp)
-trusts = made_of("journal-trusts", Trusts)
-tries_again = made_of("journal-tries-again", TriesAgain)
-truncates_lazily = made_of("journal-truncates-lazily", TruncatesLazily)
+acks_early = plugin_for("journal-acks-early", AcksEarly)
+acks_full = plugin_for("journal-acks-full", AcksFull)
+buffers = plugin_for("journal-buffers", Buffers)
+cuts_corruption = plugin_for("journal-cuts-corruption", CutsCorruption)
+cuts_last = plugin_for("journal-cuts-last", CutsLast)
+denies_sharing = plugin_for("journal-denies-sharing", DeniesSharing)
+dies_of_holes = plugin_for("journal-dies-of-holes", DiesOfHoles)
+dies_of_corruption = plugin_for("journal-dies-of-corruption", DiesOfCorruption)
+forgets_directory = plugin_for("journal-forgets-directory", ForgetsDirectory)
+forgets_vote = plugin_for("journal-forgets-vote", ForgetsVote)
+half_commits = plugin_for("journal-half-commits", HalfCommits)
+keeps_tails = plugin_for("journal-keeps-tails", KeepsTails)
+maps = plugin_for("journal-maps", Maps)
+mixes_groups = plugin_for("journal-mixes-groups", MixesGroups)
+opens_slowly = plugin_for("journal-opens-slowly", OpensSlowly)
+rewrites_in_place = plugin_for("journal-rewrites-in-place", RewritesInPlace)
+serves_unsynced = plugin_for("journal-serves-unsynced", ServesUnsynced)
+settles_regardless = plugin_for("journal-settles-regardless", SettlesRegardless)
+shares_rows = plugin_for("journal-shares-rows", SharesRows)
+splits_batches = plugin_for("journal-splits-batches", SplitsBatches)
+swallows_errors = plugin_for("journal-swallows-errors", SwallowsErrors)
+swallows_writes = plugin_for("journal-swallows-writes", SwallowsWrites)
+syncs_as_it_lies = plugin_for("journal-syncs-as-it-lies", SyncsAsItLies)
+tidies_quietly = plugin_for("journal-tidies-quietly", TidiesQuietly)
+tidies_up = plugin_for("journal-tidies-up", TidiesUp)
+trusts = plugin_for("journal-trusts", Trusts)
+tries_again = plugin_for("journal-tries-again", TriesAgain)
+truncates_lazily = plugin_for("journal-truncates-lazily", TruncatesLazily)

@@ -21,7 +21,7 @@ from mosaik.errors import CorruptEntry, StorageFull
 from mosaik.storage import Capability, Change, Description, EnginePlugin, Location, SyncMode
 from mosaik.storage.backends.memory import MemoryEngine
 
-__all__ = ["JournalEngine", "Options", "frame", "made_of", "plugin"]
+__all__ = ["JournalEngine", "Options", "frame", "plugin", "plugin_for"]
 
 _HEAD: Final = struct.Struct(">II")
 _LAST: Final = (1 << 63) - 1
@@ -57,7 +57,7 @@ class JournalEngine(MemoryEngine):
             self.replay(msgspec.msgpack.decode(body, type=list[Change]))
             at += _HEAD.size + len(body)
         if self.body(content, at, torn=True) is not None:
-            self.damaged(at)
+            self.on_corrupt_frame(at)
         self.size = at
 
     def body(self, content: bytes, at: int, *, torn: bool = False) -> bytes | None:
@@ -75,7 +75,7 @@ class JournalEngine(MemoryEngine):
             return body if end < len(content) else None
         return body if len(body) == length and _checksum(body) == checksum else None
 
-    def damaged(self, at: int) -> None:
+    def on_corrupt_frame(self, at: int) -> None:
         raise CorruptEntry(0, f"the frame at byte {at} of the journal is corrupt")
 
     def replay(self, changes: Sequence[Change]) -> None:
@@ -149,14 +149,14 @@ class JournalEngine(MemoryEngine):
             self.file = -1
 
 
-def made_of(scheme: str, engine: type[JournalEngine]) -> EnginePlugin[Options]:
+def plugin_for(scheme: str, engine: type[JournalEngine]) -> EnginePlugin[Options]:
     """Return the plugin for an engine class."""
 
-    def connect(place: Location, _options: Options) -> JournalEngine:
-        assert place.path is not None
-        return engine(place.path)
+    def connect(location: Location, _options: Options) -> JournalEngine:
+        assert location.path is not None
+        return engine(location.path)
 
     return EnginePlugin(scheme, Options, connect, capabilities=frozenset(Capability))
 
 
-plugin = made_of("journal", JournalEngine)
+plugin = plugin_for("journal", JournalEngine)

@@ -11,7 +11,7 @@ from pathlib import Path
 from mosaik.storage import Change
 from mosaik.storage.backends.memory import MemoryEngine
 
-from .journal import JournalEngine, frame, made_of
+from .journal import JournalEngine, frame, plugin_for
 
 
 class Served(JournalEngine):
@@ -34,20 +34,20 @@ class Served(JournalEngine):
 class AcksEarly(Served):
     """A server that writes a commit only when the next one arrives."""
 
-    waiting: Sequence[Change] | None = None
+    pending: Sequence[Change] | None = None
 
     def keep(self, changes: Sequence[Change]) -> None:
-        if self.waiting is not None:
-            self.write(frame(self.waiting))
-        self.waiting = changes
+        if self.pending is not None:
+            self.write(frame(self.pending))
+        self.pending = changes
         MemoryEngine.commit(self, changes)
 
     def close(self) -> None:
         """Write the last commit, unless the server was killed."""
-        if self.waiting is not None and self.starts.read_bytes() == self.started:
-            self.write(frame(self.waiting))
+        if self.pending is not None and self.starts.read_bytes() == self.started:
+            self.write(frame(self.pending))
         super().close()
 
 
-served = made_of("served", Served)
-acks_early = made_of("served-acks-early", AcksEarly)
+served = plugin_for("served", Served)
+acks_early = plugin_for("served-acks-early", AcksEarly)

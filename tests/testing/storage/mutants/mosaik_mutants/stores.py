@@ -30,16 +30,16 @@ from mosaik.storage.store.format.segments import HEAD_SIZE, all_segments
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.open import SidecarFiles, open_engine_store
 
-from .engines import Buffers, DropsAfterDamage, FallsBack, Trusts
+from .engines import Buffers, DropsAfterCorruption, FallsBack, Trusts
 from .journal import JournalEngine, Options
 
 _HEADER = struct.Struct(">BBHIQQQII")
 
 
-class Log:
+class LogProxy:
     """A proxy for a log."""
 
-    def __init__(self, inner: EngineLog[Any], store: Environment) -> None:
+    def __init__(self, inner: EngineLog[Any], store: StoreProxy) -> None:
         self.inner = inner
         self.store = store
 
@@ -53,10 +53,10 @@ class Log:
         self.write(WriteBatch(entries=entries))
 
 
-class Environment:
+class StoreProxy:
     """A proxy for a store."""
 
-    log_type: type[Log] = Log
+    log_type: type[LogProxy] = LogProxy
 
     def __init__(self, inner: Store) -> None:
         self.inner = inner
@@ -65,7 +65,7 @@ class Environment:
         return getattr(self.inner, name)
 
     def log(self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None) -> Any:
-        return self.log_type(self.inner.log(identity, decode), self)  # type: ignore[arg-type]  # any of the wrappers here
+        return self.log_type(self.inner.log(identity, decode), self)  # type: ignore[arg-type]  # any of the proxies here
 
     def commit(self, batches: Sequence[tuple[Any, WriteBatch[Any]]]) -> None:
         self.inner.commit([(getattr(log, "inner", log), batch) for log, batch in batches])
@@ -80,24 +80,24 @@ class Plugin(EnginePlugin[Options]):
     def __init__(
         self,
         scheme: str,
-        above: type[Environment] = Environment,
+        proxy: type[StoreProxy] = StoreProxy,
         engine: type[JournalEngine] = JournalEngine,
         *,
         lock: bool = True,
         watermark: bool = True,
     ) -> None:
-        def connect(place: Location, _options: Options) -> JournalEngine:
-            assert place.path is not None
-            return engine(place.path)
+        def connect(location: Location, _options: Options) -> JournalEngine:
+            assert location.path is not None
+            return engine(location.path)
 
         super().__init__(scheme, Options, connect, capabilities=frozenset(Capability))
-        self.above = above
+        self.proxy = proxy
         self.lock = lock
         self.watermark = watermark
 
     def open(self, url: StorageURL, options: Options, *, data_dir: Path | None, peer: bytes) -> Any:
         if self.lock and self.watermark:
-            return self.above(super().open(url, options, data_dir=data_dir, peer=peer))
+            return self.proxy(super().open(url, options, data_dir=data_dir, peer=peer))
         path = Path(url.path)
         path.mkdir(parents=True, exist_ok=True)
         beside = SidecarFiles(path / f"lock.{os.getpid()}", path / "mosaik.watermark")
@@ -110,7 +110,7 @@ class Plugin(EnginePlugin[Options]):
         )
 
 
-class AcceptsGaps(Environment):
+class AcceptsGaps(StoreProxy):
     """Silently drops entries that leave a gap, instead of rejecting them."""
 
     def commit(self, batches: Sequence[tuple[Any, WriteBatch[Any]]]) -> None:
@@ -125,7 +125,7 @@ class AcceptsGaps(Environment):
         return bool(batch.entries) and batch.entries[0].index > log.last_id.index + 1
 
 
-class TakesSecondVotes(Environment):
+class TakesSecondVotes(StoreProxy):
     """Accepts a second vote in a term without raising."""
 
     def commit(self, batches: Sequence[tuple[Any, WriteBatch[Any]]]) -> None:
@@ -139,7 +139,7 @@ class TakesSecondVotes(Environment):
             super().commit([(log, replace(batch, hard_state=None))])
 
 
-class UnpagedLog(Log):
+class UnpagedLog(LogProxy):
     """Ignores the `limit` of `get_range`."""
 
     def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[Any]]:
@@ -147,36 +147,36 @@ class UnpagedLog(Log):
         return self.inner.get_range(first, last)
 
 
-class Unpaged(Environment):
+class Unpaged(StoreProxy):
     """A store of `UnpagedLog`s."""
 
     log_type = UnpagedLog
 
 
-class HoldsBack(Environment):
+class HoldsBack(StoreProxy):
     """Makes the second half of a batch visible only when the next batch arrives."""
 
     def __init__(self, inner: Store) -> None:
         super().__init__(inner)
-        self.held: dict[bytes, tuple[Any, Sequence[Entry[Any]]]] = {}
+        self.withheld: dict[bytes, tuple[Any, Sequence[Entry[Any]]]] = {}
 
     def commit(self, batches: Sequence[tuple[Any, WriteBatch[Any]]]) -> None:
         for log, batch in batches:
             group = log.inner.identity.group
-            waiting = self.held.pop(group, (log, ()))[1]
+            pending = self.withheld.pop(group, (log, ()))[1]
             half = len(batch.entries) // 2
-            shown = [*waiting, *batch.entries[: len(batch.entries) - half]]
-            self.held[group] = (log, batch.entries[len(batch.entries) - half :])
-            super().commit([(log, replace(batch, entries=shown))])
+            visible = [*pending, *batch.entries[: len(batch.entries) - half]]
+            self.withheld[group] = (log, batch.entries[len(batch.entries) - half :])
+            super().commit([(log, replace(batch, entries=visible))])
 
     def close(self) -> None:
-        for log, waiting in self.held.values():
-            super().commit([(log, WriteBatch(entries=waiting))])
-        self.held.clear()
+        for log, pending in self.withheld.values():
+            super().commit([(log, WriteBatch(entries=pending))])
+        self.withheld.clear()
         self.inner.close()
 
 
-class CutsSuspects(Environment):
+class CutsSuspects(StoreProxy):
     """Truncates a suspect tail on open, so that the next open no longer reports it."""
 
     def log(self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None) -> Any:
@@ -187,7 +187,7 @@ class CutsSuspects(Environment):
         return log
 
 
-class UncheckedLog(Log):
+class UncheckedLog(LogProxy):
     """Serves entries with wrong checksums."""
 
     def get_range(self, first: int, last: int, *, limit: int | None = None) -> list[Entry[Any]]:
@@ -214,7 +214,7 @@ class UncheckedLog(Log):
         return found
 
 
-class Unchecked(Environment):
+class Unchecked(StoreProxy):
     """A store of `UncheckedLog`s."""
 
     log_type = UncheckedLog
@@ -237,7 +237,7 @@ class SyncOptions(Struct, frozen=True):
     sync: SyncMode = SyncMode.FULL
 
 
-class MarksEnds(Environment):
+class MarksEnds(StoreProxy):
     """Records only the end of each log in the watermark, and not the metadata revision."""
 
     def __init__(self, inner: Store) -> None:
@@ -248,10 +248,10 @@ class MarksEnds(Environment):
         marks.acknowledge = lambda log, mark: acknowledge(log, mark._replace(revision=0))  # type: ignore[method-assign]  # the planted bug
 
 
-def _connect_unsynced(place: Location, options: SyncOptions) -> JournalEngine:
+def _connect_unsynced(location: Location, options: SyncOptions) -> JournalEngine:
     """With `sync=os`, return an engine that buffers each commit until the next."""
-    assert place.path is not None
-    return (Buffers if options.sync is SyncMode.OS else JournalEngine)(place.path)
+    assert location.path is not None
+    return (Buffers if options.sync is SyncMode.OS else JournalEngine)(location.path)
 
 
 accepts_gaps = Plugin("journal-accepts-gaps", AcceptsGaps)
@@ -266,8 +266,8 @@ careless = Careless("journal-careless")
 cuts_suspects = Plugin("journal-cuts-suspects", CutsSuspects, Trusts)
 falls_back = Plugin("journal-falls-back", engine=FallsBack, watermark=False)
 holds_back = Plugin("journal-holds-back", HoldsBack)
-keeps_no_mark = Plugin("journal-keeps-no-mark", engine=DropsAfterDamage, watermark=False)
-marks_ends = Plugin("journal-marks-ends", MarksEnds, DropsAfterDamage)
+keeps_no_mark = Plugin("journal-keeps-no-mark", engine=DropsAfterCorruption, watermark=False)
+marks_ends = Plugin("journal-marks-ends", MarksEnds, DropsAfterCorruption)
 takes_second_votes = Plugin("journal-takes-second-votes", TakesSecondVotes)
 unpaged = Plugin("journal-unpaged", Unpaged)
 unchecked = Plugin("journal-unchecked", Unchecked, Trusts)

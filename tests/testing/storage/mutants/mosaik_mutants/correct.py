@@ -6,7 +6,7 @@ import ctypes
 import errno
 import os
 
-from .journal import JournalEngine, made_of
+from .journal import JournalEngine, plugin_for
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
 
@@ -48,7 +48,7 @@ class WritesAtOnce(JournalEngine):
         """Do nothing: the write was synchronous."""
 
 
-needs_disk = made_of("journal-needs-disk", NeedsDisk)
-syncs_all = made_of("journal-syncs-all", SyncsAll)
-syncs_times = made_of("journal-syncs-times", SyncsTimes)
-writes_at_once = made_of("journal-writes-at-once", WritesAtOnce)
+needs_disk = plugin_for("journal-needs-disk", NeedsDisk)
+syncs_all = plugin_for("journal-syncs-all", SyncsAll)
+syncs_times = plugin_for("journal-syncs-times", SyncsTimes)
+writes_at_once = plugin_for("journal-writes-at-once", WritesAtOnce)

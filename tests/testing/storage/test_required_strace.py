@@ -12,20 +12,22 @@ import pytest
 from tests.storage.stores import ROOT, require
 
 #: One test of the kit itself and one conformance test.
-TRIED = (
-    "tests/testing/storage/test_mutants.py::test_the_sound_store_is_not[POWER-01]",
+TESTS = (
+    "tests/testing/storage/test_mutants.py::test_correct_backend_passes_rule[POWER-01]",
     "tests/testing/storage/test_conformance.py::TestLmdb::test_rule[POWER-01]",
 )
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("required", "found"), [("", "skipped"), ("shared-data,strace", "failed")])
-def test_missing_strace_skips_unless_required(required: str, found: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("required", "outcome"), [("", "skipped"), ("shared-data,strace", "failed")]
+)
+def test_missing_strace_skips_unless_required(required: str, outcome: str, tmp_path: Path) -> None:
     require("lmdb")
     environment = {**os.environ, "MOSAIK_REQUIRE": required, "PATH": str(tmp_path)}
     options = ["-q", "-p", "no:cacheprovider", "-p", "no:xdist"]
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", *options, *TRIED],
+        [sys.executable, "-m", "pytest", *options, *TESTS],
         env=environment,
         cwd=ROOT,
         capture_output=True,
@@ -33,6 +35,6 @@ def test_missing_strace_skips_unless_required(required: str, found: str, tmp_pat
         check=False,
     )
     last = done.stdout.strip().splitlines()[-1]
-    assert found in last, done.stdout
+    assert outcome in last, done.stdout
     assert "passed" not in last, done.stdout
-    assert ("strace is required: " in done.stdout) == (found == "failed"), done.stdout
+    assert ("strace is required: " in done.stdout) == (outcome == "failed"), done.stdout

@@ -1,0 +1,126 @@
+"""Planted bugs in closing, verifying and opening stores, and in their identity checks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from msgspec.structs import replace
+
+from mosaik.errors import StorageClosed, StorageFull
+from mosaik.primitives.hard_state import HardState
+from mosaik.storage import LogIdentity
+from mosaik.storage.backends.lmdb.engine import LmdbEngine
+from mosaik.storage.store import catalog, open, ownership
+from mosaik.storage.store import store as store_module
+from mosaik.storage.store.format import metadata
+from mosaik.storage.store.format.metadata import RecordCodec, log_record
+from mosaik.storage.store.format.watermark import Mark, Watermark
+from mosaik.storage.store.pool import SharedStore
+from mosaik.storage.store.store import EngineStore
+
+from .bug import Original, caught_by
+
+__all__: list[str] = []
+
+
+@caught_by("READ-02", "get on a closed store should", (SharedStore, "close"))
+def close_does_nothing(*_: object) -> None:
+    """Do nothing."""
+
+
+@caught_by("READ-02", "should raise StorageClosed, but raised", (EngineStore, "_require_usable"))
+def closed_store_raises_wrong_error(original: Original, *args: Any) -> Any:
+    try:
+        return original(*args)
+    except StorageClosed as error:
+        raise AttributeError("'NoneType' object has no attribute 'rows'") from error
+
+
+@caught_by("READ-02", "it is closed already", (SharedStore, "close"))
+def second_close_raises(original: Original, store: SharedStore) -> None:
+    if store._opened is None:
+        raise StorageClosed("it is closed already")
+    original(store)
+
+
+@caught_by("READ-03", "reported the progress []", (store_module, "verify"))
+def verify_reports_no_progress(original: Original, log: Any, url: str, _: object) -> None:
+    original(log, url)
+
+
+@caught_by("READ-04", "the description changed", (EngineStore, "describe"))
+def description_depends_on_content(original: Original, store: EngineStore) -> Any:
+    return replace(original(store), settings={"logs": str(len(store.logs()))})
+
+
+@caught_by("READ-05", "entry 6 cannot follow 0", (open, "share"))
+def second_open_is_not_shared(
+    _: Original, _key: str, _options: object, open_: Callable[[], Any], **_named: object
+) -> Any:
+    return open_()
+
+
+@caught_by("ERR-08", "were accepted into a map", (LmdbEngine, "commit"))
+def full_map_is_ignored(original: Original, *args: Any) -> None:
+    with suppress(StorageFull):
+        original(*args)
+
+
+_IDENTITY = (store_module, "check_identity")
+_PARTS = (store_module, "check_components")
+_PARTS_OF_OTHERS = (catalog, "check_components")
+_STORE = (ownership, "_check_store")
+
+
+@caught_by("IDENT-02", "another node's store", _STORE, _IDENTITY, _PARTS)
+@caught_by("IDENT-03", "opening a log for another node", _IDENTITY)
+@caught_by("IDENT-04", "different components", _PARTS, _PARTS_OF_OTHERS)
+@caught_by("IDENT-06", "replaced with another node's files", _STORE, _IDENTITY, _PARTS)
+def identity_is_not_checked(*_: object) -> None:
+    """Accept any identity."""
+
+
+@caught_by("IDENT-04", "the error says", (ownership, "_difference"))
+def wrong_component_is_named(*_: object) -> tuple[str, str, str]:
+    return "machine", "0.5", "0.25"
+
+
+@caught_by("IDENT-05", "a different key", (store_module, "check_components"))
+def keys_are_not_compared(
+    original: Original, identity: LogIdentity, stored: LogIdentity, url: str
+) -> None:
+    if identity.group != stored.group:
+        original(identity, stored, url)
+
+
+@caught_by("IDENT-07", "40 entries were acknowledged", (Watermark, "mark"))
+def watermark_is_ignored(*_: object) -> Mark:
+    return Mark()
+
+
+@caught_by("IDENT-08", "a newer format", (RecordCodec, "decode"))
+def formats_are_not_compared(original: Original, codec: Any, blob: bytes, **kwargs: Any) -> Any:
+    body = blob[metadata._HEAD.size :]
+    old = metadata._HEAD.pack(metadata.FORMAT, metadata._checksum(metadata.FORMAT, body)) + body
+    return original(codec, old, **kwargs)
+
+
+@caught_by("IDENT-09", "after a reboot", (ownership, "_was_unsynced_at_reboot"))
+def boot_id_is_not_compared(*_: object) -> bool:
+    return False
+
+
+@caught_by(
+    "IDENT-09", "kept its store id", (open, "is_invalidated_by_reboot"), (ownership, "_emptied")
+)
+def emptied_log_keeps_its_store_id(original: Original, *args: Any) -> Any:
+    if original.__name__ == "is_invalidated_by_reboot":
+        # Act as if the watermark named no owner, so that the store is emptied, not removed.
+        return False
+    engine, key, *_ = args
+    old = log_record.decode(engine.meta(key), url="")
+    fresh = log_record.decode(original(*args), url="")
+    kept = HardState(store=old.hard_state.store)
+    return log_record.encode(replace(fresh, hard_state=kept))
