@@ -216,8 +216,8 @@ def _captured_values(value: object) -> list[Any]:
     """Return the values in a function's closure and its default arguments."""
     if not isinstance(value, FunctionType):
         return []
-    kept = [*map(_contents, value.__closure__ or ()), *(value.__defaults__ or ())]
-    return [*kept, value.__kwdefaults__] if value.__kwdefaults__ else kept
+    captured = [*map(_contents, value.__closure__ or ()), *(value.__defaults__ or ())]
+    return [*captured, value.__kwdefaults__] if value.__kwdefaults__ else captured
 
 
 def _contents(cell: CellType) -> Any:

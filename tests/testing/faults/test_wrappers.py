@@ -328,11 +328,11 @@ def test_wrapped_bare_scheme_uses_data_directory(opened: Opener, tmp_path: Path)
         ("faulty+sqlite:///x.db?sync=never", "is one of full, os, not .never."),
         ("slow+sqlite:///x.db?delay=long", "not a length of time such as"),
         ("slow+sqlite:///x.db", "needs the option 'delay'"),
-        ("faulty", r"say of which, as in faulty\+sqlite"),
+        ("faulty", r"name that one too, as in faulty\+sqlite"),
         ("faulty+:///x.db", "name that one too"),
         ("faulty++sqlite:///x.db", "no other"),
         ("sqlite+lmdb:///x", "sqlite storage wraps no other"),
-        ("faulty+slow:///x.db?delay=1", "slow storage stands in front of another"),
+        ("faulty+slow:///x.db?delay=1", "slow storage wraps another backend"),
     ],
 )
 def test_invalid_wrapper_url_is_rejected_before_opening(

@@ -51,8 +51,8 @@ class Machine:
     def root(self) -> Inode:
         return self.disk.nodes[0]
 
-    def make(self, path: str, *, directory: bool = False) -> Inode:
-        return self.disk.make(path, f"make {path}", self.clock.tick(), directory=directory)
+    def create(self, path: str, *, directory: bool = False) -> Inode:
+        return self.disk.create(path, f"make {path}", self.clock.tick(), directory=directory)
 
     def write(self, node: Inode, at: int, data: bytes) -> int:
         return self.disk.write(node, at, data, f"write {at}", self.clock.tick()).number
@@ -62,7 +62,7 @@ class Machine:
 
     def file(self, path: str, content: bytes) -> Inode:
         """Create a file whose name and contents are durable."""
-        node = self.make(path)
+        node = self.create(path)
         self.write(node, 0, content)
         self.sync(node, self.root)
         return node
@@ -78,7 +78,7 @@ def trees(point: CrashPoint, *, holes: bool = False) -> list[FileTree]:
 
 
 def test_new_file_may_be_lost_until_directory_is_synced(machine: Machine) -> None:
-    node = machine.make("a")
+    node = machine.create("a")
     machine.write(node, 0, b"x")
     machine.sync(node)
     unsynced = machine.disk.add_crash_point("")
@@ -92,8 +92,8 @@ def test_new_file_may_be_lost_until_directory_is_synced(machine: Machine) -> Non
 
 
 def test_synced_file_may_be_lost_with_its_unsynced_parent(machine: Machine) -> None:
-    directory = machine.make("d", directory=True)
-    node = machine.make("d/a")
+    directory = machine.create("d", directory=True)
+    node = machine.create("d/a")
     machine.write(node, 0, b"x")
     machine.sync(node, directory)
     assert trees(machine.disk.add_crash_point("")) == [{}, {"d": None, "d/a": b"x"}]
@@ -118,14 +118,14 @@ def test_sync_covers_only_writes_that_returned_before_it(machine: Machine) -> No
 
 
 def test_directory_changes_persist_in_order(machine: Machine) -> None:
-    machine.make("a")
-    machine.make("b")
+    machine.create("a")
+    machine.create("b")
     assert trees(machine.disk.add_crash_point("")) == [{}, {"a": b""}, {"a": b"", "b": b""}]
 
 
 def test_unsynced_rename_may_be_lost(machine: Machine) -> None:
     machine.file("old", b"1")
-    fresh = machine.make("new")
+    fresh = machine.create("new")
     machine.write(fresh, 0, b"2")
     machine.sync(fresh, machine.root)
     machine.disk.name([("new", None), ("old", fresh.number)], "rename", machine.clock.tick())
@@ -135,7 +135,7 @@ def test_unsynced_rename_may_be_lost(machine: Machine) -> None:
 
 
 def test_rename_across_directories_is_atomic(machine: Machine) -> None:
-    directory = machine.make("d", directory=True)
+    directory = machine.create("d", directory=True)
     node = machine.file("a", b"x")
     machine.sync(directory)
     machine.disk.name([("a", None), ("d/a", node.number)], "rename", machine.clock.tick())
@@ -155,7 +155,7 @@ def test_replay_follows_hard_link() -> None:
             '"' + "".join(f"\\x{byte:02x}" for byte in path.encode()) + '"' for path in paths
         )
         opened = Descriptor(3, paths[0], deleted=False) if name == "open" else None
-        return Syscall(1, name, text, 0, opened, injected=False, began=0, ended=0)
+        return Syscall(1, name, text, 0, opened, is_injected=False, began=0, ended=0)
 
     created, linked, removed = (
         call("open", "/s/a"),
@@ -229,7 +229,7 @@ def test_write_is_torn_at_file_sector_boundaries(machine: Machine) -> None:
 
 
 def test_changes_to_never_synced_files_are_listed_separately(machine: Machine) -> None:
-    node, notes = machine.file("a", b"1"), machine.make("notes")
+    node, notes = machine.file("a", b"1"), machine.create("notes")
     machine.sync(machine.root)
     machine.write(notes, 0, b"?")
     machine.write(node, 1, b"2")
@@ -308,7 +308,7 @@ def test_thorough_option_checks_every_crash_state(
 
     monkeypatch.setattr(power, "record", recorded)
     monkeypatch.setattr(power, "Reopener", LosslessReopener)
-    for options, tried in ((), minimum + 120), (("--thorough",), every):
+    for options, count in ((), minimum + 120), (("--thorough",), every):
         assert main(["storage", "check", "memory", "--only", "POWER-03", *options]) == 0
-        assert f"; {tried} disks tried that a power" in capsys.readouterr().out
+        assert f"; {count} crash states tested" in capsys.readouterr().out
     assert every > minimum + 120

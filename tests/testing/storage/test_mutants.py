@@ -46,7 +46,7 @@ CAUGHT_BY = {
     "buffers": ("READ-06", "a log lacks the last vote, truncation or other change"),
     "careless": ("ERR-06", "available: expected a StorageError, observed untyped OSError"),
     "cuts-corruption": ("CORR-05", "after the byte was restored, observed a storage error"),
-    "cuts-last": ("LOG-08", "CorruptEntry: entry 1 is damaged: it is missing"),
+    "cuts-last": ("LOG-08", "CorruptEntry: entry 1 is corrupt: it is missing"),
     "cuts-suspects": ("CORR-02", "the first open gave the state of step 32 with a suspect tail"),
     "denies-sharing": ("BATCH-05", "declare shared-sync"),
     "dies-of-corruption": ("CORR-01", "a crash: the worker process died with SIGSEGV"),
@@ -109,7 +109,7 @@ CAUGHT_BY = {
     ),
     "unchecked": (
         "CORR-01",
-        "but observed a state that matches no step: get_range returns the indexes",
+        "but observed a state that matches no step: a: 0..",
     ),
     "unpaged": ("LOG-04", "with limit=0 a page of"),
 }

@@ -82,8 +82,8 @@ def test_trace_marks_only_injected_failure(context: RuleContext) -> None:
             worker.send("run", 0, 1, 1)
             assert worker.receive_until("ran")[-2].startswith("failed 1 StoragePoisoned")
         syncs = [call for call in calls if call.name == sync_of("sqlite")]
-        assert (syncs[0].injected, syncs[0].result) == (True, -1)
-        assert all(not call.injected for call in syncs[1:])
+        assert (syncs[0].is_injected, syncs[0].result) == (True, -1)
+        assert all(not call.is_injected for call in syncs[1:])
         assert "failed 1 StoragePoisoned" in " ".join(call.reply for call in calls)
 
 

@@ -31,24 +31,24 @@ class CrashState(NamedTuple):
 
     Attributes:
         point: The crash point.
-        kept: The numbers of the changes that reached the disk.
+        persisted: The numbers of the changes that reached the disk.
         torn: For each torn write among them, the sectors that reached the disk.
         holes: Whether a file's length may reach the disk before its data. See `CrashPoint.tree`.
     """
 
     point: CrashPoint
-    kept: frozenset[int]
+    persisted: frozenset[int]
     torn: Mapping[int, frozenset[int]]
     holes: bool = False
 
     @property
     def tree(self) -> FileTree:
         """The files found after the reboot."""
-        return self.point.tree(self.kept, self.torn, holes=self.holes)
+        return self.point.tree(self.persisted, self.torn, holes=self.holes)
 
     def __str__(self) -> str:
         changes = [*self.point.unsynced, *self.point.never_synced]
-        lost = [change.call for change in changes if change.number not in self.kept]
+        lost = [change.call for change in changes if change.number not in self.persisted]
         torn = [change.call for change in changes if change.number in self.torn]
         parts = [f"power lost before {self.point.before}"]
         parts += [f"without {_brief(lost)}"] * bool(lost)
@@ -76,18 +76,21 @@ def prefix_states(points: Sequence[CrashPoint]) -> list[CrashState]:
     They include the extreme states. Each distinct file tree appears once, at the last crash point
     that can produce it, because the most steps are acknowledged there.
     """
-    found: dict[int, CrashState] = {}
+    by_tree: dict[int, CrashState] = {}
     for point in points:
         changes = [*point.unsynced, *point.never_synced]
-        kept = [
+        persisted = [
             point.feasible_subset(
                 {change.number for change in changes if change.number <= last.number}
             )
             for last in point.unsynced
         ]
-        for crash in [*extreme_states([point]), *(CrashState(point, each, {}) for each in kept)]:
-            found[hash(frozenset(crash.tree.items()))] = crash
-    return list(found.values())
+        for crash in [
+            *extreme_states([point]),
+            *(CrashState(point, each, {}) for each in persisted),
+        ]:
+            by_tree[hash(frozenset(crash.tree.items()))] = crash
+    return list(by_tree.values())
 
 
 def crash_states(
@@ -103,12 +106,16 @@ def crash_states(
     for point in points:
         seen: set[tuple[frozenset[int], tuple[tuple[int, frozenset[int]], ...]]] = set()
         for chosen in _subsets(point.unsynced, rng):
-            kept = point.feasible_subset(chosen | _prefix(point.never_synced, rng), holes=holes)
-            writes = [change for change in point.unsynced if change.number in kept and change.data]
+            persisted = point.feasible_subset(
+                chosen | _prefix(point.never_synced, rng), holes=holes
+            )
+            writes = [
+                change for change in point.unsynced if change.number in persisted and change.data
+            ]
             for torn in ({}, *_tear_one_write(writes, rng, holes=holes)):
                 # Without holes, appends that follow a torn append are lost too.
-                whole = kept if holes else _without_later_appends(point, kept, torn)
-                crash = whole & kept, tuple((n, torn[n]) for n in torn if n in whole)
+                whole = persisted if holes else _without_later_appends(point, persisted, torn)
+                crash = whole & persisted, tuple((n, torn[n]) for n in torn if n in whole)
                 if crash not in seen:
                     seen.add(crash)
                     yield CrashState(point, crash[0], dict(crash[1]), holes)
@@ -158,19 +165,19 @@ def _tear_one_write(
     change = rng.choice(torn)
     count = len(change.sectors)
     if change.grows and not holes:
-        kept = frozenset(range(rng.randrange(count)))
+        persisted = frozenset(range(rng.randrange(count)))
     else:
         share = rng.choice([0, 0.5]) if holes and change.grows else 0.5
-        kept = frozenset(n for n in range(count) if rng.random() < share)
-    yield {change.number: kept}
+        persisted = frozenset(n for n in range(count) if rng.random() < share)
+    yield {change.number: persisted}
 
 
 def _without_later_appends(
-    point: CrashPoint, kept: frozenset[int], torn: Mapping[int, frozenset[int]]
+    point: CrashPoint, persisted: frozenset[int], torn: Mapping[int, frozenset[int]]
 ) -> frozenset[int]:
-    """Return `kept` without the appends that follow a torn append."""
+    """Return `persisted` without the appends that follow a torn append."""
     short = {n for n in torn if any(c.number == n and c.grows for c in point.unsynced)}
-    return point.feasible_subset(kept - short) | short
+    return point.feasible_subset(persisted - short) | short
 
 
 def write_tree(tree: FileTree, directory: Path) -> None:

@@ -101,8 +101,8 @@ class Inode:
 
     Attributes:
         size: The file's length as processes see it.
-        mapped: Whether it has a writable shared mapping, whose writes cannot be traced.
-        synced: Whether it is ever synced, which suggests that the store relies on its contents.
+        is_mapped: Whether it has a writable shared mapping, whose writes cannot be traced.
+        is_synced: Whether it is ever synced, which suggests that the store relies on its contents.
     """
 
     def __init__(self, number: int, *, directory: bool) -> None:
@@ -112,8 +112,8 @@ class Inode:
         self.names: dict[str, int] = {}
         self.changes: list[_TrackedChange] = []
         self.size = 0
-        self.mapped = False
-        self.synced = directory
+        self.is_mapped = False
+        self.is_synced = directory
 
     def set_state(self, numbers: Collection[int], state: SyncState) -> None:
         """Set the state of some changes, and fold leading durable changes into the contents."""
@@ -167,9 +167,9 @@ def _apply_writes(
             del result[change.size :]
             result.extend(bytes(change.size - len(result)))
             continue
-        kept = torn.get(change.number)
+        persisted = torn.get(change.number)
         for number, (start, end) in enumerate(change.sectors):
-            if kept is None or number in kept:
+            if persisted is None or number in persisted:
                 at = change.at + start
                 result.extend(bytes(max(0, at - len(result))))
                 result[at : change.at + end] = change.data[start:end]
@@ -231,7 +231,7 @@ class CrashPoint:
 
     def _is_in_synced_file(self, change: DiskChange) -> bool:
         # Evaluated lazily: whether a file is ever synced is known only at the end of the trace.
-        return any(self._nodes[number].node.synced for number in change.nodes)
+        return any(self._nodes[number].node.is_synced for number in change.nodes)
 
     def feasible_subset(self, chosen: Collection[int], *, holes: bool = False) -> frozenset[int]:
         """Return the chosen changes that a file system could persist without the unchosen ones.
@@ -242,18 +242,18 @@ class CrashPoint:
         """
         blocked: set[int] = set()
         not_grown: set[int] = set()
-        kept: set[int] = set()
+        persisted: set[int] = set()
         for change, state, _ in self._undurable:
             is_blocked = not blocked.isdisjoint(change.nodes)
             if change.grows and not holes:
                 is_blocked = is_blocked or not not_grown.isdisjoint(change.nodes)
             if change.number in chosen and not is_blocked:
-                kept.add(change.number)
+                persisted.add(change.number)
             elif state is SyncState.PENDING and change.is_barrier:
                 blocked.update(change.nodes)
             elif state is SyncState.PENDING and change.grows:
                 not_grown.update(change.nodes)
-        return frozenset(kept)
+        return frozenset(persisted)
 
     def is_durable_path(self, path: str) -> bool:
         """Return True if `path` refers to the same inode after any crash at this point."""
@@ -271,7 +271,7 @@ class CrashPoint:
 
     def tree(
         self,
-        kept: Collection[int],
+        persisted: Collection[int],
         torn: Mapping[int, Collection[int]] | None = None,
         *,
         holes: bool = False,
@@ -279,7 +279,7 @@ class CrashPoint:
         """Return the files found after a reboot if the given unsynced changes reached the disk.
 
         Args:
-            kept: The numbers of those changes.
+            persisted: The numbers of those changes.
             torn: For each torn write, the sectors that reached the disk.
             holes: A torn append extends the file to its full length, and the missing sectors are
                 zeros.
@@ -291,7 +291,7 @@ class CrashPoint:
             present = [
                 tracked.change
                 for tracked in snapshot.changes
-                if tracked.state is SyncState.DURABLE or tracked.change.number in kept
+                if tracked.state is SyncState.DURABLE or tracked.change.number in persisted
             ]
             if not snapshot.node.directory:
                 result[path] = _apply_writes(snapshot.content, present, torn or {}, holes=holes)
@@ -340,7 +340,7 @@ class DiskModel:
             node = self._nodes[number]
         return node
 
-    def make(self, path: str, call: str, ended: int, *, directory: bool) -> Inode:
+    def create(self, path: str, call: str, ended: int, *, directory: bool) -> Inode:
         """Create a file or directory."""
         node = Inode(len(self._nodes), directory=directory)
         self._nodes.append(node)
@@ -399,7 +399,7 @@ class DiskModel:
         }
         self.set_state(done, state)
         for node in synced:
-            node.synced = True
+            node.is_synced = True
 
     def set_state(self, numbers: Collection[int], state: SyncState) -> None:
         """Set the sync state of the changes with the given numbers."""

@@ -29,7 +29,7 @@ class _OpenFile:
     def __init__(self, node: Inode, flags: str) -> None:
         self.node: Final = node
         self.append: Final = "O_APPEND" in flags
-        self.synchronous: Final = "O_DSYNC" in flags or "O_SYNC" in flags
+        self.is_synchronous: Final = "O_DSYNC" in flags or "O_SYNC" in flags
         self.position = 0
 
 
@@ -143,7 +143,7 @@ class SyscallReplay:
             )
         node = self.disk.find(path)
         if node is None:
-            node = self.disk.make(path, str(call), call.ended, directory=False)
+            node = self.disk.create(path, str(call), call.ended, directory=False)
         elif "O_TRUNC" in call.flags:
             self.disk.resize(node, 0, str(call), call.ended)
         self._files[opened.number] = _OpenFile(node, call.flags)
@@ -161,7 +161,7 @@ class SyscallReplay:
 
     def _do_mkdirat(self, call: Syscall) -> None:
         if path := self._path(call):
-            self.disk.make(path, str(call), call.ended, directory=True)
+            self.disk.create(path, str(call), call.ended, directory=True)
 
     _do_mkdir = _do_mkdirat
 
@@ -225,8 +225,8 @@ class SyscallReplay:
         if offset is None:
             file.position = at + len(data)
         change = self.disk.write(file.node, at, data, str(call), call.ended)
-        if file.synchronous or call.synchronous:
-            file.node.synced = True
+        if file.is_synchronous or call.is_synchronous:
+            file.node.is_synced = True
             self.disk.add_crash_point(f"the end of {call}")
             self.disk.set_state({change.number}, self._sync_state(call))
 
@@ -269,14 +269,14 @@ class SyscallReplay:
         if "MAP_SHARED" in call.text and "PROT_WRITE" in call.text and call.descriptors:
             file = self._file(call.descriptors[0])
             if file is not None:
-                file.node.mapped = True
+                file.node.is_mapped = True
 
     # Syncs
 
     def _do_fsync(self, call: Syscall) -> None:
         file = self._file(call.descriptors[0])
         if file is not None:
-            if file.node.mapped:
+            if file.node.is_mapped:
                 raise NotVerifiable(
                     "the store syncs a file that it writes through a memory mapping, "
                     "which cannot be traced"
@@ -286,7 +286,7 @@ class SyscallReplay:
     _do_fdatasync = _do_fsync
 
     def _do_sync(self, call: Syscall) -> None:
-        self._sync([node for node in self.disk.nodes if not node.mapped], call)
+        self._sync([node for node in self.disk.nodes if not node.is_mapped], call)
 
     _do_syncfs = _do_sync
 
@@ -294,7 +294,7 @@ class SyscallReplay:
         # The address does not identify the file. If no file of the store has a writable mapping,
         # the call is unrelated.
         del call
-        if any(node.mapped for node in self.disk.nodes):
+        if any(node.is_mapped for node in self.disk.nodes):
             raise NotVerifiable("the store writes through a memory mapping, which cannot be traced")
 
     def _sync(self, nodes: list[Inode], call: Syscall) -> None:

@@ -85,7 +85,7 @@ class Syscall(NamedTuple):
         text: The arguments as strace printed them.
         result: The return value, negative on failure.
         opened: The descriptor that the call returned, if any.
-        injected: Whether strace faked the result without calling the kernel.
+        is_injected: Whether strace faked the result without calling the kernel.
         began: The position in the trace at which the call began.
         ended: The position in the trace at which it returned.
     """
@@ -95,24 +95,24 @@ class Syscall(NamedTuple):
     text: str
     result: int
     opened: Descriptor | None
-    injected: bool
+    is_injected: bool
     began: int
     ended: int
 
     @property
     def descriptors(self) -> Sequence[Descriptor]:
         """The descriptor arguments, in order."""
-        return [_parse_descriptor(found) for found in _DESCRIPTOR.finditer(self._bare)]
+        return [_parse_descriptor(match) for match in _DESCRIPTOR.finditer(self._bare)]
 
     @property
     def strings(self) -> Sequence[bytes]:
         """The string and buffer arguments, in order."""
-        return [_parse_bytes(found[1]) for found in _STRING.finditer(self.text)]
+        return [_parse_bytes(match[1]) for match in _STRING.finditer(self.text)]
 
     @property
     def numbers(self) -> Sequence[int]:
         """The numeric arguments other than descriptors, in order."""
-        return [_parse_number(found) for found in _NUMBER.findall(_DESCRIPTOR.sub("", self._bare))]
+        return [_parse_number(match) for match in _NUMBER.findall(_DESCRIPTOR.sub("", self._bare))]
 
     @property
     def flags(self) -> str:
@@ -120,11 +120,11 @@ class Syscall(NamedTuple):
         return self.text.rpartition('"')[2]
 
     @property
-    def synchronous(self) -> bool:
+    def is_synchronous(self) -> bool:
         """Whether this is a synchronous write, or opens a file for synchronous writes."""
         return "SYNC" in self.flags
 
-    def syncs(self, path: str) -> bool:
+    def is_sync_of(self, path: str) -> bool:
         """Return True if this is a successful sync of `path`.
 
         `sync` and `syncfs` count for every file, because a store is on a single file system.
@@ -157,10 +157,10 @@ def _parse_bytes(text: str) -> bytes:
     return bytes.fromhex(text.replace("\\x", ""))
 
 
-def _parse_descriptor(found: re.Match[str]) -> Descriptor:
-    number = -1 if found[1] == "AT_FDCWD" else int(found[1])
+def _parse_descriptor(match: re.Match[str]) -> Descriptor:
+    number = -1 if match[1] == "AT_FDCWD" else int(match[1])
     return Descriptor(
-        number, _parse_bytes(found[2]).decode(errors="surrogateescape"), bool(found[3])
+        number, _parse_bytes(match[2]).decode(errors="surrogateescape"), bool(match[3])
     )
 
 
@@ -169,7 +169,7 @@ def synchronous_descriptors(calls: Iterable[Syscall]) -> set[tuple[int, str]]:
     return {
         (call.opened.number, call.opened.path)
         for call in calls
-        if call.opened is not None and call.synchronous
+        if call.opened is not None and call.is_synchronous
     }
 
 
@@ -189,14 +189,14 @@ def call_numbers(
         The numbers, by call name and path.
     """
     counts: Counter[tuple[int, str]] = Counter()
-    found: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
+    numbers: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
     for call in calls:
         if call.name in names and call.result >= 0:
             counts[call.thread, call.name] += 1
             path = call.descriptors[0].path if call.descriptors else ""
             if not path or Path(path).is_relative_to(directory):
-                found[call.name, path].append(counts[call.thread, call.name])
-    return found
+                numbers[call.name, path].append(counts[call.thread, call.name])
+    return numbers
 
 
 @cache
@@ -243,7 +243,7 @@ def trace_syscalls(
     """
     require_strace()
     worker.request("traceable")
-    found: list[Syscall] = []
+    calls: list[Syscall] = []
     with tempfile.NamedTemporaryFile("r", prefix="mosaik-trace-") as report:
         # Print strings in hexadecimal. Print `read` without its buffer, since only the length
         # matters.
@@ -267,11 +267,11 @@ def trace_syscalls(
             if "attached" not in line:
                 raise NotVerifiable(f"strace cannot attach: {line}{strace.stderr.read()}".strip())
             try:
-                yield found
+                yield calls
             finally:
                 strace.terminate()
                 strace.stderr.read()
-        found += _parse_calls(report)
+        calls += _parse_calls(report)
 
 
 def _parse_calls(lines: Iterable[str]) -> Generator[Syscall]:
@@ -294,7 +294,7 @@ def _parse_calls(lines: Iterable[str]) -> Generator[Syscall]:
             text=call[3],
             result=int(call[4], 0),
             opened=_parse_descriptor(opened) if opened else None,
-            injected="(INJECTED)" in call[5],
+            is_injected="(INJECTED)" in call[5],
             began=began,
             ended=number,
         )

@@ -27,7 +27,7 @@ _COUNTED_COMMITS: Final = 6
 
 @rule(
     "BATCH-01",
-    ("The parts of a batch are applied in this order: hard state, truncation, entries, pruning."),
+    "The parts of a batch are applied in this order: hard state, truncation, entries, pruning.",
 )
 def order_of_parts(context: RuleContext) -> None:
     log, expected = context.open_log(), make_entries(10)

@@ -146,7 +146,7 @@ def inject_faults(
         worker, directory, before = _prepare_store(context)
         with trace_syscalls(worker, fault, content=not large) as faulted:
             reply = _run_step(context, worker, large=large)
-        if not any(call.injected for call in faulted):
+        if not any(call.is_injected for call in faulted):
             raise NotVerifiable(f"the fault {fault} was never triggered")
         yield FaultedCommit(worker, reply, directory, before, faulted, fault)
         worker.close()
@@ -166,7 +166,7 @@ def crash_after_failed_sync(context: RuleContext) -> FaultedCommit:
         opened = call.descriptors
         if call.result < 0 or not (opened and Path(opened[0].path).is_relative_to(directory)):
             continue
-        waits = call.synchronous or opened[0][:2] in sync_descriptors
+        waits = call.is_synchronous or opened[0][:2] in sync_descriptors
         if call.name in SYNCS or (call.name in WRITES and waits):
             fault = f"a failed {call} followed immediately by a kill"
             return FaultedCommit(worker, f"ack {STEP}", directory, before, faulted, fault, call)

@@ -315,7 +315,7 @@ def _open_with_fault(context: RuleContext, commit: FaultedCommit, fault: str) ->
     with trace_syscalls(opener, fault) as opening:
         served = opener.read(context.seed, STEP, url, commit.directory)
         opener.kill()
-    if not any(call.injected for call in opening):
+    if not any(call.is_injected for call in opening):
         return False
     commit = commit._replace(fault=f"{commit.fault} and {fault}")
     replay = commit.replay().add_process(opening)

@@ -41,7 +41,7 @@ def _full_hard_state(log: GroupLog[Any]) -> HardState:
 
 @rule(
     "HARD-01",
-    ("A batch replaces the hard state as a whole, and it is read back exactly as it was written."),
+    "A batch replaces the hard state as a whole, and it is read back exactly as it was written.",
 )
 def replace(context: RuleContext) -> None:
     log = context.open_log()
@@ -119,7 +119,7 @@ def new_incarnation(context: RuleContext) -> None:
     if log.hard_state != next_state:
         raise RuleViolation(f"wrote {next_state}, but read back {log.hard_state}")
     log.append(make_entries(2))
-    new_store_state = make_hard_state(log, store_id=b"n" * 16, incarnation=0)
+    new_store_state = make_hard_state(log, store=b"n" * 16, incarnation=0)
     assert_rejected(log, WriteBatch(hard_state=new_store_state), "a new store id over old entries")
     log.write(WriteBatch(hard_state=new_store_state, reset_to=LogId()))
     assert_entries(log, [], "with a new store id")

@@ -86,7 +86,7 @@ def one_owner(context: RuleContext) -> None:
 
 @rule(
     "IDENT-03",
-    ("Opening a log for a node other than the one that opened the store raises `StorageMismatch`."),
+    "Opening a log for a node other than the one that opened the store raises `StorageMismatch`.",
 )
 def own_logs(context: RuleContext) -> None:
     store = context.open()
@@ -205,7 +205,7 @@ def stale_copy(context: RuleContext) -> None:
 
 @rule(
     "IDENT-08",
-    ("Opening a store of a newer format raises `StorageFormatTooNew` and does not modify it."),
+    "Opening a store of a newer format raises `StorageFormatTooNew` and does not modify it.",
     Guarantee.KILL_SAFE,
 )
 def newer_format(context: RuleContext) -> None:

@@ -61,7 +61,7 @@ class Recording(NamedTuple):
     store_ids: tuple[str, ...]
 
     @property
-    def synchronous(self) -> set[tuple[int, str]]:
+    def synchronous_files(self) -> set[tuple[int, str]]:
         """The descriptor and path of every file that was opened for synchronous writes."""
         return synchronous_descriptors(self.calls)
 
@@ -94,7 +94,7 @@ def record(context: RuleContext) -> Recording:
     disk = SyscallReplay(directory).add_process(calls).disk
     end = disk.add_crash_point("the end of the run")
     modelled = end.tree({change.number for change in [*end.unsynced, *end.never_synced]})
-    mapped = {path for path in on_disk if (node := disk.find(path)) is not None and node.mapped}
+    mapped = {path for path in on_disk if (node := disk.find(path)) is not None and node.is_mapped}
     if {path: modelled[path] for path in modelled.keys() - mapped} != {
         path: on_disk[path] for path in on_disk.keys() - mapped
     }:
@@ -244,10 +244,10 @@ def _durable_files(calls: Sequence[Syscall], run: Recording) -> set[str]:
             opened = call.descriptors[0]
             written[opened.path] = call.ended
             done.discard(opened.path)
-            if call.synchronous or opened[:2] in run.synchronous:
+            if call.is_synchronous or opened[:2] in run.synchronous_files:
                 done.add(opened.path)
         elif call.name in SYNCS:
-            done |= {p for p, ended in written.items() if ended < call.began and call.syncs(p)}
+            done |= {p for p, ended in written.items() if ended < call.began and call.is_sync_of(p)}
         elif call.name.startswith(("rename", "unlink")) and call.result >= 0:
             old, *new = [text.decode(errors="surrogateescape") for text in call.strings]
             if old in done:  # The synced file was renamed or removed.
