@@ -96,7 +96,7 @@ def identity_is_durable(ledger: Ledger, node: MonitoredNode, envelope: Envelope)
     )
     body = envelope.body
     # A pre-vote speaks of a term to come, and what is passed on of another history's.
-    other = getattr(body, "pre", False) or isinstance(body, ClusterInfo)
+    other = getattr(body, "pre_vote", False) or isinstance(body, ClusterInfo)
     term = 0 if other else getattr(body, "term", 0)
     if not durable or term > hard.term:
         ledger.fail(
