@@ -13,7 +13,7 @@ def test_benchmark_has_a_row_for_each_local_backend_and_none_for_wrappers(
 ) -> None:
     monkeypatch.setattr(storage, "SIZES", {1: 2})
     rows = [line.split("|")[1].strip() for line in storage.run(runs=1).splitlines()[2:]]
-    assert rows[0] == storage.FLOOR
+    assert rows[0] == storage.BASELINE
     assert set(rows[1:]) == {
         each.scheme for each in list_backends() if not (each.wraps or each.remote or each.delegates)
     }

@@ -18,8 +18,8 @@ Format: https://github.com/facebook/rocksdb/wiki/Write-Ahead-Log-File-Format
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
 
 __all__ = [
     "Break",
@@ -75,14 +75,15 @@ def masked_crc32c(data: bytes) -> int:
     """Return the CRC-32C of ``data``, masked as RocksDB stores it (util/crc32c.h)."""
     import google_crc32c
 
-    crc32c: Callable[[bytes], int] = google_crc32c.value  # the library has no annotations
-    crc = crc32c(data)
+    library: Any = google_crc32c  # it has no annotations
+    crc: int = library.value(data)
     return (crc >> 15 | crc << 17) + 0xA282EAD8 & 0xFFFFFFFF
 
 
 def _parse(content: bytes, offset: int, limit: int, *, verify: bool) -> _Record:
     """Parse the record at ``offset`` in a block that ends at ``limit``. Its header must fit."""
-    checksum, length, type_ = _HEADER.unpack_from(content, offset)
+    header: tuple[int, int, int] = _HEADER.unpack_from(content, offset)
+    checksum, length, type_ = header
     end = offset + _HEADER.size + length
     valid = _FULL <= type_ <= _LAST and end <= limit
     if not verify:

@@ -373,14 +373,14 @@ class ServerUnderTest(BackendUnderTest):
             found = connection.execute(sa.text(statement), values)
             return found.all() if found.returns_rows else ()
 
-    def number_of(self, place: Path) -> int:
+    def number_of(self, directory: Path) -> int:
         """Return the number of the store that is named after this directory."""
-        name = self.url(place).rpartition("store=")[2]
+        name = self.url(directory).rpartition("store=")[2]
         [(number,)] = self.execute("SELECT number FROM mosaik_stores WHERE name = :name", name=name)
         return int(number)
 
-    def corrupt(self, place: Path, seed: int) -> str | None:
-        prefix = self.number_of(place).to_bytes(4, "big")
+    def corrupt(self, directory: Path, seed: int) -> str | None:
+        prefix = self.number_of(directory).to_bytes(4, "big")
         found = [
             (bytes(log), first, bytearray(blob))
             for log, first, blob in self.execute("SELECT log, first, entries FROM mosaik_rows")

@@ -317,7 +317,7 @@ def test_old_primary_is_refused_after_writes_to_its_replacement(node: Node) -> N
         CorruptEntry, match="only a copy of the store that was used for a test"
     ) as refused:
         node.last()
-    Path(str(refused.value).partition("But if ")[2].split(" knows ")[0]).unlink()
+    Path(str(refused.value).partition("But if ")[2].split(" describes ")[0]).unlink()
     node.lose_entries(3)
     with pytest.raises(CorruptEntry, match="3 entries were acknowledged"):
         node.last()

@@ -91,7 +91,7 @@ def test_log_reset_turns_a_rolled_back_store_into_a_new_replica(
         one.start()
     where = ["--data-dir", str(one.place)] if with_watermark else []
     assert main(["log", "reset", one.url, "--yes", *where]) == 0
-    assert "empty, with the new store id" in capsys.readouterr().out
+    assert "reset; new store id" in capsys.readouterr().out
     with closing(open_storage(one.url, peer=one.peer, data_dir=one.place)) as store:
         hard = store.log(identity(peer=one.peer)).hard_state
     assert Replica(one.peer, hard.store, 0) != replica(1)
