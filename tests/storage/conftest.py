@@ -34,7 +34,7 @@ def durable_backend(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def opened(backend: str, tmp_path: Path) -> Iterator[OpenBackend]:
-    """Opens the backend's store in a directory of the test; closed at the end."""
+    """Provide a function that opens the backend's store. All handles are closed after the test."""
     stores: list[Store] = []
 
     def open_() -> Store:
@@ -49,7 +49,7 @@ def opened(backend: str, tmp_path: Path) -> Iterator[OpenBackend]:
 
 @pytest.fixture(scope="session", params=["mariadb", "postgres"])
 def subject(request: pytest.FixtureRequest) -> Iterator[ServerUnderTest]:
-    """Stores on a server, one for the whole session. Skips without one, unless it is required."""
+    """Provide a database server for the session. Skips if there is none, unless it is required."""
     for driver in ("sqlalchemy", "psycopg", "pymysql"):
         pytest.importorskip(driver)
     from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
@@ -62,5 +62,5 @@ def subject(request: pytest.FixtureRequest) -> Iterator[ServerUnderTest]:
 
 @pytest.fixture
 def url(subject: ServerUnderTest, tmp_path: Path) -> str:
-    """A store of the test's own on that server."""
+    """Provide the URL of a store on that server for this test alone."""
     return subject.url(tmp_path)

@@ -1,4 +1,4 @@
-"""Durable stores in processes of their own."""
+"""Helpers for locating durable stores and using them in child processes."""
 
 from __future__ import annotations
 
@@ -19,37 +19,37 @@ _problems = {backend.scheme: backend.problem for backend in list_backends()}
 
 
 def require(backend: str) -> None:
-    """Skips the test when the backend cannot be used here."""
+    """Skip the test if the backend is not usable on this machine."""
     if problem := _problems.get(backend, "not registered"):
         pytest.skip(f"{backend}: {problem}")
 
 
 def place_of(name: str, directory: Path) -> Path:
-    """Where a backend's store lies in a directory, as in a node's data directory."""
+    """Return the path of a backend's store in a data directory."""
     return directory / ("sqlite.db" if name == "sqlite" else name)
 
 
 def url_of(name: str, directory: Path, query: str = "") -> str:
-    """The URL of that store."""
+    """Return the URL of a backend's store in a data directory."""
     return f"{name}://{place_of(name, directory)}?{query}"
 
 
 class Child:
-    """A process of `tests.storage.durability.child`."""
+    """A running process of `tests.storage.durability.child`."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self.process = process
 
     def line(self) -> str:
-        """The next line that it says; empty when it has ended."""
+        """Return the next line of output, or an empty string if the process has exited."""
         assert self.process.stdout is not None
         return self.process.stdout.readline().strip()
 
     def until(self, prefix: str) -> list[str]:
-        """What it says up to and including a line that begins so.
+        """Return the output up to and including the first line that starts with ``prefix``.
 
         Raises:
-            AssertionError: it ended before.
+            AssertionError: The process exited first.
         """
         lines: list[str] = []
         while not lines or not lines[-1].startswith(prefix):
@@ -58,38 +58,40 @@ class Child:
         return lines
 
     def rest(self) -> list[str]:
-        """All that it still says."""
+        """Return all remaining lines of output."""
         assert self.process.stdout is not None
         return self.process.stdout.read().splitlines()
 
     def tell(self, line: str) -> None:
-        """Writes a line to its standard input."""
+        """Write a line to the process's standard input."""
         assert self.process.stdin is not None
         self.process.stdin.write(f"{line}\n")
         self.process.stdin.flush()
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Kill the process with SIGKILL and wait for it."""
         self.process.kill()
         self.process.wait()
 
 
 def command(*arguments: str, bug: str = "") -> list[str]:
-    """How one is started: what it is to do, with which backend, in which directory, and how.
+    """Return the command line of a child process.
 
     Args:
-        bug: what is wrong with it, of those in `tests.storage.durability.bugs`.
+        *arguments: The subcommand, the backend, the directory and the subcommand's own arguments.
+        bug: The name of a bug from `tests.storage.durability.bugs` to plant in the child.
     """
     return [sys.executable, "-m", "tests.storage.durability.child", bug, *arguments]
 
 
 @contextmanager
 def child(*arguments: str, bug: str = "", before: Sequence[str] = ()) -> Generator[Child]:
-    """Starts one; it is killed at the end if it still runs.
+    """Start a child process, and kill it when the block ends.
 
     Args:
-        arguments, bug: see `command`.
-        before: what it runs under, such as a limit.
+        *arguments: See `command`.
+        bug: See `command`.
+        before: A command under which the child runs, for example to set a limit.
     """
     process = subprocess.Popen(
         [*before, *command(*arguments, bug=bug)],

@@ -1,4 +1,4 @@
-"""What the storage tests share: sealed entries, openings, and a disk whose failures are exact."""
+"""Helpers for the storage tests: sealed entries, and a simulated disk with precise failures."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ OTHER = b"o" * 32
 ORIGIN = LogId()
 
 
-def identity(name: str = "group", *, peer: bytes = PEER, **parts: str) -> LogIdentity:
-    """The identity of a log; the name stands for group and key."""
+def identity(name: str = "group", *, peer: bytes = PEER, **components: str) -> LogIdentity:
+    """Return a log identity whose group id and key are derived from ``name``."""
     tag = name.encode()
     return LogIdentity(
-        group=tag.ljust(32, b"g"), peer=peer, key=tag.ljust(32, b"k"), components=parts
+        group=tag.ljust(32, b"g"), peer=peer, key=tag.ljust(32, b"k"), components=components
     )
 
 
@@ -40,26 +40,26 @@ def entries(
     size: int = 16,
     time_ms: int | None = None,
 ) -> list[Entry[Any]]:
-    """So many entries that continue a log which ends at ``after``."""
-    made: list[Entry[Any]] = []
+    """Return ``count`` entries that continue a log which ends at ``after``."""
+    result: list[Entry[Any]] = []
     previous = after.checksum
     for index in range(after.index + 1, after.index + count + 1):
         payload = f"{term}.{index}".encode().ljust(size, b".")
         entry: Entry[Any] = seal(
             EntryKind.COMMAND, index, term, index if time_ms is None else time_ms, payload, previous
         )
-        made.append(entry)
+        result.append(entry)
         previous = entry.checksum
-    return made
+    return result
 
 
 def end_of(run: Sequence[Entry[Any]]) -> LogId:
-    """Where a log ends whose last entries these are."""
+    """Return the id of the last of these entries."""
     return LogId(run[-1].term, run[-1].index, run[-1].checksum)
 
 
 def hard(log: EngineLog[Any], **changes: Any) -> HardState:
-    """The log's hard state with changes."""
+    """Return the log's hard state with some fields replaced."""
     return msgspec.structs.replace(log.hard_state, **changes)
 
 
@@ -68,10 +68,10 @@ _META = -1
 
 
 class Disk:
-    """What outlives an engine: the kernel's cache and, under it, the medium.
+    """A simulated page cache and the medium below it. Both outlive an engine.
 
-    A page that a failed sync left behind is clean in the cache and absent on the medium, as it is on
-    Linux: no later sync writes it, only somebody who writes the page anew.
+    As on Linux, a failed sync leaves its pages clean in the cache but absent from the medium. Later
+    syncs skip them until they are written again.
     """
 
     def __init__(self) -> None:
@@ -82,7 +82,7 @@ class Disk:
         self.full = False
 
     def write(self, pages: dict[Key, bytes]) -> None:
-        """Makes these the pages there are; none of it is durable yet."""
+        """Replace the contents of the cache, without making them durable."""
         changed = {key for key in {*pages, *self.cache} if pages.get(key) != self.cache.get(key)}
         self.dirty |= changed
         self.cache = dict(pages)
@@ -105,7 +105,7 @@ class Disk:
 
 
 class DiskEngine(MemoryEngine):
-    """An engine on a `Disk`: every commit is written and synced."""
+    """An engine that writes every commit to a `Disk`, and syncs it unless the mode is ``os``."""
 
     def __init__(self, disk: Disk, *, sync: SyncMode = SyncMode.FULL) -> None:
         super().__init__("disk")
@@ -114,11 +114,15 @@ class DiskEngine(MemoryEngine):
         for log, first in disk.cache:
             blob = disk.cache[log, first]
             super().commit(
-                [Change(log=log, meta=blob) if first == _META else _row(log, first, blob)]
+                [
+                    Change(log=log, meta=blob)
+                    if first == _META
+                    else _segment_change(log, first, blob)
+                ]
             )
 
     def sync(self) -> None:
-        # Everything is written anew: what the cache holds as clean may not be on the medium.
+        # Rewrite everything: pages that are clean in the cache may not be on the medium.
         self.disk.dirty |= set(self.disk.cache) | set(self.disk.medium)
         self.disk.sync()
 
@@ -138,12 +142,12 @@ class DiskEngine(MemoryEngine):
 
     def _pages(self) -> dict[Key, bytes]:
         pages = {(log, _META): meta for log, meta in self._metas.items()}
-        for log, held in self._logs.items():
-            pages.update({(log, first): blob for first, blob in held.blobs.items()})
+        for log, stored in self._logs.items():
+            pages.update({(log, first): blob for first, blob in stored.blobs.items()})
         return pages
 
 
-def _row(log: bytes, first: int, blob: bytes) -> Change:
+def _segment_change(log: bytes, first: int, blob: bytes) -> Change:
     return Change(log=log, segments=[(first, blob)])
 
 
@@ -155,7 +159,7 @@ def open_disk(
     sync: SyncMode = SyncMode.FULL,
     peer: bytes = PEER,
 ) -> EngineStore:
-    """Opens a store on a disk; lock and watermark are real files under ``path``."""
+    """Open a store on a simulated disk. Its lock and watermark are real files under ``path``."""
     path.mkdir(exist_ok=True)
     return open_engine_store(
         lambda: engine(disk, sync=sync),
@@ -167,5 +171,5 @@ def open_disk(
 
 
 def abandon(store: EngineStore) -> None:
-    """What a SIGKILL leaves: nothing is flushed, and the kernel lets go of the files."""
+    """Drop a store as SIGKILL would: flush nothing, and release the files."""
     store._mark_poisoned(KeyboardInterrupt("killed"))

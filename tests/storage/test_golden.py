@@ -1,4 +1,4 @@
-"""Stores of every format that was ever released open, and read the same."""
+"""Tests that the stores of every released format still open and have the same contents."""
 
 from __future__ import annotations
 
@@ -22,29 +22,29 @@ def read_expected(name: str) -> list[Expected]:
 
 @pytest.mark.parametrize("backend", BACKENDS)
 @pytest.mark.parametrize("name", FORMATS)
-def test_a_store_of_this_format_reads_the_same(name: str, backend: str, tmp_path: Path) -> None:
+def test_golden_store_opens_with_expected_contents(name: str, backend: str, tmp_path: Path) -> None:
     if problem := PROBLEMS.get(backend, "not registered"):
         pytest.skip(problem)
     shutil.copytree(GOLDEN / name, tmp_path, dirs_exist_ok=True)
-    for _ in range(2):  # as it was kept, and as this version leaves it
-        handle = open_storage(backend, peer=PEER, data_dir=tmp_path)
-        identities = sorted(handle.logs(), key=lambda each: each.group)
-        found = [read_all(handle.log(identity), identity) for identity in identities]
+    for _ in range(2):  # First as committed, then as this version has left it.
+        store = open_storage(backend, peer=PEER, data_dir=tmp_path)
+        identities = sorted(store.logs(), key=lambda each: each.group)
+        found = [read_all(store.log(identity), identity) for identity in identities]
         for identity in identities:
-            handle.verify(handle.log(identity))
-        handle.close()
+            store.verify(store.log(identity))
+        store.close()
         expected = read_expected(name)
         assert all(len(each.hard_state.store) == 16 for each in found)
         for index, each in enumerate(expected):
             if not each.hard_state.store:
-                # Made with the log by each backend, and not part of what was written.
-                store = found[index].hard_state.store
-                hard_state = msgspec.structs.replace(each.hard_state, store=store)
+                # Each backend chose this store id at random when it created the log.
+                store_id = found[index].hard_state.store
+                hard_state = msgspec.structs.replace(each.hard_state, store=store_id)
                 expected[index] = msgspec.structs.replace(each, hard_state=hard_state)
         assert found == expected
 
 
-def test_there_is_a_golden_store_of_every_backend() -> None:
+def test_golden_store_exists_for_every_backend() -> None:
     for name in FORMATS:
         assert all(place_of(backend, GOLDEN / name).exists() for backend in BACKENDS)
     assert "format-1" in FORMATS

@@ -1,4 +1,4 @@
-"""Finding backends: entry points of real distributions on the path, and every way they can be wrong."""
+"""Tests of backend discovery, with the entry points of real distributions on ``sys.path``."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ Install = Callable[..., None]
 
 @pytest.fixture
 def install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Install:
-    """Puts a distribution with one backend on the path, as pip would."""
+    """Provide a function that installs a distribution with one backend, as pip would."""
 
     def add(
         distribution: str,
@@ -59,13 +59,13 @@ def install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Install:
             f"[mosaik.storage]\n{scheme} = {module}:{name}\n"
         )
         site.joinpath(f"{module}.py").write_text(source)
-        # pytest leaves this one's parameter untyped.
+        # pytest does not annotate this method's parameter.
         monkeypatch.syspath_prepend(str(site))  # pyright: ignore[reportUnknownMemberType]
 
     return add
 
 
-def test_a_backend_of_another_package_works_like_ours(install: Install, tmp_path: Path) -> None:
+def test_third_party_backend_opens_and_is_listed(install: Install, tmp_path: Path) -> None:
     install("toy-store", "toy_a")
     store = open_storage(f"toy://{tmp_path}/data?colour=blue", peer=PEER)
     assert store.describe().url == "toy:data:blue"
@@ -81,7 +81,7 @@ def test_a_backend_of_another_package_works_like_ours(install: Install, tmp_path
     assert found.problem == ""
 
 
-def test_two_packages_with_one_scheme_are_both_named(install: Install) -> None:
+def test_duplicate_scheme_error_names_both_distributions(install: Install) -> None:
     install("toy-one", "toy_b")
     install("toy-two", "toy_c")
     with pytest.raises(ConfigError, match="offered by toy-one and by toy-two"):
@@ -89,14 +89,14 @@ def test_two_packages_with_one_scheme_are_both_named(install: Install) -> None:
     assert [b.distribution for b in list_backends() if b.scheme == "toy"] == ["toy-one", "toy-two"]
 
 
-def test_a_misspelt_scheme_is_answered_with_the_nearest() -> None:
+def test_unknown_scheme_error_suggests_closest_name() -> None:
     with pytest.raises(UnknownScheme, match=r"known are .*memory.*did you mean memory"):
         open_storage("memori://", peer=PEER)
     with pytest.raises(UnknownScheme, match=r"entry point in the group 'mosaik\.storage'"):
         open_storage("etcd:///x", peer=PEER)
 
 
-def test_a_scheme_of_ours_that_is_not_registered_says_what_adds_it(
+def test_unregistered_builtin_scheme_error_gives_install_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def none_at_all(**_: str) -> list[EntryPoint]:
@@ -108,7 +108,7 @@ def test_a_scheme_of_ours_that_is_not_registered_says_what_adds_it(
         open_storage("lmdb", peer=PEER)
 
 
-def test_a_missing_driver_is_named_with_what_adds_it(install: Install, tmp_path: Path) -> None:
+def test_missing_driver_error_gives_install_command(install: Install, tmp_path: Path) -> None:
     install("toy-store", "toy_d", name="driverless")
     with pytest.raises(
         StorageUnavailable, match=r"'no_such_driver'.*pip install toy\[driver\]"
@@ -130,7 +130,7 @@ def test_a_missing_driver_is_named_with_what_adds_it(install: Install, tmp_path:
         (TOY + "plugin.scheme = 'tiy'", "says that it is 'tiy'"),
     ],
 )
-def test_a_broken_plugin_is_named(
+def test_broken_plugin_error_names_its_distribution(
     install: Install, source: str, message: str, request: pytest.FixtureRequest
 ) -> None:
     module = f"toy_broken_{abs(hash(request.node.name))}"
@@ -142,13 +142,13 @@ def test_a_broken_plugin_is_named(
     assert not found.importable
 
 
-def test_a_bare_name_needs_a_data_directory(install: Install) -> None:
+def test_open_storage_refuses_bare_name_without_data_dir(install: Install) -> None:
     install("toy-store", "toy_e")
     with pytest.raises(ConfigError, match="data_dir"):
         open_storage("toy", peer=PEER)
 
 
-def test_an_open_store_is_given_back() -> None:
+def test_open_storage_returns_an_open_store_unchanged() -> None:
     store = open_storage("memory", peer=PEER)
     assert open_storage(store, peer=PEER) is store
     log = store.log(identity())
@@ -156,19 +156,21 @@ def test_an_open_store_is_given_back() -> None:
     store.close()
 
 
-def test_a_directory_without_permission_is_named(install: Install, tmp_path: Path) -> None:
+def test_open_storage_reports_directory_that_cannot_be_created(
+    install: Install, tmp_path: Path
+) -> None:
     install("toy-store", "toy_f")
     tmp_path.joinpath("file").write_text("in the way")
     with pytest.raises(StorageUnavailable, match="cannot be created"):
         open_storage(f"toy://{tmp_path}/file/store", peer=PEER)
 
 
-def test_a_peer_id_has_its_length() -> None:
+def test_open_storage_refuses_peer_id_of_wrong_length() -> None:
     with pytest.raises(ConfigError, match="32 bytes"):
         open_storage("memory", peer=b"short")
 
 
-def test_a_store_says_what_it_gives(opened: OpenBackend, backend: str) -> None:
+def test_describe_reports_url_and_capabilities(opened: OpenBackend, backend: str) -> None:
     described = opened().describe()
     assert described.url.startswith(backend)
     assert (Capability.KILL_SAFE in described.capabilities) == (backend != "memory")

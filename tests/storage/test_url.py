@@ -1,4 +1,4 @@
-"""URLs and their options."""
+"""Tests of storage URLs and their options."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Options(msgspec.Struct, frozen=True):
     count: int = 1
 
 
-class Needy(msgspec.Struct, frozen=True):
+class RequiredOptions(msgspec.Struct, frozen=True):
     must: str
 
 
@@ -35,7 +35,7 @@ class Needy(msgspec.Struct, frozen=True):
         ("lmdb:///with%20space?sync=os", "/with space"),
     ],
 )
-def test_paths(text: str, path: str | None) -> None:
+def test_file_path_is_decoded_or_none_for_bare_name(text: str, path: str | None) -> None:
     assert StorageURL.parse(text).file_path() == (Path(path) if path else None)
 
 
@@ -50,11 +50,11 @@ def test_paths(text: str, path: str | None) -> None:
         "postgresql://me@",
     ],
 )
-def test_text_round_trips(text: str) -> None:
+def test_url_text_round_trips(text: str) -> None:
     assert StorageURL.parse(text).text() == text
 
 
-def test_passwords_are_hidden() -> None:
+def test_url_hides_password_by_default() -> None:
     url = StorageURL.parse("postgresql://me:s%40cret@host:5432/db?x=1")
     assert (url.user, url.password, url.host, url.port) == ("me", "s@cret", "host", 5432)
     assert "cret" not in f"{url} {url!r}"
@@ -69,7 +69,7 @@ def test_passwords_are_hidden() -> None:
         "tee+lmdb:///b?second=postgresql://me:cret%40host/db",
     ],
 )
-def test_the_password_of_a_url_in_an_option_is_hidden(second: str) -> None:
+def test_url_hides_password_of_url_in_option(second: str) -> None:
     text = f"tee+sqlite:///a?second={quote(second, safe='/:')}"
     url = StorageURL.parse(text)
     assert url.text(password=True) == text
@@ -89,10 +89,10 @@ def test_the_password_of_a_url_in_an_option_is_hidden(second: str) -> None:
         "lmdb:///a?b",
         "lmdb:///a?x=1&x=2",
         *("sql://host:port/", "9p:///a", "x" * 9000),
-        *("sqlite://#a", "sqlite://host#a"),  # a path that would be relative
+        *("sqlite://#a", "sqlite://host#a"),  # The path would be relative.
     ],
 )
-def test_what_is_no_url_is_refused(text: str) -> None:
+def test_parse_refuses_malformed_url(text: str) -> None:
     with pytest.raises(ConfigError):
         StorageURL.parse(text)
 
@@ -109,20 +109,20 @@ def test_what_is_no_url_is_refused(text: str) -> None:
         "postgresql://h:s3cret/db",
     ],
 )
-def test_a_password_is_not_told_wherever_the_url_goes_wrong(text: str) -> None:
+def test_parse_error_never_reveals_password(text: str) -> None:
     with pytest.raises(ConfigError, match="characters") as refused:
         StorageURL.parse(text)
-    told = "".join(traceback.format_exception(refused.value))
-    assert "s3" not in told
-    assert "cret" not in told
+    printed = "".join(traceback.format_exception(refused.value))
+    assert "s3" not in printed
+    assert "cret" not in printed
 
 
-def test_two_slashes_are_explained() -> None:
+def test_file_path_error_suggests_three_slashes() -> None:
     with pytest.raises(ConfigError, match="lmdb:///var/lib"):
         StorageURL.parse("lmdb://var/lib").file_path()
 
 
-def test_options_have_types() -> None:
+def test_read_options_converts_types_and_applies_defaults() -> None:
     url = StorageURL.parse("x:///a?map_size=8GiB&sync=os&flag=true&count=3")
     assert read_options(url, Options) == Options(Size(8 << 30), SyncMode.OS, flag=True, count=3)
     assert read_options(StorageURL.parse("x"), Options) == Options()
@@ -138,31 +138,31 @@ def test_options_have_types() -> None:
         ("count=two", "int"),
     ],
 )
-def test_wrong_options_are_explained(query: str, message: str) -> None:
+def test_read_options_explains_invalid_option(query: str, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         read_options(StorageURL.parse(f"x:///a?{query}"), Options)
 
 
-def test_a_required_option_is_missed() -> None:
+def test_read_options_reports_missing_required_option() -> None:
     with pytest.raises(ConfigError, match="needs the option 'must'"):
-        read_options(StorageURL.parse("x"), Needy)
+        read_options(StorageURL.parse("x"), RequiredOptions)
 
 
 @pytest.mark.parametrize(
     ("text", "size"),
     [("0", 0), ("4096", 4096), ("1KiB", 1024), ("1.5 MiB", 3 << 19), ("2GB", 2 * 10**9)],
 )
-def test_sizes(text: str, size: int) -> None:
+def test_size_parses_units(text: str, size: int) -> None:
     assert Size.parse(text) == size
 
 
 @pytest.mark.parametrize("text", ["", "-1", "1.5.2", "GiB", "1 parsec"])
-def test_what_is_no_size(text: str) -> None:
+def test_size_refuses_malformed_text(text: str) -> None:
     with pytest.raises(ValueError, match="is not a size"):
         Size.parse(text)
 
 
-def test_paths_of_urls_are_absolute() -> None:
+def test_from_path_refuses_relative_path() -> None:
     assert StorageURL.from_path("lmdb", Path("/a"), {"sync": "os"}).text() == "lmdb:///a?sync=os"
     with pytest.raises(ConfigError, match="absolute"):
         StorageURL.from_path("lmdb", Path("a"))

@@ -1,4 +1,4 @@
-"""The writer thread: order, group commit, and whose batch fails."""
+"""Tests of the writer thread: ordering, group commit, and which batches an error affects."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ from tests.storage.support import PEER, Disk, DiskEngine, entries, identity, ope
 from tests.waiting import turns
 
 
-class Held(DiskEngine):
-    """An engine whose commits wait at a gate while it is closed."""
+class GatedEngine(DiskEngine):
+    """An engine whose commits block until its gate is set."""
 
     gate: threading.Event
     commits: list[int]
@@ -42,7 +42,7 @@ class Held(DiskEngine):
 
 
 class Rig:
-    """A writer on a held engine."""
+    """A writer on a gated engine, with a record of its commits and outcomes."""
 
     def __init__(self, path: Path) -> None:
         self.disk = Disk()
@@ -50,7 +50,7 @@ class Rig:
         self.gate.set()
         self.commits: list[int] = []
         self.path = path
-        engine = type("Gated", (Held,), {"gate": self.gate, "commits": self.commits})
+        engine = type("Gated", (GatedEngine,), {"gate": self.gate, "commits": self.commits})
         self.store: EngineStore = open_disk(self.disk, path, engine=engine)
         self.writer = Writer(self.store, owned=True)
         self.outcomes: list[tuple[str, StorageError | None]] = []
@@ -63,7 +63,7 @@ class Rig:
     def submit(self, name: str, log: GroupLog[Any], batch: WriteBatch[Any]) -> None:
         self.writer.write(log, batch, lambda error: self.outcomes.append((name, error)))
 
-    async def settle(self) -> None:
+    async def drain(self) -> None:
         await self.writer.call(lambda: None)
 
 
@@ -79,22 +79,22 @@ def batch(*of: Any) -> WriteBatch[Any]:
     return WriteBatch(entries=list(of))
 
 
-async def test_what_waits_is_committed_together(rig: Rig) -> None:
+async def test_writer_commits_queued_batches_together(rig: Rig) -> None:
     logs = {name: rig.log(name) for name in "abcd"}
     (entry,) = entries(1)
     rig.gate.clear()
     for name, log in logs.items():
         rig.submit(name, log, batch(entry))
     rig.gate.set()
-    await rig.settle()
+    await rig.drain()
     assert rig.outcomes == [(name, None) for name in "abcd"]
     assert sum(rig.commits) == 4
-    # The thread may have taken the first before the second was there; the rest went together.
+    # The thread may have taken the first batch before the second was queued.
     assert len(rig.commits) <= 2
     assert all(log.last().index == 1 for log in logs.values())
 
 
-async def test_one_log_has_one_batch_in_a_transaction_and_keeps_its_order(
+async def test_writer_commits_batches_of_one_log_separately_and_in_order(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log = rig.log("a")
@@ -111,13 +111,13 @@ async def test_one_log_has_one_batch_in_a_transaction_and_keeps_its_order(
     for entry in run:
         rig.submit(str(entry.index), log, batch(entry))
     rig.gate.set()
-    await rig.settle()
+    await rig.drain()
     assert rig.outcomes == [(str(index), None) for index in range(1, 6)]
     assert tried == rig.commits == [1] * 5
     assert log.get_range(1, 9) == run
 
 
-async def test_reads_see_what_was_submitted_before_them(rig: Rig) -> None:
+async def test_read_sees_exactly_the_earlier_writes(rig: Rig) -> None:
     log = rig.log("a")
     run = entries(2)
     rig.submit("1", log, batch(run[0]))
@@ -128,7 +128,7 @@ async def test_reads_see_what_was_submitted_before_them(rig: Rig) -> None:
     assert await rig.writer.call(lambda: log.get_range(1, 9)) == run
 
 
-async def test_an_invalid_batch_fails_its_own_group_only(rig: Rig) -> None:
+async def test_invalid_batch_fails_only_its_own_group(rig: Rig) -> None:
     a, b, c, d = (rig.log(name) for name in "abcd")
     run = entries(2)
     rig.gate.clear()
@@ -137,35 +137,35 @@ async def test_an_invalid_batch_fails_its_own_group_only(rig: Rig) -> None:
     rig.submit("b", b, batch(run[1]))
     rig.submit("c", c, batch(run[0]))
     rig.gate.set()
-    await rig.settle()
+    await rig.drain()
     outcomes = dict(rig.outcomes)
     assert isinstance(outcomes["b"], InvalidBatch)
     assert outcomes["a"] is outcomes["c"] is None
     assert (a.last().index, b.last().index, c.last().index) == (1, 0, 1)
 
 
-async def test_a_log_that_was_retired_fails_its_own_group_only(rig: Rig) -> None:
+async def test_write_to_deleted_log_fails_only_its_own_group(rig: Rig) -> None:
     logs = {name: rig.log(name) for name in ("first", "gone", "other")}
     logs["gone"].delete()
     rig.gate.clear()
     for name, log in logs.items():
         rig.submit(name, log, batch(entries(1)[0]))
     rig.gate.set()
-    await rig.settle()
+    await rig.drain()
     assert isinstance(dict(rig.outcomes)["gone"], StorageClosed)
     assert logs["other"].last().index == 1
 
 
-async def test_without_the_repetition_it_would_fail_its_neighbours(
+async def test_planted_bug_without_retry_per_batch_is_caught(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Planted bug: a refused transaction is not repeated batch by batch.
+    # Planted bug: a refused transaction is not retried one batch at a time.
     monkeypatch.setattr(writer, "_REFUSALS", ())
     with pytest.raises((AssertionError, KeyError)):
-        await test_an_invalid_batch_fails_its_own_group_only(rig)
+        await test_invalid_batch_fails_only_its_own_group(rig)
 
 
-async def test_a_full_disk_fails_only_what_does_not_fit(
+async def test_full_disk_fails_only_the_batch_that_does_not_fit(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, small, large = rig.log("first"), rig.log("small"), rig.log("large")
@@ -182,26 +182,26 @@ async def test_a_full_disk_fails_only_what_does_not_fit(
     rig.submit("small", small, batch(*entries(1)))
     rig.submit("large", large, batch(*entries(1, size=1000)))
     rig.gate.set()
-    await rig.settle()
+    await rig.drain()
     outcomes = dict(rig.outcomes)
     assert outcomes["small"] is None
     assert isinstance(outcomes["large"], StorageFull)
     assert rig.store.poisoned is None
 
 
-async def test_poison_fails_everything_from_then_on(rig: Rig) -> None:
+async def test_poisoned_store_fails_all_later_requests(rig: Rig) -> None:
     a, b = rig.log("a"), rig.log("b")
     rig.disk.fail_syncs = 1
     rig.submit("a", a, batch(*entries(1)))
-    await rig.settle()
+    await rig.drain()
     rig.submit("b", b, batch(*entries(1)))
-    await rig.settle()
+    await rig.drain()
     assert [type(error) for _, error in rig.outcomes] == [StoragePoisoned] * 2
     with pytest.raises(StoragePoisoned):
         await rig.writer.call(lambda: a.get(1))
 
 
-async def test_a_transaction_has_a_bound(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_writer_limits_transaction_size(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer, "MAX_TRANSACTION", 1000)
     logs = [rig.log(str(number)) for number in range(6)]
     huge = rig.log("huge")
@@ -210,35 +210,35 @@ async def test_a_transaction_has_a_bound(rig: Rig, monkeypatch: pytest.MonkeyPat
         rig.submit(str(number), log, batch(*entries(1, size=400)))
     rig.submit("huge", huge, batch(*entries(1, size=5000)))
     rig.gate.set()
-    await rig.settle()
+    await rig.drain()
     assert all(error is None for _, error in rig.outcomes)
     assert max(rig.commits) <= 2
     assert sum(rig.commits) == 7
 
 
-async def test_the_loop_runs_while_the_disk_does_not(rig: Rig) -> None:
+async def test_event_loop_runs_while_commit_blocks(rig: Rig) -> None:
     log = rig.log("a")
     rig.gate.clear()
     rig.submit("a", log, batch(*entries(1)))
     await turns(100)
     assert not rig.outcomes
     rig.gate.set()
-    await rig.settle()
+    await rig.drain()
     assert rig.outcomes == [("a", None)]
 
 
-async def test_idleness_writes_the_watermark(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_writer_flushes_watermark(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     flushed = asyncio.Event()
     loop = asyncio.get_running_loop()
     flush = Watermark.flush
 
-    def noted(self: Watermark) -> None:
+    def flush_and_signal(self: Watermark) -> None:
         flush(self)
         loop.call_soon_threadsafe(flushed.set)
 
-    monkeypatch.setattr(Watermark, "flush", noted)
+    monkeypatch.setattr(Watermark, "flush", flush_and_signal)
     rig.submit("a", rig.log("a"), batch(*entries(3)))
-    await rig.settle()
+    await rig.drain()
     await asyncio.wait_for(flushed.wait(), 10)
     mark = Watermark.open(rig.path / "mosaik.watermark")
     assert mark is not None
@@ -246,44 +246,44 @@ async def test_idleness_writes_the_watermark(rig: Rig, monkeypatch: pytest.Monke
     mark.close()
 
 
-async def test_reads_without_a_pause_do_not_hold_the_watermark_up(
+async def test_continuous_reads_do_not_delay_watermark(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(writer, "IDLE_DELAY", 600.0)
     monkeypatch.setattr(writer, "MAX_LAG", 0.0)
     rig.submit("a", rig.log("a"), batch(*entries(3)))
-    await rig.settle()
+    await rig.drain()
     mark = Watermark.open(rig.path / "mosaik.watermark")
     assert mark is not None
     assert mark.mark(identity("a").group).last_id.index == 3
     mark.close()
 
 
-async def test_errors_of_jobs_reach_who_asked(rig: Rig) -> None:
+async def test_call_raises_exception_of_job(rig: Rig) -> None:
     def fail() -> None:
         raise LookupError("no")
 
     with pytest.raises(LookupError):
         await rig.writer.call(fail)
-    await rig.settle()
+    await rig.drain()
 
 
-class Foreign:
-    """A store that raises what it likes, once, and then goes on as if nothing had been."""
+class FlakyStore:
+    """A store that raises one unexpected exception and then works normally."""
 
-    key = "foreign"
+    key = "flaky"
     poisoned = None
 
-    def __init__(self, *, idly: bool = False) -> None:
-        self.idly = idly
+    def __init__(self, *, when_idle: bool = False) -> None:
+        self.when_idle = when_idle
         self.raised = threading.Event()
 
     def commit(self, batches: Sequence[Any]) -> None:
-        if not self.idly:
+        if not self.when_idle:
             self._raise()
 
     def idle(self) -> None:
-        if self.idly:
+        if self.when_idle:
             self._raise()
 
     def _raise(self) -> None:
@@ -298,16 +298,16 @@ async def outcome(writer: Writer, log: GroupLog[Any], *written: Entry[Any]) -> S
     return await asyncio.wait_for(done, 30)
 
 
-@pytest.mark.parametrize("idly", [False, True])
-async def test_a_backends_own_exception_counts_as_poison(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch, idly: bool
+@pytest.mark.parametrize("when_idle", [False, True])
+async def test_unexpected_store_exception_fails_all_later_writes(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, when_idle: bool
 ) -> None:
-    """Whenever it comes, and for all that follows."""
+    """The exception may come from a commit or from the idle call."""
     monkeypatch.setattr(writer, "IDLE_DELAY", 0.01)
-    foreign: Any = Foreign(idly=idly)
-    other = Writer(foreign)
-    if idly:
-        assert await asyncio.to_thread(foreign.raised.wait, 30)
+    flaky: Any = FlakyStore(when_idle=when_idle)
+    other = Writer(flaky)
+    if when_idle:
+        assert await asyncio.to_thread(flaky.raised.wait, 30)
     for _ in range(3):
         error = await outcome(other, rig.log("a"))
         assert isinstance(error, StoragePoisoned)
@@ -316,10 +316,10 @@ async def test_a_backends_own_exception_counts_as_poison(
 
 
 class Panic(BaseException):
-    """As a driver that is written in Rust raises it."""
+    """The kind of exception that a panic in a Rust driver raises."""
 
 
-async def test_a_driver_that_panics_does_not_end_the_thread(
+async def test_writer_thread_survives_driver_panic(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def panics(*_: object) -> None:
@@ -335,7 +335,7 @@ async def test_a_driver_that_panics_does_not_end_the_thread(
     await other.close()
 
 
-async def test_a_callback_that_raises_does_not_keep_the_next_from_being_called(rig: Rig) -> None:
+async def test_failing_callback_does_not_block_next_callback(rig: Rig) -> None:
     problems: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: problems.append(context))
 
@@ -347,12 +347,12 @@ async def test_a_callback_that_raises_does_not_keep_the_next_from_being_called(r
     rig.writer.write(a, batch(*entries(1)), fail)
     rig.submit("b", b, batch(*entries(1)))
     rig.gate.set()
-    await rig.settle()
+    await rig.drain()
     assert rig.outcomes == [("b", None)]
     assert [type(problem["exception"]) for problem in problems] == [LookupError]
 
 
-async def test_closing_finishes_what_was_submitted(tmp_path: Path) -> None:
+async def test_close_completes_submitted_writes_and_ends_thread(tmp_path: Path) -> None:
     rig = Rig(tmp_path)
     log = rig.log("a")
     for entry in entries(20):
@@ -370,7 +370,7 @@ async def test_closing_finishes_what_was_submitted(tmp_path: Path) -> None:
             assert not thread.is_alive()
 
 
-async def test_users_of_one_store_share_its_thread(tmp_path: Path) -> None:
+async def test_writers_of_one_store_share_one_thread(tmp_path: Path) -> None:
     store = open_disk(Disk(), tmp_path)
     a, b = Writer(store), Writer(store)
     names: list[str] = [await w.call(lambda: threading.current_thread().name) for w in (a, b)]
@@ -381,7 +381,7 @@ async def test_users_of_one_store_share_its_thread(tmp_path: Path) -> None:
     store.close()
 
 
-async def test_a_store_whose_thread_cannot_start_is_closed(
+async def test_open_closes_store_if_thread_cannot_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fails(_: writer.Worker) -> None:
@@ -396,7 +396,7 @@ async def test_a_store_whose_thread_cannot_start_is_closed(
     await opened.close()
 
 
-async def test_a_store_is_opened_off_the_loop() -> None:
+async def test_open_runs_opener_off_the_event_loop() -> None:
     threads: list[str] = []
 
     def opener() -> Store:
@@ -410,9 +410,9 @@ async def test_a_store_is_opened_off_the_loop() -> None:
     await opened.close()
 
 
-@pytest.mark.parametrize("over", [False, True])
-def test_an_opening_that_nobody_waits_for_is_closed_again(over: bool) -> None:
-    """By then the event loop may take no more work for its threads, since the program is over."""
+@pytest.mark.parametrize("loop_ends", [False, True])
+def test_cancelled_open_closes_the_store(loop_ends: bool) -> None:
+    """This must work even if the loop's executor has shut down by the time the store is open."""
     opening, gate, closed = threading.Event(), threading.Event(), threading.Event()
 
     class Threads(ThreadPoolExecutor):
@@ -429,25 +429,25 @@ def test_an_opening_that_nobody_waits_for_is_closed_again(over: bool) -> None:
         gate.wait(10)
         return Late()
 
-    async def impatient() -> None:
+    async def cancel_open() -> None:
         asyncio.get_running_loop().set_default_executor(Threads())
         task = asyncio.ensure_future(Writer.open(opener))
         await asyncio.to_thread(opening.wait, 10)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-        if not over:
+        if not loop_ends:
             gate.set()
             assert await asyncio.to_thread(closed.wait, 10)
 
-    asyncio.run(impatient())
+    asyncio.run(cancel_open())
     assert closed.wait(10)
 
 
-def test_a_log_that_cannot_be_read_fails_its_own_batch_only(tmp_path: Path) -> None:
-    """A truncation reads before it writes."""
+def test_read_error_during_truncation_fails_only_that_batch(tmp_path: Path) -> None:
+    """A truncation reads the log before it writes."""
 
-    class Blind(DiskEngine):
+    class UnreadableEngine(DiskEngine):
         blind = False
 
         def segments(
@@ -457,7 +457,7 @@ def test_a_log_that_cannot_be_read_fails_its_own_batch_only(tmp_path: Path) -> N
                 raise OSError(5, "Input/output error")
             return super().segments(log, first, last, limit)
 
-    engine = Blind(Disk())
+    engine = UnreadableEngine(Disk())
     store = open_engine_store(lambda: engine, key="blind", url="blind", peer=PEER)
     logs = [store.log(identity(name)) for name in "ab"]
     for log in logs:
@@ -468,7 +468,7 @@ def test_a_log_that_cannot_be_read_fails_its_own_batch_only(tmp_path: Path) -> N
         outcomes: list[Any] = []
         writer = Writer(store, owned=True)
         ready = threading.Event()
-        writer.run(lambda: ready.wait(10), lambda _: None)  # so that both go in one transaction
+        writer.run(lambda: ready.wait(10), lambda _: None)  # Both writes share a transaction.
         writer.write(logs[0], WriteBatch(truncate_from=3), outcomes.append)
         writer.write(logs[1], WriteBatch(entries=entries(1, logs[1].last_id)), outcomes.append)
         ready.set()
@@ -480,7 +480,7 @@ def test_a_log_that_cannot_be_read_fails_its_own_batch_only(tmp_path: Path) -> N
     assert good is None
 
 
-def test_outcomes_for_a_closed_loop_are_let_go(tmp_path: Path) -> None:
+def test_outcomes_for_closed_loop_are_dropped(tmp_path: Path) -> None:
     rig: list[Rig] = []
     gate: Callable[[], bool]
 

@@ -41,7 +41,7 @@ def _backends() -> None:
 
 @pytest.fixture
 def node(tmp_path: Path) -> Path:
-    return tmp_path / "data dir"  # printed commands must be quoted
+    return tmp_path / "data dir"  # Printed commands must quote this path.
 
 
 def store_of(node: Path, backend: str) -> Path:
@@ -74,7 +74,7 @@ def test_store_behind_a_link_is_accepted_and_a_dangling_link_refused(
     assert add(node, durable_backend) == 2
     target.rename(tmp_path / "away")
     assert "symbolic link" in refusal(node, durable_backend).found
-    shutil.rmtree(node / "manifest")  # as written by a version without one
+    shutil.rmtree(node / "manifest")  # As an older version would have left the directory.
     assert "symbolic link" in refusal(node, durable_backend).found
     assert not target.exists()
     (tmp_path / "away").rename(target)
@@ -114,12 +114,12 @@ def test_deleted_store_starts_empty_only_after_the_printed_reset(
     add(node, durable_backend, key=OTHER_KEY)
     store = store_of(node, durable_backend)
     for path in [*store.iterdir()] if store.is_dir() else [store]:
-        if not path.name.startswith("mosaik."):  # the watermark stays
+        if not path.name.startswith("mosaik."):  # The watermark stays.
             path.unlink()
     run_remedy(refusal(node, durable_backend), "reset")
     assert add(node, durable_backend) == 1
     assert "holds no log" in refusal(node, durable_backend, key=OTHER_KEY).found
-    refusal(node, "memory")  # a reset permits one empty start
+    refusal(node, "memory")  # A reset permits only one empty start.
 
 
 @pytest.mark.parametrize("url", ["lmdb", "sqlite", "memory"])
@@ -140,8 +140,8 @@ def test_changed_url_is_refused_until_the_printed_copy(manifest: bool, node: Pat
     add(node, "sqlite")
     if not manifest:
         shutil.rmtree(node / "manifest")
-    assert "memory" in refusal(node, None).found, "the line that names the store was lost"
-    error = refusal(node, "lmdb", heartbeat_interval=0.011)  # the group's id has changed too
+    assert "memory" in refusal(node, None).found, "the store was removed from the configuration"
+    error = refusal(node, "lmdb", heartbeat_interval=0.011)  # The group id changes too.
     assert not (node / "lmdb").exists()
     run_remedy(error, "copy")
     assert add(node, "lmdb") == 2
@@ -177,7 +177,7 @@ def test_copy_is_known_to_be_stale_before_the_node_closes(node: Path, tmp_path: 
 def test_store_from_before_a_reset_is_refused(node: Path, tmp_path: Path) -> None:
     add(node, "lmdb")
     shutil.copytree(node / "lmdb", tmp_path / "old")
-    assert main(["log", "reset", f"lmdb://{node}/lmdb", "--yes"]) == 0  # without --data-dir
+    assert main(["log", "reset", f"lmdb://{node}/lmdb", "--yes"]) == 0  # Without --data-dir.
     assert add(node, "lmdb") == 1
     shutil.rmtree(node / "lmdb")
     (tmp_path / "old").rename(node / "lmdb")
@@ -211,7 +211,7 @@ def test_changed_machine_with_a_missing_store_is_refused(node: Path, tmp_path: P
     assert "holds no log" in refusal(other, "lmdb", machine=OtherCounter()).found
 
 
-def test_changed_parameter_is_still_named(node: Path) -> None:
+def test_changed_parameter_is_reported_as_mismatch(node: Path) -> None:
     add(node, "lmdb")
     with pytest.raises(GroupTerminated, match=r"heartbeat_interval was.*rebind") as ended:
         add(node, "lmdb", heartbeat_interval=0.011)
@@ -340,7 +340,7 @@ def test_log_is_not_used_before_its_entry_is_durable(
         with pytest.raises(GroupTerminated) as ended:
             add(node, "lmdb")
         assert isinstance(ended.value.__cause__, StorageFull)
-    shutil.rmtree(node / "manifest")  # as after a crash: the log exists, its entry does not
+    shutil.rmtree(node / "manifest")  # As after a crash: the log exists, but its entry does not.
     assert add(node, "lmdb") == 1
     monkeypatch.setattr("mosaik.storage.data_dir.manifest.sync_directory", full)
     assert add(node, "lmdb") == 2, "only its progress cannot be recorded"
@@ -387,7 +387,7 @@ def test_unsynced_store_starts_empty_after_a_machine_crash(
     asyncio.run(crash())
     shutil.rmtree(tmp_path / "store")
     monkeypatch.setattr("mosaik.storage.store.ownership.boot_id", lambda: b"n" * 16)
-    refusal(node, url)  # a reboot does not excuse a missing volume
+    refusal(node, url)  # A reboot does not excuse a missing volume.
     (tmp_path / "crashed").rename(tmp_path / "store")
     assert [add(node, url), add(node, url, key=OTHER_KEY)] == [1, 1]
 
@@ -431,7 +431,7 @@ def test_recorded_url_has_no_password(url: str) -> None:
     assert "hunter2" not in without_secrets(url)
 
 
-def test_store_id_successors_are_ordered_across_the_counter_s_end() -> None:
+def test_store_id_successors_stay_ordered_when_counter_wraps() -> None:
     first = b"a" * 8 + b"\xff" * 8
     second, sibling = next_store_id(first, b"b" * 8), next_store_id(first, b"c" * 8)
     assert len(second) == 16

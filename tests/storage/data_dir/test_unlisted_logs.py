@@ -38,6 +38,6 @@ def test_only_a_log_of_the_same_node_and_key_is_found(tmp_path: Path) -> None:
     assert found(identity("another")) is None
     assert found(identity(), old) is None, "it is the one in use"
     (tmp_path / "old.db").unlink()
-    assert found(identity()) == old, "only the watermark tells of it"
+    assert found(identity()) == old, "only the watermark is left"
     (tmp_path / "old.db.watermark").unlink()
     assert found(identity()) is None

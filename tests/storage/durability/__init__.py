@@ -1,1 +1,1 @@
-"""Tests that kill, trace and fork real processes, and fill or fail their disks."""
+"""Tests of durability under crashes, failed syncs, slow syncs and full disks."""

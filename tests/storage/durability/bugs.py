@@ -1,6 +1,6 @@
-"""Planted bugs, by name. A child that is given one has it, and the test of the rule has to notice.
+"""Bugs that can be planted in a child process, to show that the durability tests detect them.
 
-They are patches of this process's copy of the library; nothing that is shipped knows of them.
+Each one patches the library in that process only.
 """
 
 from __future__ import annotations
@@ -32,26 +32,26 @@ def _engine(name: str) -> Any:
 
 
 def _nothing(*_: object) -> None:
-    """What is done in the place of what is forgotten."""
+    """Do nothing."""
 
 
 def _syncs_nothing(name: str, _: Path) -> None:
-    """The engine runs without syncs, and says that it runs with them."""
+    """Run the engine without syncs, while it reports full sync."""
     engine = _engine(name)
     init, describe = engine.__init__, engine.describe
 
-    def without(self: Any, path: Any, options: Any, url: str) -> None:
+    def init_without_sync(self: Any, path: Any, options: Any, url: str) -> None:
         init(self, path, replace(options, sync=SyncMode.OS), url)
 
-    def boasts(self: Any) -> Description:
+    def describe_as_synced(self: Any) -> Description:
         honest: Description = describe(self)
         return replace(honest, sync=SyncMode.FULL)
 
-    engine.__init__, engine.describe = without, boasts
+    engine.__init__, engine.describe = init_without_sync, describe_as_synced
 
 
 def _forgets_directories(name: str, _: Path) -> None:
-    """Files are synced, and the directories that name them are not."""
+    """Sync files, but not their directories."""
     from mosaik._util import fs
     from mosaik.storage.store.format import watermark
 
@@ -69,7 +69,7 @@ def _forgets_directories(name: str, _: Path) -> None:
 
 
 def _hides_failures(name: str, _: Path) -> None:
-    """A commit that failed counts as done."""
+    """Report a failed commit as successful."""
     engine = _engine(name)
     commit = engine.commit
 
@@ -81,7 +81,7 @@ def _hides_failures(name: str, _: Path) -> None:
 
 
 def _keeps_a_statement(name: str, _: Path) -> None:
-    """A connection is closed while one of its statements is held, as a cursor holds one that failed."""
+    """Close the connection while a statement is still referenced, as a cursor does after a failure."""
     engine = _engine(name)
     close = engine.close
 
@@ -94,7 +94,7 @@ def _keeps_a_statement(name: str, _: Path) -> None:
 
 
 def _syncs_within_the_write(name: str, _: Path) -> None:
-    """RocksDB's driver keeps the interpreter to itself during a write, and so during its sync."""
+    """Sync inside RocksDB's write call, during which the driver holds the GIL."""
     engine = _engine(name)
     init = engine.__init__
 
@@ -115,6 +115,6 @@ _BUGS: dict[str, Callable[[str, Path], None]] = {
 
 
 def plant(bug: str, name: str, place: Path) -> None:
-    """Gives this process a bug with a backend, whose store lies there; none if it has no name."""
+    """Plant a bug for the backend ``name``, whose store is at ``place``. An empty bug name does nothing."""
     if bug:
         _BUGS[bug](name, place)

@@ -1,7 +1,7 @@
-"""A process that uses a store until somebody kills it: what the storage tests run in children.
+"""The program that the storage tests run in child processes.
 
-It says what it does on standard output, a line at a time and unbuffered, so that an acknowledgement
-that was read was given. The entries it writes can be computed anew by whoever checks them.
+It reports each step as an unbuffered line on standard output, so an acknowledgement that the test
+has read has really happened. Its entries are deterministic, so the test can recompute them.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ def open_(name: str, directory: str, query: str = "") -> Store:
     return open_storage(url_of(name, Path(directory), query), peer=PEER)
 
 
-# -- a store that is written to, and one that is read ------------------------------------------------
+# -- Writing and reading a store -------------------------------------------------------------------
 
 
 def _append_one(log: GroupLog[Any], size: int) -> bool:
-    """One commit, between ``begin`` and ``ack`` or ``failed``."""
+    """Commit one batch. Print ``begin`` before it, and ``ack`` or ``failed`` after it."""
     batch = entries(size, log.last_id)
     say(f"begin {batch[-1].index}")
     try:
@@ -49,7 +49,7 @@ def _append_one(log: GroupLog[Any], size: int) -> bool:
 
 
 def _is_usable(store: Store) -> bool:
-    """Whether the store goes on, after it has done what may be done late."""
+    """Run the store's deferred work, and return True if the store is not poisoned."""
     if store.poisoned is None:
         with suppress(StorageFull):
             store.idle()
@@ -57,24 +57,26 @@ def _is_usable(store: Store) -> bool:
 
 
 def append(name: str, directory: str, batches: str, size: str, query: str = "") -> None:
-    """Appends that many batches (0: until one fails), and then does what it is told, line by line.
+    """Append ``batches`` batches, or until one fails if that is 0. Then run commands from standard
+    input.
 
-    ``again`` appends once more, ``reopen`` opens the store anew; the end of the input closes it.
+    ``again`` appends another batch, and ``reopen`` reopens the store. The end of the input closes
+    it.
     """
     store = open_(name, directory, query)
     log = store.log(identity())
     say(f"ready {log.last_id.index}")
-    left = int(batches) or sys.maxsize
-    while left and _append_one(log, int(size)):
-        left -= 1
+    remaining = int(batches) or sys.maxsize
+    while remaining and _append_one(log, int(size)):
+        remaining -= 1
     say("idle" if _is_usable(store) else "poisoned")
     while command := sys.stdin.readline().strip():
         if command == "reopen":
-            # The old handles are still there, as they are in a node.
+            # The old handles stay alive, as they do in a node.
             store = open_(name, directory, query)
             log = store.log(identity())
             assert log.get_range(0, log.last_id.index) == entries(log.last_id.index), (
-                "something else"
+                "the entries differ from those written"
             )
             say(f"reopened {log.last_id.index}")
         else:
@@ -84,7 +86,7 @@ def append(name: str, directory: str, batches: str, size: str, query: str = "") 
 
 
 def show(name: str, directory: str) -> None:
-    """Opens the store and compares all that it serves with what was written."""
+    """Open the store and compare its entries with those that were written."""
     say("opening")
     try:
         store = open_(name, directory)
@@ -94,7 +96,7 @@ def show(name: str, directory: str) -> None:
         return
     say(f"opened {log.last_id.index}")
     assert log.get_range(0, log.last_id.index) == entries(log.last_id.index), (
-        "it serves something else"
+        "the entries differ from those written"
     )
     say("same")
     try:
@@ -104,8 +106,8 @@ def show(name: str, directory: str) -> None:
 
 
 def unprivileged(name: str, directory: str) -> None:
-    """Opens the store as a user who may not."""
-    open_(name, str(Path(directory, "warm"))).close()  # its modules may not be readable afterwards
+    """Try to open the store as a user without permission, and print the error."""
+    open_(name, str(Path(directory, "warm"))).close()  # Import the modules while they are readable.
     if os.getuid() == 0:
         os.setgroups([])
         os.setgid(65534)
@@ -116,14 +118,14 @@ def unprivileged(name: str, directory: str) -> None:
         say(f"{type(error).__name__}: {error}")
 
 
-# -- how long an event loop is kept waiting ----------------------------------------------------------
+# -- Measuring event loop stalls -------------------------------------------------------------------
 
 
 async def _commits(name: str, directory: str, inline: bool, count: int) -> None:
     writer = await Writer.open(lambda: open_(name, directory))
     log: GroupLog[Any] = await writer.call(lambda: writer.store.log(identity()))
     finished = asyncio.Event()
-    left, after = count, log.last_id
+    remaining, after = count, log.last_id
 
     def submit() -> None:
         nonlocal after
@@ -136,10 +138,10 @@ async def _commits(name: str, directory: str, inline: bool, count: int) -> None:
             writer.write(log, WriteBatch(entries=batch), done)
 
     def done(error: StorageError | None) -> None:
-        nonlocal left
+        nonlocal remaining
         assert error is None, error
-        left -= 1
-        if left:
+        remaining -= 1
+        if remaining:
             asyncio.get_running_loop().call_soon(submit)
         else:
             finished.set()
@@ -149,7 +151,7 @@ async def _commits(name: str, directory: str, inline: bool, count: int) -> None:
     last = started
     submit()
     while not finished.is_set():
-        await asyncio.sleep(0.001)  # the work of everybody else on the loop, which is watched
+        await asyncio.sleep(0.001)  # Stands in for the other tasks on the loop.
         now = time.monotonic()
         longest, last = max(longest, now - last - 0.001), now
     say(f"stalled {longest * 1000:.1f} of {(last - started) * 1000:.0f} ms")
@@ -157,8 +159,7 @@ async def _commits(name: str, directory: str, inline: bool, count: int) -> None:
 
 
 def stall(name: str, directory: str, where: str, commits: str) -> None:
-    """So many commits beside a loop that does nothing; says how long it was kept waiting, and how long
-    they took."""
+    """Run commits beside an idle event loop, and print its longest stall and the total time."""
     asyncio.run(_commits(name, directory, where == "inline", int(commits)))
 
 

@@ -1,4 +1,4 @@
-"""A single node that is started again and again, and the commands that its errors print."""
+"""Helpers that restart a single node and run the commands that its errors print."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ OTHER_KEY = GroupKey.from_secret("another key for the tests of the manifest")
 def join(
     network: Network, storage: Any, *, key: GroupKey = KEY, machine: Any = None, **settings: Any
 ) -> Any:
-    """Join a group of one node that counts."""
+    """Join a single-node group that runs a counter."""
     times = {"heartbeat_interval": 0.01, "election_timeout": 0.03, "election_timeout_jitter": 0.01}
     config = ConsensusConfig.from_mapping({**times, "bootstrap_delay": 0.01, **settings})
     builder = network.groups().with_key(key).with_consensus_config(config)
@@ -33,7 +33,7 @@ def join(
 
 
 def add(data_dir: Path, storage: Any, **options: Any) -> int:
-    """Start the node, add one, and stop it; return the count."""
+    """Start the node, increment the counter, stop the node, and return the count."""
 
     async def run() -> int:
         async with (
@@ -48,7 +48,7 @@ def add(data_dir: Path, storage: Any, **options: Any) -> int:
 
 
 def refusal(data_dir: Path, storage: Any, **options: Any) -> UnexpectedStore:
-    """Start the node, and return why its join failed."""
+    """Start the node, and return the error that made its join fail."""
     with pytest.raises(GroupTerminated) as ended:
         add(data_dir, storage, **options)
     assert isinstance(ended.value.__cause__, UnexpectedStore), ended.value

@@ -1,4 +1,4 @@
-"""What a child asked of the kernel, by strace, and what the kernel is made to answer it."""
+"""Helpers that trace a child's system calls with strace, and inject errors or delays into them."""
 
 from __future__ import annotations
 
@@ -25,23 +25,23 @@ _LINE = re.compile(r"(\d+) +(.*)")
 _CALL = re.compile(r"(\w+)\((\d+)?(?:<([^>]*)>)?(.*)\) += (-?\d+)(?:<([^>]*)>)?")
 _UNFINISHED = re.compile(r"(.*) <unfinished \.\.\.>")
 _RESUMED = re.compile(r"<\.\.\. \w+ resumed>(.*)")
-#: What content is kept in: the engines' own files and the framework's, but no locks and no journals for
-#: people.
+#: The files that hold a store's data. Lock files and diagnostic logs are excluded.
 _CONTENT = re.compile(r"\.(db|db-wal|mdb|sst|log|watermark)$|/(MANIFEST-\d+|CURRENT)$")
-# `-y` names the files; filtering in the kernel leaves everything else at its own speed.
+# `-y` prints the path of each descriptor. With `--seccomp-bpf`, calls that are not traced run at
+# full speed.
 _STRACE = ("strace", "-f", "-qq", "-y", "--seccomp-bpf", "-s", "64")
 
 
 class Call(NamedTuple):
-    """One call that came back.
+    """A completed system call.
 
     Attributes:
-        thread: who called.
-        name: of the system call.
-        descriptor: that it is about; the new one of an ``openat``.
-        path: of the file it is about; the one opened by an ``openat``.
-        text: its arguments after the first.
-        result: what it returned; negative when it failed.
+        thread: The id of the calling thread.
+        name: The name of the system call.
+        descriptor: The descriptor that it used, or the one that ``openat`` returned.
+        path: The path of that descriptor.
+        text: The arguments after the first.
+        result: The return value, which is negative on failure.
     """
 
     thread: str
@@ -53,7 +53,7 @@ class Call(NamedTuple):
 
     @property
     def is_sync(self) -> bool:
-        """Whether it was to make a file durable."""
+        """True if the call is a sync."""
         return self.name in _SYNCS
 
     @property
@@ -62,7 +62,7 @@ class Call(NamedTuple):
 
     @property
     def made(self) -> Path | None:
-        """The name that it gave to a file or directory that content depends on."""
+        """The path of the data file or directory that this call created or renamed, if any."""
         if self.failed:
             return None
         if self.name == "openat":
@@ -74,28 +74,28 @@ class Call(NamedTuple):
         return Path(made) if _CONTENT.search(made) or self.name.startswith("mkdir") else None
 
     def writes_to(self, store: Path) -> bool:
-        """Whether it wrote content of a store."""
+        """Return True if the call wrote to one of a store's data files."""
         inside = self.path.startswith(str(store)) and _CONTENT.search(self.path)
         return self.name in _WRITES and bool(inside)
 
     def says(self, line: str) -> bool:
-        """Whether it wrote this line to standard output."""
+        """Return True if the call wrote this line to standard output."""
         return self.descriptor == 1 and self.text.startswith(f', "{line}\\n"')
 
 
 class Trace(list[Call]):
-    """Calls in the order in which they came back."""
+    """System calls in the order of their completion."""
 
     def position(self, line: str) -> int:
-        """Where the child said this."""
+        """Return the position of the call that printed this line."""
         return next(at for at, call in enumerate(self) if call.says(line))
 
     def between(self, start: str, stop: str) -> Trace:
-        """The calls between two lines that the child said."""
+        """Return the calls between two printed lines."""
         return Trace(self[self.position(start) + 1 : self.position(stop)])
 
     def synchronous(self) -> Callable[[Call], bool]:
-        """Tells writes that return when the disk has them, by how their files were opened."""
+        """Return a predicate for calls on files that were opened with ``O_DSYNC``."""
         descriptors = {
             (call.descriptor, call.path)
             for call in self
@@ -104,9 +104,9 @@ class Trace(list[Call]):
         return lambda call: (call.descriptor, call.path) in descriptors
 
     def unsynced(self, part: Trace, store: Path) -> list[Call]:
-        """The part's writes of content that nothing in the part made durable.
+        """Return the writes of data in ``part`` that no sync in ``part`` made durable.
 
-        A sync that failed loses what was written before it: the next one may find nothing to do.
+        A failed sync loses the writes before it, because the next sync may skip their pages.
         """
         safe = self.synchronous()
         waiting: list[Call] = []
@@ -121,12 +121,12 @@ class Trace(list[Call]):
         return lost + waiting
 
     def content_written(self, store: Path) -> int:
-        """Bytes written into files that an engine does not replay but reads."""
+        """Return the bytes written to the engine's main files, which excludes its write-ahead log."""
         written = [call for call in self if call.writes_to(store) and not call.failed]
         return sum(call.result for call in written if call.path.endswith((".db", ".sst")))
 
     def unsynced_names(self, above: Path) -> set[Path]:
-        """What was made under a directory and is not in a directory that was synced afterwards."""
+        """Return the paths created below ``above`` whose parent directory was not synced afterwards."""
         names: set[Path] = set()
         for call in self:
             if (made := call.made) is not None and made.is_relative_to(above):
@@ -151,7 +151,7 @@ needs_strace = pytest.mark.skipif(bool(_reason), reason=_reason or "strace is he
 
 @cache
 def sync_of(backend: str) -> str:
-    """The call that makes a backend's commit durable. Some Pythons bring an SQLite without fdatasync."""
+    """Return the system call with which a backend syncs. Some builds of SQLite lack fdatasync."""
     if backend != "sqlite":
         return "fdatasync"
     script = "import sqlite3, sys; sqlite3.connect(sys.argv[1]).execute('CREATE TABLE t (x)')"
@@ -165,16 +165,17 @@ def sync_of(backend: str) -> str:
 def traced(
     report: Path, *arguments: str, bug: str = "", tell: str = "", inject: str = ""
 ) -> tuple[list[str], Trace]:
-    """Runs a child to its end; the lines that it said, and its calls.
+    """Run a child to completion under strace, and return its output lines and its calls.
 
     Args:
-        report: where strace writes.
-        arguments, bug: see `tests.storage.stores.command`.
-        tell: what it reads from its standard input.
-        inject: what is done to calls, as in ``fdatasync:error=EIO:when=1``; strace counts for each
-            thread.
+        report: The file to which strace writes.
+        *arguments: See `tests.storage.stores.command`.
+        bug: See `tests.storage.stores.command`.
+        tell: The child's standard input.
+        inject: A fault for strace to inject, such as ``fdatasync:error=EIO:when=1``. strace counts
+            the calls of each thread separately.
     """
-    # A question mark lets strace pass over a call that this architecture has not got.
+    # The question mark makes strace ignore a call that this architecture does not have.
     wanted = ",".join(f"?{name}" for name in (*_NAMES, *_WRITES, *_SYNCS))
     tracer = [*_STRACE, "-o", str(report), "-e", f"trace={wanted}"]
     tracer += [f"--inject={inject}"] if inject else []

@@ -1,7 +1,7 @@
-"""Rules 1, 2 and 6: what survives a crash, and the bugs that would show if it did not.
+"""Tests of durability, atomicity and failed writes, on a simulated disk.
 
-Each rule is a function that checks it on a given engine. The tests run it on the sound engine, where it
-holds, and on one with a planted bug, where it must be seen to fail.
+Each rule is a function that takes an engine class. It must pass with the correct engine, and fail
+with an engine that has the matching planted bug.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def truncation_survives_power_loss(engine: type[DiskEngine], path: Path) -> None
     assert log.get_range(0, 9) == run[:2]
 
 
-def a_batch_is_there_wholly_or_not_at_all(engine: type[DiskEngine], path: Path) -> None:
+def batch_is_atomic(engine: type[DiskEngine], path: Path) -> None:
     disk = Disk()
     store = open_disk(disk, path, engine=engine)
     log = store.log(identity())
@@ -87,8 +87,8 @@ def a_batch_is_there_wholly_or_not_at_all(engine: type[DiskEngine], path: Path) 
     assert found in [(0, run), (2, new)]
 
 
-def what_opening_shows_is_durable(engine: type[DiskEngine], path: Path) -> None:
-    """A sync fails, the store is opened again, shows the batch, and then the power fails."""
+def reopened_contents_are_durable(engine: type[DiskEngine], path: Path) -> None:
+    """A sync fails, the reopened store returns the batch, and then the power fails."""
     disk = Disk()
     store = open_disk(disk, path, engine=engine)
     log = store.log(identity())
@@ -109,11 +109,11 @@ class NeverSyncs(DiskEngine):
     """Planted bug: commits return before they are durable."""
 
     def sync_commit(self) -> None:
-        """Forgets to."""
+        """Skip the sync."""
 
 
 class TruncatesWithoutSync(DiskEngine):
-    """Planted bug: a change without rows or meta is not synced."""
+    """Planted bug: a truncation is not synced."""
 
     def commit(self, changes: Sequence[Change]) -> None:
         if all(change.delete_from is not None for change in changes):
@@ -123,8 +123,8 @@ class TruncatesWithoutSync(DiskEngine):
             super().commit(changes)
 
 
-class CommitsByHalves(DiskEngine):
-    """Planted bug: deletions and rows are two transactions."""
+class CommitsInTwoSteps(DiskEngine):
+    """Planted bug: deletions and new segments are committed in two transactions."""
 
     def commit(self, changes: Sequence[Change]) -> None:
         for change in changes:
@@ -137,8 +137,8 @@ class CommitsByHalves(DiskEngine):
         super().commit(changes)
 
 
-class OpensWithoutSettling(DiskEngine):
-    """Planted bug: an opening shows what the cache holds."""
+class OpensWithoutRewriting(DiskEngine):
+    """Planted bug: opening does not rewrite the pages that a failed sync left in the cache."""
 
     def sync(self) -> None:
         self.disk.sync()
@@ -147,23 +147,23 @@ class OpensWithoutSettling(DiskEngine):
 RULES: dict[Rule, type[DiskEngine]] = {
     acknowledged_survives_power_loss: NeverSyncs,
     truncation_survives_power_loss: TruncatesWithoutSync,
-    a_batch_is_there_wholly_or_not_at_all: CommitsByHalves,
-    what_opening_shows_is_durable: OpensWithoutSettling,
+    batch_is_atomic: CommitsInTwoSteps,
+    reopened_contents_are_durable: OpensWithoutRewriting,
 }
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.__name__)
-def test_the_rule_holds(rule: Rule, tmp_path: Path) -> None:
+def test_rule_holds_on_correct_engine(rule: Rule, tmp_path: Path) -> None:
     rule(DiskEngine, tmp_path)
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.__name__)
-def test_the_planted_bug_is_caught(rule: Rule, tmp_path: Path) -> None:
+def test_rule_catches_its_planted_bug(rule: Rule, tmp_path: Path) -> None:
     with pytest.raises((AssertionError, CorruptEntry)):
         rule(RULES[rule], tmp_path)
 
 
-def test_a_failed_commit_poisons_every_log_of_the_store(tmp_path: Path) -> None:
+def test_failed_commit_poisons_every_log_of_the_store(tmp_path: Path) -> None:
     disk = Disk()
     store = open_disk(disk, tmp_path)
     a, b = store.log(identity("a")), store.log(identity("b"))
@@ -184,21 +184,21 @@ def test_a_failed_commit_poisons_every_log_of_the_store(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_poisoned_store_can_be_opened_again_while_old_handles_live(tmp_path: Path) -> None:
+def test_poisoned_store_reopens_while_old_handles_exist(tmp_path: Path) -> None:
     disk = Disk()
     old = open_disk(disk, tmp_path)
     log = old.log(identity())
     disk.fail_syncs = 1
     with pytest.raises(StoragePoisoned):
         log.append(entries(1))
-    again = open_disk(disk, tmp_path)
-    again.log(identity()).append(entries(2, again.log(identity()).last_id))
+    reopened = open_disk(disk, tmp_path)
+    reopened.log(identity()).append(entries(2, reopened.log(identity()).last_id))
     with pytest.raises(StoragePoisoned):
         log.get(1)
-    again.close()
+    reopened.close()
 
 
-def test_a_full_disk_is_no_poison(tmp_path: Path) -> None:
+def test_full_disk_does_not_poison_store(tmp_path: Path) -> None:
     disk = Disk()
     store = open_disk(disk, tmp_path)
     log = store.log(identity())
@@ -216,7 +216,7 @@ def test_a_full_disk_is_no_poison(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_refused_truncation_leaves_the_watermark_high(tmp_path: Path) -> None:
+def test_refused_truncation_restores_watermark(tmp_path: Path) -> None:
     disk = Disk()
     store = open_disk(disk, tmp_path)
     log = store.log(identity())
@@ -232,21 +232,21 @@ def test_a_refused_truncation_leaves_the_watermark_high(tmp_path: Path) -> None:
         open_disk(disk, tmp_path).log(identity())
 
 
-def test_what_is_pruned_at_once_is_never_stored(tmp_path: Path) -> None:
+def test_entries_pruned_in_same_batch_are_not_stored(tmp_path: Path) -> None:
     disk = Disk()
     store = open_disk(disk, tmp_path)
     log = store.log(identity())
     log.write(WriteBatch(entries=entries(40, size=4_000), prune_to=20))
     kept = [first for name, first in disk.cache if name == identity().group and first > 0]
     assert max(kept) > 20
-    assert len([first for first in kept if first <= 20]) == 1  # the row that also holds entry 21
+    assert len([first for first in kept if first <= 20]) == 1  # This segment also holds entry 21.
     log.write(WriteBatch(entries=entries(40, log.last_id, size=4_000), prune_to=999))
     assert not [first for name, first in disk.cache if name == identity().group and first > 0]
     store.close()
 
 
 class Model:
-    """What a log must look like, as a plain list."""
+    """A model of a log as a plain list."""
 
     def __init__(self) -> None:
         self.last_pruned = LogId()
@@ -254,24 +254,24 @@ class Model:
         self.term = 1
 
     @property
-    def tail(self) -> LogId:
+    def last_id(self) -> LogId:
         return end_of(self.entries) if self.entries else self.last_pruned
 
     def batch(self, rng: random.Random) -> WriteBatch[Any]:
-        """A random batch that fits, applied to the model."""
+        """Return a random valid batch, and apply it to the model."""
         reset = truncate = prune = None
         if rng.random() < 0.05:
             reset = LogId(self.term, rng.randrange(100), rng.randrange(1 << 32))
             self.last_pruned, self.entries = reset, []
         if rng.random() < 0.25:
-            truncate = rng.randrange(max(0, self.last_pruned.index - 2), self.tail.index + 3)
+            truncate = rng.randrange(max(0, self.last_pruned.index - 2), self.last_id.index + 3)
             self.entries = [entry for entry in self.entries if entry.index < truncate]
         self.term += rng.random() < 0.2
         size = rng.choice([1, 30, 200])
-        new = entries(rng.choice([0, 1, 3, 30]), self.tail, term=self.term, size=size)
+        new = entries(rng.choice([0, 1, 3, 30]), self.last_id, term=self.term, size=size)
         self.entries += new
         if rng.random() < 0.2:
-            prune = rng.randrange(self.tail.index + 3)
+            prune = rng.randrange(self.last_id.index + 3)
             gone = [entry for entry in self.entries if entry.index <= prune]
             if gone:
                 self.last_pruned = end_of(gone)
@@ -279,7 +279,7 @@ class Model:
         return WriteBatch(reset_to=reset, truncate_from=truncate, entries=new, prune_to=prune)
 
     def check(self, log: Any) -> None:
-        assert (log.last_pruned, log.last_id) == (self.last_pruned, self.tail)
+        assert (log.last_pruned, log.last_id) == (self.last_pruned, self.last_id)
         assert log.get_range(0, 1 << 40) == self.entries
         for entry in self.entries:
             assert log.term_at(entry.index) == entry.term
@@ -293,7 +293,7 @@ class Model:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_random_batches_with_crashes_equal_a_plain_list(
+def test_log_matches_model_under_random_batches_and_crashes(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(segments, "SEGMENT_SIZE", 600)
@@ -323,7 +323,7 @@ def test_random_batches_with_crashes_equal_a_plain_list(
     store.close()
 
 
-def test_errors_name_the_store(tmp_path: Path) -> None:
+def test_storage_error_names_store_url(tmp_path: Path) -> None:
     store = open_disk(Disk(), tmp_path)
     with pytest.raises(InvalidBatch, match=f"disk://{tmp_path}") as caught:
         store.log(identity()).append(entries(2)[1:])

@@ -1,5 +1,4 @@
-"""Rule 6's exception: a disk without room refuses, and nothing is lost; and a directory that may not be
-written to."""
+"""Tests with a real full disk, which must refuse writes and lose nothing, and an unwritable directory."""
 
 from __future__ import annotations
 
@@ -16,7 +15,7 @@ from mosaik.storage import open_storage
 from tests.storage.stores import child, require, url_of
 from tests.storage.support import PEER, entries, identity
 
-#: Small enough for a small disk; the other engines write what they are told to.
+#: RocksDB's default write buffer is too large for the small disk.
 QUERY = {"rocksdb": "write_buffer=64KiB"}
 SIZE = 400
 Resize = Callable[[str], None]
@@ -24,7 +23,7 @@ Resize = Callable[[str], None]
 
 @contextmanager
 def disk(place: Path, size: str) -> Generator[Resize]:
-    """A file system of that size; gives what resizes it."""
+    """Mount a file system of this size, and yield a function that resizes it."""
 
     def mount(*arguments: str) -> None:
         subprocess.run(["mount", *arguments, str(place)], check=True, capture_output=True)
@@ -42,14 +41,14 @@ def disk(place: Path, size: str) -> Generator[Resize]:
 
 @pytest.fixture
 def small(tmp_path: Path) -> Generator[tuple[Path, Resize]]:
-    """A disk of 6 MiB, and what resizes it."""
+    """Provide a 6 MiB file system and the function that resizes it."""
     place = tmp_path / "disk"
     with disk(place, "6m") as resize:
         yield place, resize
 
 
-def holds(backend: str, directory: Path, acknowledged: Sequence[int]) -> None:
-    """The store, opened anew, has at least what was acknowledged, and only what was written."""
+def assert_store_holds(backend: str, directory: Path, acknowledged: Sequence[int]) -> None:
+    """Assert that the reopened store has all acknowledged entries, and only entries that were written."""
     url = url_of(backend, directory, QUERY.get(backend, ""))
     with closing(open_storage(url, peer=PEER)) as store:
         log = store.log(identity())
@@ -62,16 +61,16 @@ def numbers(lines: Sequence[str], word: str) -> list[int]:
 
 
 @pytest.mark.slow_variants
-def test_a_full_disk_refuses_until_there_is_room(
+def test_full_disk_refuses_writes_until_there_is_space(
     durable_backend: str, small: tuple[Path, Resize]
 ) -> None:
     place, resize = small
     query = QUERY.get(durable_backend, "")
     with child("append", durable_backend, str(place), "0", str(SIZE), query) as writer:
         lines = writer.until("failed")
-        given = numbers(lines, "ack")
-        assert len(given) > 10
-        refused = f"failed StorageFull {given[-1]}"
+        acknowledged = numbers(lines, "ack")
+        assert len(acknowledged) > 10
+        refused = f"failed StorageFull {acknowledged[-1]}"
         assert lines[-1] == refused
         assert writer.line() == "idle"
         for _ in range(3):
@@ -79,26 +78,26 @@ def test_a_full_disk_refuses_until_there_is_room(
             assert writer.until("failed")[-1] == refused
         resize("64m")
         writer.tell("again")
-        given.append(given[-1] + SIZE)
-        assert writer.until("ack")[-1] == f"ack {given[-1]}"
+        acknowledged.append(acknowledged[-1] + SIZE)
+        assert writer.until("ack")[-1] == f"ack {acknowledged[-1]}"
         writer.kill()
-    holds(durable_backend, place, given)
+    assert_store_holds(durable_backend, place, acknowledged)
 
 
 @pytest.mark.slow
-def test_a_refusal_that_counts_as_done_is_caught(small: tuple[Path, Resize]) -> None:
+def test_planted_bug_that_hides_failed_commit_is_caught(small: tuple[Path, Resize]) -> None:
     require("sqlite")
     place, resize = small
     with child("append", "sqlite", str(place), "300", str(SIZE), bug="hides failures") as writer:
-        given = numbers(writer.until("idle"), "ack")
+        acknowledged = numbers(writer.until("idle"), "ack")
         writer.kill()
     resize("64m")
     with pytest.raises((AssertionError, CorruptEntry)):
-        holds("sqlite", place, given)
+        assert_store_holds("sqlite", place, acknowledged)
 
 
 @pytest.mark.slow_variants
-def test_a_directory_without_permission_is_named(durable_backend: str, tmp_path: Path) -> None:
+def test_unwritable_directory_is_named_in_error(durable_backend: str, tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
     mine = tmp_path / "mine"
     mine.mkdir(mode=0o700)
@@ -106,8 +105,8 @@ def test_a_directory_without_permission_is_named(durable_backend: str, tmp_path:
     if os.getuid() != 0:
         mine.chmod(0o500)
     with child("unprivileged", durable_backend, str(mine)) as opener:
-        said = opener.line()
+        output = opener.line()
     mine.chmod(0o700)
-    assert said.startswith("StorageUnavailable: ")
-    assert str(mine) in said
-    assert "make it writable" in said
+    assert output.startswith("StorageUnavailable: ")
+    assert str(mine) in output
+    assert "make it writable" in output

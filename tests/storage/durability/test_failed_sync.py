@@ -1,6 +1,6 @@
-"""Rule 6 with real engines: the process whose sync failed opens the store again.
+"""Tests with real engines that a process can reopen its store after a failed sync.
 
-What another process finds then, the kit's rules look at.
+The conformance kit tests what another process finds in that situation.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from tests.storage.support import entries
 pytestmark = needs_strace
 
 SIZE = 8
-#: The commit that fails, and what was acknowledged before it.
+#: The number of the commit that fails, and the last index before and after it.
 FAILS = 3
 BEFORE, AFTER = (FAILS - 1) * SIZE, FAILS * SIZE
 
 
 @cache
 def syncs_before(backend: str, line: str) -> int:
-    """How many syncs a process makes, in the thread that commits, until it says something."""
+    """Return the number of syncs that the committing thread makes before it prints ``line``."""
     with TemporaryDirectory() as scratch:
         command = ("append", backend, f"{scratch}/store", str(FAILS), str(SIZE))
         _, trace = traced(Path(scratch, "report"), *command)
@@ -34,45 +34,49 @@ def syncs_before(backend: str, line: str) -> int:
     return len([call for call in calls if call.name == sync_of(backend) and call.thread == thread])
 
 
-def fail(backend: str, scratch: Path, *, tell: str, bug: str = "") -> tuple[list[str], Trace]:
-    """A process whose third commit cannot be synced, and which is then told something."""
+def run_with_failed_sync(
+    backend: str, scratch: Path, *, tell: str, bug: str = ""
+) -> tuple[list[str], Trace]:
+    """Run a child whose third commit fails to sync, and which then reads ``tell`` as its input."""
     number = syncs_before(backend, f"begin {AFTER}") + 1
     command = ("append", backend, str(scratch / "store"), str(FAILS), str(SIZE))
-    said, trace = traced(
+    output, trace = traced(
         scratch / "report",
         *command,
         bug=bug,
         tell=tell,
         inject=f"{sync_of(backend)}:error=EIO:when={number}",
     )
-    assert f"ack {BEFORE}" in said
-    return said, trace
+    assert f"ack {BEFORE}" in output
+    return output, trace
 
 
-def the_same_process_opens_it_again(backend: str, scratch: Path, bug: str = "") -> None:
-    """What the new opening shows is the state before the batch or after it, whole and on the disk."""
-    said, trace = fail(backend, scratch, tell="reopen\nagain\n", bug=bug)
-    assert "poisoned" in said
-    shown = next((line for line in said if line.startswith("reopened")), "none")
+def assert_reopens_after_failed_sync(backend: str, scratch: Path, bug: str = "") -> None:
+    """Assert that the reopened store has either all of the batch or none of it, durably."""
+    output, trace = run_with_failed_sync(backend, scratch, tell="reopen\nagain\n", bug=bug)
+    assert "poisoned" in output
+    shown = next((line for line in output if line.startswith("reopened")), "none")
     assert shown in {f"reopened {BEFORE}", f"reopened {AFTER}"}
     end = int(shown.split()[1]) + SIZE
-    assert said[-2:] == [f"ack {end}", "closed"]
+    assert output[-2:] == [f"ack {end}", "closed"]
     part, store = trace.between("poisoned", shown), place_of(backend, scratch / "store")
     assert trace.unsynced(part, store) == []
     if shown == f"reopened {AFTER}":
         batch = sum(len(entry.sealed) for entry in entries(AFTER)[BEFORE:])
         assert part.content_written(store) >= batch
-    said, _ = traced(scratch / "report", "show", backend, str(scratch / "store"))
-    assert said == ["opening", f"opened {end}", "same"]
+    output, _ = traced(scratch / "report", "show", backend, str(scratch / "store"))
+    assert output == ["opening", f"opened {end}", "same"]
 
 
 @pytest.mark.slow_variants
-def test_the_same_process_opens_it_again(durable_backend: str, tmp_path: Path) -> None:
-    the_same_process_opens_it_again(durable_backend, tmp_path)
+def test_store_reopens_in_same_process_after_failed_sync(
+    durable_backend: str, tmp_path: Path
+) -> None:
+    assert_reopens_after_failed_sync(durable_backend, tmp_path)
 
 
 @pytest.mark.slow
-def test_a_statement_that_is_not_let_go_is_caught(tmp_path: Path) -> None:
-    """SQLite keeps a connection open and locked, closed or not, while a statement of it is held."""
+def test_planted_bug_that_keeps_a_statement_is_caught(tmp_path: Path) -> None:
+    """SQLite keeps even a closed connection locked while one of its statements is referenced."""
     with pytest.raises(AssertionError):
-        the_same_process_opens_it_again("sqlite", tmp_path, "keeps a statement")
+        assert_reopens_after_failed_sync("sqlite", tmp_path, "keeps a statement")

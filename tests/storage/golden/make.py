@@ -1,8 +1,8 @@
-"""Makes the golden stores of the present format: ``python -m tests.storage.golden.make DIRECTORY``.
+"""Create the golden stores of the current format: ``python -m tests.storage.golden.make DIRECTORY``.
 
-A golden store is made once, when a format is new, and kept for ever: every later version must open it and
-read the same. So this is run again only with a new format, into a new directory beside this file; the stores
-of a format that was ever released are never made anew. ``expected.json`` says what they hold.
+A golden store is created once, when its format is new. Every later version must open it and read
+the same contents, which ``expected.json`` lists. Run this only for a new format, with a new
+directory next to this file. Never regenerate the stores of a released format.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ BACKENDS: Final = ("sqlite", "lmdb", "rocksdb")
 PEER: Final = bytes(range(32))
 OTHERS: Final = (b"\x77" * 32, b"\x99" * 32)
 STORES: Final = (b"first store id..", b"second store id.", b"third store id..")
-HISTORY: Final = b"h" * 32
+CLUSTER_ID: Final = b"h" * 32
 _LEFT_OUT: Final = ("mosaik.lock", "sqlite.db.lock", "lock.mdb", "LOCK")
 _TIME: Final = 1_790_000_000_000
 
 
 class Expected(msgspec.Struct, frozen=True):
-    """What one log of a golden store holds; of each entry the digest of its sealed bytes."""
+    """The contents of one log, with a digest for each entry. The fields are the keys of the JSON file."""
 
     identity: LogIdentity
     hard_state: HardState
@@ -51,49 +51,51 @@ class Expected(msgspec.Struct, frozen=True):
     entries: tuple[str, ...]
 
 
-def fill(handle: Store) -> None:
-    """Writes everything that format 1 can hold: two logs, every kind of entry, every part of a batch."""
+def fill(store: Store) -> None:
+    """Write everything that format 1 can hold: two logs, every kind of entry and every field of a batch."""
     replicas = [
-        Replica(peer, store, 0) for peer, store in zip((PEER, *OTHERS), STORES, strict=True)
+        Replica(peer, store_id, 0) for peer, store_id in zip((PEER, *OTHERS), STORES, strict=True)
     ]
-    founders = Configuration(tuple(Member(replica, Role.VOTER) for replica in replicas))
-    _fill_first(handle, replicas, founders)
-    second = handle.log(_identity("second", {}))
+    initial_config = Configuration(tuple(Member(replica, Role.VOTER) for replica in replicas))
+    _fill_first(store, replicas, initial_config)
+    second = store.log(_identity("second", {}))
     run = _sealed([(EntryKind.COMMAND, 1, b"a" * size) for size in (1, 70_000, 0)])
     second.append(run)
     second.write(WriteBatch(truncate_from=3, entries=_sealed([(EntryKind.NOOP, 4, b"")], run[1])))
 
 
-def _fill_first(store: Store, replicas: Sequence[Replica], founders: Configuration) -> None:
+def _fill_first(store: Store, replicas: Sequence[Replica], initial_config: Configuration) -> None:
     log = store.log(_identity("first", {"election_timeout": "1.5", "machine": "ab" * 32}))
-    configuration = configuration_codec.encode(founders)
+    configuration = configuration_codec.encode(initial_config)
     parts = [(EntryKind.CONFIG, 1, configuration), (EntryKind.BOOTSTRAPPED, 1, b"")]
     parts += [(EntryKind.COMMAND, 1, f"command {n}".encode() * (n % 7)) for n in range(3, 60)]
     parts += [(EntryKind.NOOP, 3, b""), (EntryKind.CONFIG, 3, configuration)]
     parts += [(EntryKind.COMMAND, 3, bytes([n]) * n) for n in range(62, 100)]
-    parts += [(EntryKind.ABANDON, 7, HISTORY)]
+    parts += [(EntryKind.ABANDON, 7, CLUSTER_ID)]
     run = _sealed(parts)
-    attempt = BootstrapProposal(founders, replicas[1], b"n" * 16, run[0].sealed, HISTORY)
+    proposal = BootstrapProposal(initial_config, replicas[1], b"n" * 16, run[0].sealed, CLUSTER_ID)
     hard_state = HardState(
         term=8,
         voted_for=replicas[2],
         store=STORES[0],
         incarnation=2,
-        cluster_id=HISTORY,
-        bootstrap_proposal=attempt,
+        cluster_id=CLUSTER_ID,
+        bootstrap_proposal=proposal,
         configs=(1, 61),
         bootstrapped=2,
         first_command=3,
         abandon=100,
-        abandoned=((b"d" * 32, b""), (b"e" * 32, HISTORY)),
+        abandoned=((b"d" * 32, b""), (b"e" * 32, CLUSTER_ID)),
         quarantine=False,
         acked_positions=((replicas[1], Cursor(7, 90)), (replicas[2], Cursor(7, 100))),
     )
     log.write(WriteBatch(hard_state=hard_state, reset_to=LogId(), entries=run[:50]))
     log.append(run[50:])
     boundary = run[0]
-    anchor = LogId(boundary.term, boundary.index, boundary.checksum)
-    log.write(WriteBatch(prune_to=1, snapshot=SnapshotRef(anchor, "snapshot-1", 4096, b"s" * 32)))
+    last_pruned = LogId(boundary.term, boundary.index, boundary.checksum)
+    log.write(
+        WriteBatch(prune_to=1, snapshot=SnapshotRef(last_pruned, "snapshot-1", 4096, b"s" * 32))
+    )
 
 
 def _identity(name: str, parts: dict[str, str]) -> LogIdentity:
@@ -106,16 +108,16 @@ def _identity(name: str, parts: dict[str, str]) -> LogIdentity:
 def _sealed(
     parts: Sequence[tuple[EntryKind, int, bytes]], after: Entry[Any] | None = None
 ) -> list[Entry[Any]]:
-    made: list[Entry[Any]] = []
+    result: list[Entry[Any]] = []
     for kind, term, payload in parts:
-        before = made[-1] if made else after
+        before = result[-1] if result else after
         index, previous = (before.index + 1, before.checksum) if before else (1, 0)
-        made.append(seal(kind, index, term, _TIME + index, payload, previous))
-    return made
+        result.append(seal(kind, index, term, _TIME + index, payload, previous))
+    return result
 
 
 def read_all(log: GroupLog[Any], identity: LogIdentity) -> Expected:
-    """All that a log holds."""
+    """Read the entire contents of a log."""
     entries = log.get_range(0, log.last_id.index)
     return Expected(
         identity=identity,
@@ -129,7 +131,7 @@ def read_all(log: GroupLog[Any], identity: LogIdentity) -> Expected:
 
 
 def place_of(backend: str, directory: Path) -> Path:
-    """Where a backend's golden store lies."""
+    """Return the path of a backend's golden store."""
     return directory / (f"{backend}.db" if backend == "sqlite" else backend)
 
 
@@ -145,7 +147,7 @@ def _main(directory: Path) -> None:
     for identity in sorted(store.logs(), key=lambda each: each.group):
         expected = read_all(store.log(identity), identity)
         if expected.identity.group.startswith(b"second"):
-            # Made with the log, so each backend's is another.
+            # This log keeps the random store id that it was created with, which differs by backend.
             hard_state = msgspec.structs.replace(expected.hard_state, store=b"")
             expected = msgspec.structs.replace(expected, hard_state=hard_state)
         found.append(expected)
@@ -153,7 +155,7 @@ def _main(directory: Path) -> None:
     text = msgspec.json.format(msgspec.json.encode(found))
     (directory / "expected.json").write_bytes(text + b"\n")
     for path in directory.rglob("*"):
-        # Locks are made when they are missing, and RocksDB's diary is nobody's answer.
+        # Lock files are recreated on demand, and RocksDB's LOG files are only diagnostics.
         if path.is_file() and (path.name in _LEFT_OUT or path.name.startswith("LOG")):
             path.unlink()
 

@@ -1,4 +1,4 @@
-"""Rule 5: what opening says of a log that is damaged, before the watermark and beyond it."""
+"""Tests of opening a log that is corrupt or incomplete, up to the watermark and beyond it."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.position import MAX_COUNT, IndexRange
 from mosaik.storage.contract import LogIdentity
-from mosaik.storage.store import catalog as records_module
-from mosaik.storage.store import crash_recovery as recover_module
+from mosaik.storage.store import catalog, crash_recovery
 from mosaik.storage.store.crash_recovery import recover
 from mosaik.storage.store.format.metadata import LogRecord
 from mosaik.storage.store.format.segments import HEAD_SIZE, ReadSegments, pack, valid_prefix
@@ -37,8 +36,8 @@ from tests.storage.support import (
 LOG = identity().group
 
 
-class Store:
-    """A log of ten entries in rows of two, of which the watermark knows six."""
+class StoredLog:
+    """A stored log of ten entries in segments of two. The watermark is at entry 6."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -57,12 +56,12 @@ class Store:
         store = open_disk(self.disk, self.path)
         try:
             return store, store.log(identity())
-        except BaseException:  # a test that expects an error has a closed store
+        except BaseException:  # A test that expects this error cannot close the store.
             store.close()
             raise
 
     def flip(self, index: int, offset: int = 45) -> None:
-        """Changes a byte of an entry."""
+        """Flip a bit in an entry."""
         first = index if index % 2 else index - 1
         size = len(self.run[0].sealed)
         blob = bytearray(self.disk.cache[LOG, first])
@@ -70,55 +69,55 @@ class Store:
         self.disk.cache[LOG, first] = bytes(blob)
 
     def lose(self, *firsts: int) -> None:
-        """Removes rows."""
+        """Delete the segments with these first indices."""
         for first in firsts:
             del self.disk.cache[LOG, first]
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Store:
-    return Store(tmp_path)
+def stored(tmp_path: Path) -> StoredLog:
+    return StoredLog(tmp_path)
 
 
-def acknowledged_entries_are_missed(store: Store) -> None:
-    store.lose(5, 7, 9)
+def assert_lost_entries_are_detected(stored: StoredLog) -> None:
+    stored.lose(5, 7, 9)
     with pytest.raises(CorruptEntry) as caught:
-        store.open()
+        stored.open()
     assert caught.value.index == 5
     assert "6 entries were acknowledged" in str(caught.value)
 
 
-def test_acknowledged_entries_are_missed(store: Store) -> None:
-    acknowledged_entries_are_missed(store)
+def test_open_detects_lost_acknowledged_entries(stored: StoredLog) -> None:
+    assert_lost_entries_are_detected(stored)
 
 
-def test_without_a_watermark_they_would_not_be(
-    store: Store, monkeypatch: pytest.MonkeyPatch
+def test_planted_bug_that_ignores_watermark_is_caught(
+    stored: StoredLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Planted bug: the log is believed to be as long as the engine says.
-    def trusting(
+    # Planted bug: recovery accepts the engine's log without comparing it with the mark.
+    def recover_without_mark(
         record: LogRecord,
-        rows: ReadSegments,
+        segments: ReadSegments,
         last_segment: tuple[int, bytes] | None,
         mark: Mark,
         *,
         url: str,
     ) -> LogState:
-        return recover(record, rows, last_segment, Mark(), url=url)
+        return recover(record, segments, last_segment, Mark(), url=url)
 
-    monkeypatch.setattr(records_module, "recover", trusting)
+    monkeypatch.setattr(catalog, "recover", recover_without_mark)
     with pytest.raises(pytest.fail.Exception):
-        acknowledged_entries_are_missed(store)
+        assert_lost_entries_are_detected(stored)
 
 
-def test_a_whole_log_that_vanished_is_missed(store: Store) -> None:
-    store.lose(1, 3, 5, 7, 9)
-    del store.disk.cache[LOG, -1]
+def test_open_detects_lost_log(stored: StoredLog) -> None:
+    stored.lose(1, 3, 5, 7, 9)
+    del stored.disk.cache[LOG, -1]
     with pytest.raises(CorruptEntry, match="the log is gone"):
-        store.open()
+        stored.open()
 
 
-def test_a_log_that_only_voted_and_vanished_is_missed(tmp_path: Path) -> None:
+def test_open_detects_lost_log_that_had_only_hard_state(tmp_path: Path) -> None:
     disk = Disk()
     store = open_disk(disk, tmp_path)
     log = store.log(identity())
@@ -128,12 +127,12 @@ def test_a_log_that_only_voted_and_vanished_is_missed(tmp_path: Path) -> None:
     store = open_disk(disk, tmp_path)
     with pytest.raises(CorruptEntry, match="the log is gone") as caught:
         store.log(identity())
-    assert caught.value.index == 0, "it is no entry that peers could supply"
+    assert caught.value.index == 0, "peers cannot repair this, so no entry is named"
     store.close()
 
 
-def what_does_not_lengthen_the_log_is_missed(path: Path, change: Change) -> None:
-    """The engine loses the last batch, which was acknowledged long ago, and says nothing."""
+def assert_lost_batch_is_detected(path: Path, change: MakeBatch) -> None:
+    """Assert that opening detects an acknowledged batch that the engine has silently lost."""
     disk = Disk()
     store = open_disk(disk, path)
     log = store.log(identity())
@@ -152,274 +151,281 @@ def what_does_not_lengthen_the_log_is_missed(path: Path, change: Change) -> None
         store.close()
 
 
-Change = Callable[[EngineLog[Any]], WriteBatch[Any]]
-CHANGES: dict[str, Change] = {
+MakeBatch = Callable[[EngineLog[Any]], WriteBatch[Any]]
+CHANGES: dict[str, MakeBatch] = {
     "vote": lambda log: WriteBatch(hard_state=hard(log, term=7)),
     "truncation": lambda _: WriteBatch(truncate_from=5),
     "reset": lambda _: WriteBatch(reset_to=LogId()),
-    "new life": lambda log: WriteBatch(hard_state=hard(log, incarnation=1), reset_to=LogId()),
+    "new incarnation": lambda log: WriteBatch(
+        hard_state=hard(log, incarnation=1), reset_to=LogId()
+    ),
     "pruning": lambda _: WriteBatch(prune_to=5),
 }
 
 
-@pytest.mark.parametrize("what", CHANGES)
-def test_what_does_not_lengthen_the_log_is_missed(what: str, tmp_path: Path) -> None:
-    what_does_not_lengthen_the_log_is_missed(tmp_path, CHANGES[what])
+@pytest.mark.parametrize("kind", CHANGES)
+def test_open_detects_lost_batch_that_appended_nothing(kind: str, tmp_path: Path) -> None:
+    assert_lost_batch_is_detected(tmp_path, CHANGES[kind])
 
 
-@pytest.mark.parametrize("what", CHANGES)
-def test_by_the_end_of_the_log_alone_it_would_not_be(
-    what: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("kind", CHANGES)
+def test_planted_bug_that_omits_revision_from_mark_is_caught(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Planted bug: the watermark remembers where the log ends, and not which record it had.
+    # Planted bug: the mark has the log's last entry, but not the record's revision.
     monkeypatch.setattr(LogState, "mark", property(lambda state: Mark(state.last_id)))
     with pytest.raises(pytest.fail.Exception):
-        what_does_not_lengthen_the_log_is_missed(tmp_path, CHANGES[what])
+        assert_lost_batch_is_detected(tmp_path, CHANGES[kind])
 
 
-def test_a_whole_store_that_vanished_is_missed(store: Store) -> None:
-    store.disk.cache.clear()
+def test_open_detects_emptied_store(stored: StoredLog) -> None:
+    stored.disk.cache.clear()
     with pytest.raises(CorruptEntry, match="is empty, but its watermark"):
-        store.open()
+        stored.open()
 
 
 @pytest.mark.parametrize("offset", [0, 5, 10, 20, 33, 37, 45])
-def test_damage_up_to_the_watermark_refuses(store: Store, offset: int) -> None:
-    store.lose(7, 9)
-    store.flip(6, offset)
+def test_open_refuses_corrupt_entry_at_watermark(stored: StoredLog, offset: int) -> None:
+    stored.lose(7, 9)
+    stored.flip(6, offset)
     with pytest.raises(CorruptEntry) as caught:
-        store.open()
+        stored.open()
     assert caught.value.index == 6
 
 
-def test_another_entry_at_the_watermark_refuses(store: Store) -> None:
-    other = entries(2, end_of(store.run[:4]), size=17)
-    [row] = pack(other, [entry.sealed for entry in other])
-    store.disk.cache[LOG, 5] = row.blob
+def test_open_refuses_different_entry_at_watermark(stored: StoredLog) -> None:
+    other = entries(2, end_of(stored.run[:4]), size=17)
+    [segment] = pack(other, [entry.sealed for entry in other])
+    stored.disk.cache[LOG, 5] = segment.blob
     with pytest.raises(CorruptEntry, match="not the entry that was acknowledged"):
-        store.open()
+        stored.open()
 
 
-def test_entries_lost_beyond_the_watermark_cannot_be_missed(store: Store) -> None:
-    # The bound that the watermark gives: what was acknowledged within its lateness.
-    store.lose(9)
-    handle, log = store.open()
+def test_open_cannot_detect_entries_lost_beyond_watermark(stored: StoredLog) -> None:
+    # This is the watermark's limit: it does not cover the most recent acknowledgements.
+    stored.lose(9)
+    store, log = stored.open()
     assert log.last().index == 8
     assert log.suspect is None
-    handle.close()
+    store.close()
 
 
 @pytest.mark.parametrize("offset", [1, 20, 37, 45])
 @pytest.mark.parametrize("index", [9, 10])
-def test_damage_beyond_the_watermark_is_suspect(store: Store, index: int, offset: int) -> None:
-    store.flip(index, offset)
-    handle, log = store.open()
+def test_corruption_beyond_watermark_is_suspect(stored: StoredLog, index: int, offset: int) -> None:
+    stored.flip(index, offset)
+    store, log = stored.open()
     assert log.suspect == IndexRange(index, 10)
     assert log.last().index == index - 1
-    assert log.last_id == end_of(store.run[: index - 1])
+    assert log.last_id == end_of(stored.run[: index - 1])
     assert log.get(index) is None
-    assert log.get_range(0, 99) == store.run[: index - 1]
-    handle.close()
-    # Neither served nor dropped: the bytes are there as they were.
-    assert (LOG, 9) in store.disk.cache
+    assert log.get_range(0, 99) == stored.run[: index - 1]
+    store.close()
+    # The corrupt segment is not returned, but it is still stored.
+    assert (LOG, 9) in stored.disk.cache
 
 
-def test_the_reach_of_unreadable_damage_is_not_underrated(store: Store) -> None:
-    # With the length itself damaged nobody can tell how many entries followed.
-    store.flip(9, 6)
-    handle, log = store.open()
+def test_suspect_range_covers_segment_with_corrupt_length(stored: StoredLog) -> None:
+    # A corrupt length field hides the entries that follow it.
+    stored.flip(9, 6)
+    store, log = stored.open()
     assert log.suspect is not None
     assert log.suspect.start == 9
     assert log.suspect.end >= 10
-    handle.close()
+    store.close()
 
 
-def test_several_damaged_rows_are_one_suspect_range(store: Store) -> None:
-    store.flip(7)
-    store.flip(9)
-    handle, log = store.open()
+def test_several_corrupt_segments_form_one_suspect_range(stored: StoredLog) -> None:
+    stored.flip(7)
+    stored.flip(9)
+    store, log = stored.open()
     assert log.suspect == IndexRange(7, 10)
     assert log.last().index == 6
-    handle.close()
+    store.close()
 
 
-def test_a_term_whose_entries_are_gone_is_suspect(store: Store) -> None:
-    handle, log = store.open()
+def test_lost_first_entry_of_recorded_term_is_suspect(stored: StoredLog) -> None:
+    store, log = stored.open()
     log.append(entries(2, log.last_id, term=2))
-    abandon(handle)
-    store.lose(11)
-    handle, log = store.open()
+    abandon(store)
+    stored.lose(11)
+    store, log = stored.open()
     assert log.suspect == IndexRange(11, 11)
     assert log.last().term == 1
-    handle.close()
+    store.close()
 
 
-def terms_of_a_damaged_tail(store: Store) -> list[int]:
-    """What three openings say of a tail that began a term, with a vote in a later term between them."""
-    handle, log = store.open()
+def suspect_terms_across_reopens(stored: StoredLog) -> list[int]:
+    """Return ``suspect_term`` at three opens of a log whose corrupt tail began term 5.
+
+    The hard state's term is raised between the opens.
+    """
+    store, log = stored.open()
     log.append(entries(2, log.last_id, term=5))
-    abandon(handle)
-    store.flip(11)
-    said: list[int] = []
+    abandon(store)
+    stored.flip(11)
+    terms: list[int] = []
     for _ in range(3):
-        handle, log = store.open()
+        store, log = stored.open()
         assert log.suspect is not None
-        said.append(log.suspect_term)
+        terms.append(log.suspect_term)
         hard = log.hard_state
         log.write(WriteBatch(hard_state=msgspec.structs.replace(hard, term=hard.term + 4)))
-        assert log.suspect_term == said[-1]
-        handle.close()
-    return said
+        assert log.suspect_term == terms[-1]
+        store.close()
+    return terms
 
 
-def test_the_highest_term_of_a_damaged_tail_is_remembered(store: Store) -> None:
-    assert terms_of_a_damaged_tail(store) == [5, 5, 5]
+def test_suspect_term_survives_votes_and_reopening(stored: StoredLog) -> None:
+    assert suspect_terms_across_reopens(stored) == [5, 5, 5]
 
 
-def test_without_a_record_of_it_a_vote_would_make_it_be_forgotten(
-    store: Store, monkeypatch: pytest.MonkeyPatch
+def test_planted_bug_that_does_not_store_suspect_term_loses_it(
+    stored: StoredLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def forgetful(state: LogState, store_id: bytes, identity: LogIdentity) -> LogRecord:
+    def record_without_suspect_term(
+        state: LogState, store_id: bytes, identity: LogIdentity
+    ) -> LogRecord:
         return msgspec.structs.replace(before(state, store_id, identity), suspect_term=0)
 
     before = LogState.record
-    monkeypatch.setattr(LogState, "record", forgetful)
-    assert terms_of_a_damaged_tail(store) == [5, 1, 1]
+    monkeypatch.setattr(LogState, "record", record_without_suspect_term)
+    assert suspect_terms_across_reopens(stored) == [5, 1, 1]
 
 
 @pytest.mark.parametrize(
     "batch", [WriteBatch[Any](truncate_from=9), WriteBatch[Any](truncate_from=4)]
 )
-def test_truncation_ends_the_suspicion(store: Store, batch: WriteBatch[Any]) -> None:
-    store.flip(9)
-    handle, log = store.open()
+def test_truncation_clears_suspect_range(stored: StoredLog, batch: WriteBatch[Any]) -> None:
+    stored.flip(9)
+    store, log = stored.open()
     log.write(batch)
     assert log.suspect is None
-    handle.close()
-    handle, log = store.open()
+    store.close()
+    store, log = stored.open()
     assert log.suspect is None
     assert (
-        log.get_range(0, 99) == store.run[: batch.truncate_from - 1 if batch.truncate_from else 0]
+        log.get_range(0, 99) == stored.run[: batch.truncate_from - 1 if batch.truncate_from else 0]
     )
-    handle.close()
+    store.close()
 
 
-def test_truncation_above_the_suspect_range_does_not(store: Store) -> None:
-    store.flip(9)
-    handle, log = store.open()
+def test_truncation_inside_suspect_range_keeps_it(stored: StoredLog) -> None:
+    stored.flip(9)
+    store, log = stored.open()
     log.truncate(10)
     assert log.suspect == IndexRange(9, 10)
-    handle.close()
+    store.close()
 
 
-def test_a_tail_supplied_in_part_stays_suspect_over_a_restart(store: Store) -> None:
-    store.flip(9)
-    handle, log = store.open()
+def test_partly_overwritten_tail_stays_suspect_after_reopening(stored: StoredLog) -> None:
+    stored.flip(9)
+    store, log = stored.open()
     with pytest.raises(InvalidBatch):
-        log.append(store.run[9:])
-    log.append(store.run[8:9])
+        log.append(stored.run[9:])
+    log.append(stored.run[8:9])
     assert log.suspect == IndexRange(10, 10)
-    handle.close()
-    handle, log = store.open()
-    assert log.get(9) == store.run[8]
+    store.close()
+    store, log = stored.open()
+    assert log.get(9) == stored.run[8]
     assert log.suspect == IndexRange(10, 10)
-    log.append(store.run[9:])
+    log.append(stored.run[9:])
     assert log.suspect is None
-    handle.close()
-    handle, log = store.open()
+    store.close()
+    store, log = stored.open()
     assert log.suspect is None
-    assert log.get_range(0, 99) == store.run
-    handle.verify(log)
-    handle.close()
+    assert log.get_range(0, 99) == stored.run
+    store.verify(log)
+    store.close()
 
 
-def test_the_damaged_end_of_a_row_is_removed_when_it_is_supplied(store: Store) -> None:
-    store.flip(10)
-    handle, log = store.open()
-    log.append(store.run[9:])
+def test_append_replaces_corrupt_end_of_segment(stored: StoredLog) -> None:
+    stored.flip(10)
+    store, log = stored.open()
+    log.append(stored.run[9:])
     assert log.suspect is None
-    assert log.get_range(0, 99) == store.run
-    handle.close()
+    assert log.get_range(0, 99) == stored.run
+    store.close()
 
 
-def test_pruning_with_a_suspect_tail_keeps_the_suspicion(store: Store) -> None:
-    store.flip(9)
-    handle, log = store.open()
+def test_pruning_keeps_suspect_range(stored: StoredLog) -> None:
+    stored.flip(9)
+    store, log = stored.open()
     log.prune_prefix(99)
     assert log.available() == IndexRange(8, 8)
-    handle.close()
-    handle, log = store.open()
+    store.close()
+    store, log = stored.open()
     assert log.suspect == IndexRange(9, 10)
-    handle.close()
+    store.close()
 
 
-def test_a_log_that_was_pruned_to_its_end_has_no_time(store: Store) -> None:
-    """Before it is opened anew as little as afterwards, when nothing is left that would tell."""
-    handle, log = store.open()
+def test_fully_pruned_log_accepts_any_timestamp(stored: StoredLog) -> None:
+    """A reopened log has no entry to take the last timestamp from, and an open one must behave the same."""
+    store, log = stored.open()
     log.prune_prefix(99)
     late = entries(1, log.last_id, time_ms=0)
     log.append(late)
     assert log.get_range(0, 99) == late
-    handle.close()
+    store.close()
 
 
 @pytest.mark.parametrize("index", [1, 2, 3])
-def test_damage_further_down_is_found_exactly_where_it_is_read(store: Store, index: int) -> None:
-    store.flip(index)
-    handle, log = store.open()
-    for good in range(1, 11):
-        if good != index:
-            assert log.get(good) == store.run[good - 1]
+def test_earlier_corruption_is_reported_only_when_that_entry_is_read(
+    stored: StoredLog, index: int
+) -> None:
+    stored.flip(index)
+    store, log = stored.open()
+    for valid in range(1, 11):
+        if valid != index:
+            assert log.get(valid) == stored.run[valid - 1]
     with pytest.raises(CorruptEntry) as caught:
         log.get(index)
     assert caught.value.index == index
     with pytest.raises(CorruptEntry) as caught:
-        handle.verify(log)
+        store.verify(log)
     assert caught.value.index == index
-    handle.close()
+    store.close()
 
 
-def test_damaged_lengths_do_not_mislead(store: Store) -> None:
-    store.flip(1, 7)
-    handle, log = store.open()
+def test_corrupt_length_is_attributed_to_its_own_entry(stored: StoredLog) -> None:
+    stored.flip(1, 7)
+    store, log = stored.open()
     with pytest.raises(CorruptEntry) as caught:
         log.get(2)
     assert caught.value.index == 1
-    handle.close()
+    store.close()
 
 
-def test_a_row_missing_in_the_middle_is_found(store: Store) -> None:
-    store.lose(3)
-    handle, log = store.open()
+def test_read_detects_missing_middle_segment(stored: StoredLog) -> None:
+    stored.lose(3)
+    store, log = stored.open()
     for read in (lambda: log.get(3), lambda: log.get(4), lambda: log.get_range(1, 9)):
         with pytest.raises(CorruptEntry, match="missing"):
             read()
-    assert log.get_range(5, 10) == store.run[4:]
-    handle.close()
+    assert log.get_range(5, 10) == stored.run[4:]
+    store.close()
 
 
-def test_a_row_in_another_rows_place_is_found(store: Store) -> None:
-    other = entries(2, end_of(store.run[:2]), size=18)
-    [row] = pack(other, [entry.sealed for entry in other])
-    store.disk.cache[LOG, 3] = row.blob
-    handle, log = store.open()
+def test_read_detects_segment_from_another_branch(stored: StoredLog) -> None:
+    other = entries(2, end_of(stored.run[:2]), size=18)
+    [segment] = pack(other, [entry.sealed for entry in other])
+    stored.disk.cache[LOG, 3] = segment.blob
+    store, log = stored.open()
     with pytest.raises(CorruptEntry, match="does not continue") as caught:
         log.get_range(1, 10)
     assert caught.value.index == 5
-    handle.close()
+    store.close()
 
 
-def test_a_damaged_record_is_found(store: Store) -> None:
-    blob = bytearray(store.disk.cache[LOG, -1])
+def test_open_detects_corrupt_log_record(stored: StoredLog) -> None:
+    blob = bytearray(stored.disk.cache[LOG, -1])
     blob[-1] ^= 1
-    store.disk.cache[LOG, -1] = bytes(blob)
+    stored.disk.cache[LOG, -1] = bytes(blob)
     with pytest.raises(CorruptEntry, match="record of the log"):
-        store.open()
+        stored.open()
 
 
-def test_opening_reads_the_end_and_nothing_else(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_open_reads_only_last_segment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = open_disk(disk := Disk(), tmp_path)
     log = store.log(identity())
     run: list[Entry[Any]] = entries(4_000, size=400)
@@ -431,61 +437,61 @@ def test_opening_reads_the_end_and_nothing_else(
         read.append(first)
         return valid_prefix(first, blob, pruned)
 
-    monkeypatch.setattr(recover_module, "valid_prefix", counted)
-    monkeypatch.setattr(recover_module, "find", None)
+    monkeypatch.setattr(crash_recovery, "valid_prefix", counted)
+    monkeypatch.setattr(crash_recovery, "find", None)
     store = open_disk(disk, tmp_path)
     store.log(identity())
     assert len(read) == 1
     store.close()
 
 
-def test_what_the_next_opening_could_not_read_is_not_written(tmp_path: Path) -> None:
+def test_batch_with_out_of_range_position_is_refused(tmp_path: Path) -> None:
     log = open_disk(Disk(), tmp_path).log(identity())
-    for anchor in (LogId(1, MAX_COUNT + 1, 0), LogId(MAX_COUNT + 1, 5, 0), LogId(1, 5, 1 << 32)):
+    for log_id in (LogId(1, MAX_COUNT + 1, 0), LogId(MAX_COUNT + 1, 5, 0), LogId(1, 5, 1 << 32)):
         with pytest.raises(InvalidBatch, match="not a position"):
-            log.write(WriteBatch(reset_to=anchor))
+            log.write(WriteBatch(reset_to=log_id))
     with pytest.raises(InvalidBatch, match="terms and indices end at"):
         log.append(entries(1, term=MAX_COUNT + 1))
     assert log.last_id == LogId()
     log.store.close()
 
 
-def test_a_damaged_end_that_can_be_read_again_does_not_refuse(store: Store) -> None:
-    """A bad cable, or a cache. Its term began there, and a vote since then made the record forget that."""
-    handle, log = store.open()
+def test_open_accepts_corrupt_tail_that_became_readable(stored: StoredLog) -> None:
+    """A read error can be transient. The tail began a term, which a later vote removed from the record."""
+    store, log = stored.open()
     run = entries(3, log.last_id, term=5)
     log.append(run)
-    abandon(handle)
-    good = store.disk.cache[LOG, 11]
-    store.flip(11)
-    handle, log = store.open()
+    abandon(store)
+    valid = stored.disk.cache[LOG, 11]
+    stored.flip(11)
+    store, log = stored.open()
     assert log.suspect == IndexRange(11, 13)
     log.write(WriteBatch(hard_state=hard(log, term=6)))
-    handle.close()
-    store.disk.cache[LOG, 11] = good
+    store.close()
+    stored.disk.cache[LOG, 11] = valid
     for _ in range(2):
-        handle, log = store.open()
-        assert (log.last_id, log.suspect) == (end_of(store.run), IndexRange(11, 13))
-        handle.close()
-    handle, log = store.open()
+        store, log = stored.open()
+        assert (log.last_id, log.suspect) == (end_of(stored.run), IndexRange(11, 13))
+        store.close()
+    store, log = stored.open()
     log.append(run)
     assert log.suspect is None
-    handle.close()
-    handle, log = store.open()
-    assert log.get_range(0, 99) == store.run + run
-    handle.close()
+    store.close()
+    store, log = stored.open()
+    assert log.get_range(0, 99) == stored.run + run
+    store.close()
 
 
-def test_a_damaged_end_is_no_reason_not_to_open_on_a_full_disk(store: Store) -> None:
-    store.flip(9)
-    store.disk.full = True
-    handle, log = store.open()
+def test_log_with_corrupt_tail_opens_on_full_disk(stored: StoredLog) -> None:
+    stored.flip(9)
+    stored.disk.full = True
+    store, log = stored.open()
     assert log.suspect == IndexRange(9, 10)
-    handle.close()
-    store.disk.full = False
-    handle, log = store.open()
-    log.append(store.run[8:9])
-    handle.close()
-    handle, log = store.open()
+    store.close()
+    stored.disk.full = False
+    store, log = stored.open()
+    log.append(stored.run[8:9])
+    store.close()
+    store, log = stored.open()
     assert log.suspect == IndexRange(10, 10)
-    handle.close()
+    store.close()

@@ -1,4 +1,4 @@
-"""A log that was opened without a damaged entry: what lies behind that stays until others take its place."""
+"""Tests of a log with an entry marked faulty. The later entries are kept until they are overwritten."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from tests.storage.support import PEER, Disk, abandon, end_of, entries, hard, id
 
 LOG = identity().group
 COUNT = 12
-#: Bytes of an entry that are flipped: of its payload, and of its index, behind which a row cannot be walked.
+#: The offsets at which an entry is corrupted. A corrupt index also hides the rest of the segment.
 PAYLOAD, INDEX = HEADER_SIZE + 1, 15
 
 
-class Store:
-    """A log of twelve entries, so many in each row; the first names two voters."""
+class StoredLog:
+    """A stored log of twelve entries, whose first entry configures two voters."""
 
-    def __init__(self, path: Path, row: int = 1) -> None:
+    def __init__(self, path: Path, per_segment: int = 1) -> None:
         self.path, self.disk = path, Disk()
         store = open_disk(self.disk, path)
         log = store.log(identity())
@@ -36,8 +36,8 @@ class Store:
         first: Entry[Any] = seal(EntryKind.CONFIG, 1, 1, 1, payload, 0)
         self.run = [first, *entries(8, end_of([first]))]
         self.run += entries(COUNT - 9, end_of(self.run), term=2)
-        for at in range(0, COUNT, row):
-            log.append(self.run[at : at + row])
+        for at in range(0, COUNT, per_segment):
+            log.append(self.run[at : at + per_segment])
         log.write(WriteBatch(hard_state=hard(log, term=2, configs=(1,))))
         store.close()
 
@@ -51,172 +51,178 @@ class Store:
     def open(self) -> EngineStore:
         return open_disk(self.disk, self.path)
 
-    def mark_faulty(self, *damaged: int, byte: int = PAYLOAD) -> EngineStore:
-        """Damages entries, and opens the log without the first of them; its replica votes then."""
-        for index in reversed(damaged):
+    def mark_faulty(self, *corrupt: int, byte: int = PAYLOAD) -> EngineStore:
+        """Corrupt entries, open the log with the first of them marked faulty, and raise the term."""
+        for index in reversed(corrupt):
             self.flip(index, byte)
         store = self.open()
-        assert store.mark_faulty(identity(), damaged[0])
+        assert store.mark_faulty(identity(), corrupt[0])
         log = store.log(identity())
-        assert log.suspect == IndexRange(damaged[0], COUNT)
+        assert log.suspect == IndexRange(corrupt[0], COUNT)
         log.write(WriteBatch(hard_state=hard(log, term=7)))
         return store
 
 
-def lies_there(store: EngineStore, first: int) -> list[Entry[Any]]:
+def stored_entries(store: EngineStore, first: int) -> list[Entry[Any]]:
     return store.read_for_repair(identity(), first, 1 << 20)
 
 
 @pytest.mark.parametrize("byte", [PAYLOAD, INDEX])
-@pytest.mark.parametrize("row", [1, 3, 5, COUNT])
+@pytest.mark.parametrize("per_segment", [1, 3, 5, COUNT])
 @pytest.mark.parametrize("step", [1, 2, 3, 8])
-def test_only_what_is_given_anew_is_written_over(
-    tmp_path: Path, row: int, step: int, byte: int
+def test_append_overwrites_only_entries_with_same_index(
+    tmp_path: Path, per_segment: int, step: int, byte: int
 ) -> None:
-    """Perhaps nobody else has the rest any more, and the leader is lost, too, before it gave all."""
-    store = Store(tmp_path, row)
-    handle = store.mark_faulty(5, byte=byte)
-    log = handle.log(identity())
+    """The remaining entries may be the last copies, and the leader may fail before it has sent them all."""
+    stored = StoredLog(tmp_path, per_segment)
+    store = stored.mark_faulty(5, byte=byte)
+    log = store.log(identity())
     for at in range(4, COUNT, step):
-        log.append(store.run[at : at + step])
+        log.append(stored.run[at : at + step])
         end = min(at + step, COUNT)
         for _ in range(2):
-            assert log.last_id == end_of(store.run[:end])
+            assert log.last_id == end_of(stored.run[:end])
             assert log.suspect == (IndexRange(end + 1, COUNT) if end < COUNT else None)
-            assert lies_there(handle, end + 1) == store.run[end:]
-            abandon(handle)
-            handle = store.open()
-            log = handle.log(identity())
-    assert log.get_range(0, 99) == store.run
-    handle.verify(log)
-    handle.close()
+            assert stored_entries(store, end + 1) == stored.run[end:]
+            abandon(store)
+            store = stored.open()
+            log = store.log(identity())
+    assert log.get_range(0, 99) == stored.run
+    store.verify(log)
+    store.close()
 
 
-def test_the_rest_of_another_branch_goes(tmp_path: Path) -> None:
-    """As soon as an entry can be read that does not continue what the leader gave."""
-    store = Store(tmp_path, 5)
-    handle = store.mark_faulty(5, 6)
-    log = handle.log(identity())
-    other = [*store.run[:4], *entries(COUNT - 4, end_of(store.run[:4]), term=3, size=30)]
+def test_append_discards_stored_entries_of_another_branch(tmp_path: Path) -> None:
+    """They are discarded as soon as a readable entry does not continue the leader's entries."""
+    stored = StoredLog(tmp_path, 5)
+    store = stored.mark_faulty(5, 6)
+    log = store.log(identity())
+    other = [*stored.run[:4], *entries(COUNT - 4, end_of(stored.run[:4]), term=3, size=30)]
     log.append(other[4:5])
-    assert lies_there(handle, 11) == store.run[10:], "entry 6 cannot tell"
+    assert stored_entries(store, 11) == stored.run[10:], (
+        "entry 6 is corrupt, so its branch is unknown"
+    )
     log.append(other[5:10])
-    assert lies_there(handle, 11) == []
+    assert stored_entries(store, 11) == []
     assert log.suspect == IndexRange(11, COUNT)
-    abandon(handle)
-    handle = store.open()
-    log = handle.log(identity())
+    abandon(store)
+    store = stored.open()
+    log = store.log(identity())
     assert (log.last_id, log.suspect) == (end_of(other[:10]), IndexRange(11, COUNT))
     log.append(other[10:])
     assert (log.get_range(0, 99), log.suspect) == (other, None)
-    handle.close()
+    store.close()
 
 
-@pytest.mark.parametrize("row", [1, 3, COUNT])
+@pytest.mark.parametrize("per_segment", [1, 3, COUNT])
 @pytest.mark.parametrize("up_to", [2, 4, 99])
-def test_pruning_leaves_what_lies_behind(tmp_path: Path, row: int, up_to: int) -> None:
-    store = Store(tmp_path, row)
-    handle = store.mark_faulty(5)
-    log = handle.log(identity())
+def test_pruning_keeps_entries_after_faulty_one(
+    tmp_path: Path, per_segment: int, up_to: int
+) -> None:
+    stored = StoredLog(tmp_path, per_segment)
+    store = stored.mark_faulty(5)
+    log = store.log(identity())
     log.prune_prefix(up_to)
     up_to = min(up_to, 4)
     for _ in range(2):
         assert log.available() == IndexRange(up_to, 4)
-        assert log.last_id == end_of(store.run[:4])
+        assert log.last_id == end_of(stored.run[:4])
         assert log.suspect == IndexRange(5, COUNT)
-        assert lies_there(handle, 6) == store.run[5:]
-        abandon(handle)
-        handle = store.open()
-        log = handle.log(identity())
-    log.append(store.run[4:5])
-    assert lies_there(handle, 5) == store.run[4:]
-    log.append(store.run[5:])
-    assert (log.get_range(0, 99), log.suspect) == (store.run[up_to:], None)
+        assert stored_entries(store, 6) == stored.run[5:]
+        abandon(store)
+        store = stored.open()
+        log = store.log(identity())
+    log.append(stored.run[4:5])
+    assert stored_entries(store, 5) == stored.run[4:]
+    log.append(stored.run[5:])
+    assert (log.get_range(0, 99), log.suspect) == (stored.run[up_to:], None)
     assert log.term_at(9) == 1
-    handle.verify(log)
-    handle.close()
+    store.verify(log)
+    store.close()
 
 
-def test_an_entry_that_was_pruned_since_it_was_read_is_missed_by_nobody(tmp_path: Path) -> None:
-    store = Store(tmp_path)
-    store.flip(3)
-    handle = store.open()
-    log = handle.log(identity())
+def test_mark_faulty_on_pruned_entry_changes_nothing(tmp_path: Path) -> None:
+    stored = StoredLog(tmp_path)
+    stored.flip(3)
+    store = stored.open()
+    log = store.log(identity())
     with pytest.raises(CorruptEntry):
         log.get(3)
     log.prune_prefix(5)
-    assert handle.mark_faulty(identity(), 3), "it opens without that"
+    assert store.mark_faulty(identity(), 3), "the log opens without that entry"
     assert (log.available(), log.suspect) == (IndexRange(5, COUNT), None)
-    handle.close()
+    store.close()
 
 
-@pytest.mark.parametrize("row", [1, 5, COUNT])
-def test_it_is_trusted_again_once_all_of_it_can_be_read(tmp_path: Path, row: int) -> None:
-    store = Store(tmp_path, row)
-    store.mark_faulty(5, 11).close()
-    handle = store.open()
-    assert not clear_faulty(handle, LOG)
-    assert handle.repair(identity(), store.run[4:5])
-    assert not clear_faulty(handle, LOG), "another one is damaged"
-    assert handle.repair(identity(), store.run[10:])
-    assert clear_faulty(handle, LOG)
-    assert not clear_faulty(handle, LOG), "it is already"
-    log = handle.log(identity())
-    assert (log.get_range(0, 99), log.suspect) == (store.run, None)
+@pytest.mark.parametrize("per_segment", [1, 5, COUNT])
+def test_clear_faulty_succeeds_once_all_entries_are_readable(
+    tmp_path: Path, per_segment: int
+) -> None:
+    stored = StoredLog(tmp_path, per_segment)
+    stored.mark_faulty(5, 11).close()
+    store = stored.open()
+    assert not clear_faulty(store, LOG)
+    assert store.repair(identity(), stored.run[4:5])
+    assert not clear_faulty(store, LOG), "another entry is still corrupt"
+    assert store.repair(identity(), stored.run[10:])
+    assert clear_faulty(store, LOG)
+    assert not clear_faulty(store, LOG), "it is cleared already"
+    log = store.log(identity())
+    assert (log.get_range(0, 99), log.suspect) == (stored.run, None)
     assert log.hard_state.term == 7
     assert [log.term_at(index) for index in (9, 10)] == [1, 2]
-    handle.verify(log)
-    handle.close()
+    store.verify(log)
+    store.close()
 
 
-def test_what_an_engine_has_lost_besides_stays_suspect(tmp_path: Path) -> None:
-    """The watermark, which knew of it, follows what the replica could still read."""
-    store = Store(tmp_path)
-    del store.disk.cache[LOG, COUNT]
-    store.mark_faulty(5).close()
-    handle = store.open()
-    assert handle.repair(identity(), store.run[4:5])
-    assert clear_faulty(handle, LOG)
-    log = handle.log(identity())
-    assert log.get_range(0, 99) == store.run[:-1]
+def test_lost_last_entry_stays_suspect_after_clear_faulty(tmp_path: Path) -> None:
+    """The watermark has followed the shortened log, so only the record still knows of that entry."""
+    stored = StoredLog(tmp_path)
+    del stored.disk.cache[LOG, COUNT]
+    stored.mark_faulty(5).close()
+    store = stored.open()
+    assert store.repair(identity(), stored.run[4:5])
+    assert clear_faulty(store, LOG)
+    log = store.log(identity())
+    assert log.get_range(0, 99) == stored.run[:-1]
     assert log.suspect == IndexRange(COUNT, COUNT)
-    handle.close()
+    store.close()
 
 
-def test_an_end_that_the_watermark_misses_is_not_trusted(tmp_path: Path) -> None:
-    store = Store(tmp_path)
-    del store.disk.cache[LOG, COUNT]
-    handle = store.open()
-    assert handle.mark_faulty(identity(), COUNT)
-    abandon(handle)  # nothing was written to the log since
-    handle = store.open()
-    assert not clear_faulty(handle, LOG)
-    assert handle.repair(identity(), store.run[-1:])
-    assert clear_faulty(handle, LOG)
-    assert handle.log(identity()).get_range(0, 99) == store.run
-    handle.close()
+def test_clear_faulty_fails_while_acknowledged_end_is_missing(tmp_path: Path) -> None:
+    stored = StoredLog(tmp_path)
+    del stored.disk.cache[LOG, COUNT]
+    store = stored.open()
+    assert store.mark_faulty(identity(), COUNT)
+    abandon(store)  # Nothing was written to the log since.
+    store = stored.open()
+    assert not clear_faulty(store, LOG)
+    assert store.repair(identity(), stored.run[-1:])
+    assert clear_faulty(store, LOG)
+    assert store.log(identity()).get_range(0, 99) == stored.run
+    store.close()
 
 
-def test_nothing_of_another_branch_is_trusted(tmp_path: Path) -> None:
-    """The entry that would tell is damaged, and the one that stood there does not fit any more."""
-    store = Store(tmp_path)
-    handle = store.mark_faulty(5, 6)
-    handle.log(identity()).append(entries(1, end_of(store.run[:4]), term=3, size=30))
-    handle.close()
-    handle = store.open()
-    assert not handle.repair(identity(), store.run[5:6])
-    assert not clear_faulty(handle, LOG)
-    assert handle.log(identity()).suspect == IndexRange(6, COUNT)
-    handle.close()
+def test_repair_refuses_entry_of_replaced_branch(tmp_path: Path) -> None:
+    """Entry 6 is corrupt, and its original no longer continues the new entry 5."""
+    stored = StoredLog(tmp_path)
+    store = stored.mark_faulty(5, 6)
+    store.log(identity()).append(entries(1, end_of(stored.run[:4]), term=3, size=30))
+    store.close()
+    store = stored.open()
+    assert not store.repair(identity(), stored.run[5:6])
+    assert not clear_faulty(store, LOG)
+    assert store.log(identity()).suspect == IndexRange(6, COUNT)
+    store.close()
 
 
-def test_the_anchor_is_continued_by_what_is_trusted(tmp_path: Path) -> None:
-    store = Store(tmp_path)
-    handle = store.mark_faulty(5)
-    log = handle.log(identity())
+def test_reset_clears_faulty_entry(tmp_path: Path) -> None:
+    stored = StoredLog(tmp_path)
+    store = stored.mark_faulty(5)
+    log = store.log(identity())
     log.write(WriteBatch(reset_to=LogId(1, 4, 99)))
-    handle.close()
-    handle = store.open()
-    assert not clear_faulty(handle, LOG), "a reset ends it"
-    assert handle.log(identity()).suspect is None
-    handle.close()
+    store.close()
+    store = stored.open()
+    assert not clear_faulty(store, LOG), "the reset has cleared it"
+    assert store.log(identity()).suspect is None
+    store.close()

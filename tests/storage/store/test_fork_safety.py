@@ -1,4 +1,4 @@
-"""What an open store makes of forks: a child that ends as programs do takes nothing with it."""
+"""Tests that a forked child cannot harm the open stores of its parent."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ from mosaik.storage.writer import Worker
 from tests.storage.stores import ROOT, require, url_of
 from tests.storage.support import PEER, Disk, DiskEngine, entries, identity
 
-#: The parent appends, and is killed when its child has ended; the child ends in the way that it is told.
+#: The parent appends after its child has exited, and is then killed. The second argument selects
+#: how the child exits.
 PROGRAM = """
 import os, signal, sys
 from mosaik.storage import open_storage
@@ -47,7 +48,7 @@ else:
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("how", ["exit", "return", "drop"])
-def test_a_child_that_ends_takes_nothing_with_it(
+def test_exit_of_forked_child_loses_no_acknowledged_entry(
     durable_backend: str, how: str, tmp_path: Path
 ) -> None:
     url = url_of(durable_backend, tmp_path)
@@ -60,34 +61,32 @@ def test_a_child_that_ends_takes_nothing_with_it(
     store.close()
 
 
-def forked(work: Callable[[], object]) -> Callable[[], str]:
-    """Forks a child that does something; whoever calls the result waits for what came of it."""
+def run_forked(work: Callable[[], object]) -> Callable[[], str]:
+    """Run ``work`` in a forked child. Return a function that waits for the result, as text."""
     reader, writer = os.pipe()
     child = os.fork()
     if child == 0:  # pragma: no cover  # it ends below, without pytest
-        signal.signal(signal.SIGALRM, signal.SIG_DFL)  # pytest has a handler, which would wait, too
-        signal.alarm(20)  # which ends it, should it wait for ever
+        signal.signal(signal.SIGALRM, signal.SIG_DFL)  # pytest's handler could block too.
+        signal.alarm(20)  # Ends the child if it hangs.
         try:
             answer = repr(work())
-        except BaseException as error:  # a child that went on would run pytest a second time
+        except BaseException as error:  # Otherwise the child would continue to run pytest.
             answer = f"{type(error).__name__}: {error}"
         os.write(writer, answer.encode())
         os._exit(0)
     os.close(writer)
 
-    def told() -> str:
+    def wait_for_result() -> str:
         with os.fdopen(reader, "rb") as pipe:
             answer = pipe.read().decode()
         assert os.waitpid(child, 0)[1] == 0
         return answer
 
-    return told
+    return wait_for_result
 
 
-def test_a_store_that_was_open_at_the_fork_is_refused_for_what_it_is(
-    durable_backend: str, tmp_path: Path
-) -> None:
-    """The engine's own tables say in the child that it is open, long after the parent has closed it."""
+def test_child_refuses_store_that_was_open_at_fork(durable_backend: str, tmp_path: Path) -> None:
+    """In the child, the engine's tables still list the store as open after the parent has closed it."""
     store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
     store.log(identity()).append(entries(1))
     closed, close = os.pipe()
@@ -98,31 +97,31 @@ def test_a_store_that_was_open_at_the_fork_is_refused_for_what_it_is(
             storage_format(durable_backend, data_dir=tmp_path)
         return open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
 
-    told = forked(work)
+    wait_for_result = run_forked(work)
     store.close()
     os.write(close, b".")
-    assert "method 'spawn'" in told()
+    assert "method 'spawn'" in wait_for_result()
     os.close(closed)
     os.close(close)
     open_storage(durable_backend, peer=PEER, data_dir=tmp_path).close()
 
 
-def test_a_store_that_was_closed_before_the_fork_can_be_opened(tmp_path: Path) -> None:
+def test_child_opens_store_that_was_closed_before_fork(tmp_path: Path) -> None:
     for name in ("sqlite", "lmdb"):
         require(name)
         open_storage(name, peer=PEER, data_dir=tmp_path).close()
-        told = forked(partial(open_storage, name, peer=PEER, data_dir=tmp_path))
-        assert told().startswith("SharedStore")
+        wait_for_result = run_forked(partial(open_storage, name, peer=PEER, data_dir=tmp_path))
+        assert wait_for_result().startswith("SharedStore")
 
 
-def test_a_child_has_writers_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The planted situation: the process forks while another thread starts that of a writer."""
-    inside, go_on = threading.Event(), threading.Event()
+def test_child_starts_own_writer_and_cannot_use_parents(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The process forks while another thread is starting a writer thread."""
+    inside, resume = threading.Event(), threading.Event()
     start = Worker.start
 
     def slow(worker: Worker) -> None:
         inside.set()
-        go_on.wait(30)
+        resume.wait(30)
         start(worker)
 
     async def use(writer: Writer) -> object:
@@ -133,9 +132,9 @@ def test_a_child_has_writers_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None
 
     old = Writer(open_storage("memory", peer=PEER), owned=True)
     monkeypatch.setattr(Worker, "start", slow)
-    made: list[Writer] = []
+    writers: list[Writer] = []
     making = threading.Thread(
-        target=lambda: made.append(Writer(open_storage("memory", peer=PEER), owned=True))
+        target=lambda: writers.append(Writer(open_storage("memory", peer=PEER), owned=True))
     )
     making.start()
     assert inside.wait(10)
@@ -146,37 +145,37 @@ def test_a_child_has_writers_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None
             asyncio.run(use(old))
         return asyncio.run(use(Writer(open_storage("memory", peer=PEER), owned=True)))
 
-    assert forked(work)() == "[]"
-    go_on.set()
+    assert run_forked(work)() == "[]"
+    resume.set()
     making.join()
-    for writer in (old, *made):
+    for writer in (old, *writers):
         assert asyncio.run(use(writer)) == []
 
 
-def test_a_child_does_not_wait_for_its_parents_writer() -> None:
-    """The planted situation: the process forks while another thread is in the middle of a commit."""
-    inside, go_on = threading.Event(), threading.Event()
+def test_child_does_not_wait_for_commit_of_parent() -> None:
+    """The process forks while another thread is in the middle of a commit."""
+    inside, resume = threading.Event(), threading.Event()
 
     class Busy(DiskEngine):
         def commit(self, changes: Sequence[Change]) -> None:
             inside.set()
-            go_on.wait(30)
+            resume.wait(30)
             super().commit(changes)
 
-    go_on.set()
+    resume.set()
     store = open_engine_store(lambda: Busy(Disk()), key="busy", url="busy", peer=PEER)
     log = store.log(identity())
     inside.clear()
-    go_on.clear()
+    resume.clear()
     writing = threading.Thread(target=log.append, args=(entries(1),))
     writing.start()
     assert inside.wait(10)
     child = os.fork()
     if child == 0:
-        signal.alarm(5)  # which ends it with a signal, should it wait
+        signal.alarm(5)  # Ends the child if it hangs.
         store.close()
         os._exit(0)
     assert os.waitpid(child, 0)[1] == 0
-    go_on.set()
+    resume.set()
     writing.join()
     store.close()

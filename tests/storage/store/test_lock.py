@@ -1,4 +1,4 @@
-"""Rule 7: one opener, by a lock that dies with its process and is not inherited."""
+"""Tests of the store's lock, which admits one process and is not inherited by forked children."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from mosaik.storage.store.open import StoreLock
 from tests.storage.support import PEER, Disk, entries, identity, open_disk
 
 
-def test_the_second_opener_is_told_who_holds_it(tmp_path: Path) -> None:
+def test_lock_error_names_holding_process(tmp_path: Path) -> None:
     lock = StoreLock(tmp_path / "lock")
     with pytest.raises(StorageLocked, match=f"process {os.getpid()} has this store open"):
         StoreLock(tmp_path / "lock")
@@ -22,7 +22,7 @@ def test_the_second_opener_is_told_who_holds_it(tmp_path: Path) -> None:
     StoreLock(tmp_path / "lock").release()
 
 
-def test_a_forked_child_neither_holds_it_nor_uses_the_store(tmp_path: Path) -> None:
+def test_forked_child_neither_holds_lock_nor_uses_store(tmp_path: Path) -> None:
     store = open_disk(Disk(), tmp_path)
     log = store.log(identity())
     to_child, from_parent = os.pipe()
@@ -31,7 +31,7 @@ def test_a_forked_child_neither_holds_it_nor_uses_the_store(tmp_path: Path) -> N
     if pid == 0:  # pragma: no cover  # it ends below, without pytest
         try:
             log.append(entries(1))
-        except BaseException as error:  # a child that went on would run pytest a second time
+        except BaseException as error:  # Otherwise the child would continue to run pytest.
             os.write(from_child, type(error).__name__.encode())
         store.close()
         os.read(to_child, 1)
@@ -42,7 +42,7 @@ def test_a_forked_child_neither_holds_it_nor_uses_the_store(tmp_path: Path) -> N
         with pytest.raises(StorageLocked):
             open_disk(Disk(), tmp_path)
         store.close()
-        lock = StoreLock(tmp_path / "mosaik.lock")  # although the child still lives
+        lock = StoreLock(tmp_path / "mosaik.lock")  # Succeeds although the child is still running.
         lock.release()
     finally:
         os.write(from_parent, b".")
@@ -51,8 +51,8 @@ def test_a_forked_child_neither_holds_it_nor_uses_the_store(tmp_path: Path) -> N
             os.close(descriptor)
 
 
-def test_a_forked_child_meets_its_parents_lock(durable_backend: str, tmp_path: Path) -> None:
-    """What the parent shares with itself is not the child's to share."""
+def test_forked_child_is_refused_by_lock_of_parent(durable_backend: str, tmp_path: Path) -> None:
+    """The child must not share the store through the pool that it inherited."""
     store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
     reader, writer = os.pipe()
     child = os.fork()
@@ -62,19 +62,19 @@ def test_a_forked_child_meets_its_parents_lock(durable_backend: str, tmp_path: P
             open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
         except StorageLocked as error:
             answer = str(error).encode()
-        except BaseException as error:  # as above
+        except BaseException as error:  # Otherwise the child would continue to run pytest.
             answer = repr(error).encode()
         os.write(writer, answer)
         os._exit(0)
     os.close(writer)
     with os.fdopen(reader, "rb") as pipe:
-        told = pipe.read().decode()
+        output = pipe.read().decode()
     os.waitpid(child, 0)
-    assert f"process {os.getpid()} has this store open" in told
+    assert f"process {os.getpid()} has this store open" in output
     store.log(identity()).append(entries(1))
     store.close()
 
 
-def test_a_place_that_cannot_be_locked_is_named(tmp_path: Path) -> None:
+def test_lock_reports_file_that_cannot_be_opened(tmp_path: Path) -> None:
     with pytest.raises(StorageUnavailable, match="No such file or directory"):
         StoreLock(tmp_path / "nowhere" / "lock")

@@ -1,4 +1,4 @@
-"""Tools open a store whoever's it is, look at what is damaged in it, and make nothing that is not there."""
+"""Tests of what offline tools do: open an existing store, inspect its logs, and reset them."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def fill(backend: str, directory: Path, *, peer: bytes = PEER) -> None:
     store.close()
 
 
-def test_it_is_opened_as_its_owner(durable_backend: str, tmp_path: Path) -> None:
+def test_open_existing_opens_store_as_its_owner(durable_backend: str, tmp_path: Path) -> None:
     fill(durable_backend, tmp_path, peer=OTHER)
     store = open_existing(url_of(durable_backend, tmp_path))
     assert store.logs() == [identity(peer=OTHER)]
@@ -54,48 +54,50 @@ def test_it_is_opened_as_its_owner(durable_backend: str, tmp_path: Path) -> None
     store.close()
 
 
-def test_what_stands_in_front_does_not_matter(durable_backend: str, tmp_path: Path) -> None:
+def test_open_existing_works_through_wrapper(durable_backend: str, tmp_path: Path) -> None:
     fill(durable_backend, tmp_path, peer=OTHER)
     store = open_existing(f"slow+{url_of(durable_backend, tmp_path, 'delay=0s')}")
     assert store.logs() == [identity(peer=OTHER)]
     store.close()
 
 
-def test_nothing_is_made_where_nothing_is(durable_backend: str, tmp_path: Path) -> None:
+def test_open_existing_creates_nothing_without_a_store(
+    durable_backend: str, tmp_path: Path
+) -> None:
     with pytest.raises(StorageUnavailable, match="there is no store"):
         open_existing(url_of(durable_backend, tmp_path))
     assert not list(tmp_path.iterdir())
-    place = place_of(durable_backend, tmp_path)
+    path = place_of(durable_backend, tmp_path)
     if durable_backend == "sqlite":
-        place.write_text("a letter")
+        path.write_text("a letter")
     else:
-        place.mkdir()
-        (place / "letter").write_text("a letter")
+        path.mkdir()
+        (path / "letter").write_text("a letter")
     before = sorted(tmp_path.rglob("*"))
     with pytest.raises(StorageUnavailable, match="not a store of mosaik"):
         open_existing(url_of(durable_backend, tmp_path))
     assert sorted(tmp_path.rglob("*")) == before
 
 
-def test_memory_has_nothing_that_could_be_there() -> None:
+def test_open_existing_refuses_memory_backend() -> None:
     with pytest.raises(StorageUnavailable, match="there is no store"):
         open_existing("memory")
 
 
-def test_one_that_is_in_use_is_locked(durable_backend: str, tmp_path: Path) -> None:
+def test_open_existing_refuses_store_in_use(durable_backend: str, tmp_path: Path) -> None:
     store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
     with pytest.raises(StorageLocked, match="process"):
         open_existing(url_of(durable_backend, tmp_path))
     store.close()
 
 
-def test_one_that_an_opening_would_empty_is_left_alone(
+def test_open_existing_leaves_invalidated_store_untouched(
     durable_backend: str, tmp_path: Path
 ) -> None:
     fill(f"{url_of(durable_backend, tmp_path)}sync=os", tmp_path)
-    place = place_of(durable_backend, tmp_path)
-    beside = Path(f"{place}.watermark") if place.is_file() else place / "mosaik.watermark"
-    watermark = Watermark.open(beside)
+    path = place_of(durable_backend, tmp_path)
+    watermark_path = Path(f"{path}.watermark") if path.is_file() else path / "mosaik.watermark"
+    watermark = Watermark.open(watermark_path)
     assert watermark is not None
     header = watermark.header
     watermark.write_header(Header(header.store, header.sync, b"another boot....", clean=False))
@@ -108,19 +110,20 @@ def test_one_that_an_opening_would_empty_is_left_alone(
     store.close()
 
 
-# -- looking ----------------------------------------------------------------------------------------
+# -- Inspecting and resetting logs
+# ------------------------------------------------------------------
 
 
-def damage(disk: Disk, index: int, *, header: bool = False) -> None:
-    """Flips a bit of one entry's payload, or of its header, in the row that holds it."""
+def corrupt_entry(disk: Disk, index: int, *, header: bool = False) -> None:
+    """Flip a bit in one entry's payload or header."""
     for key, blob in disk.cache.items():
         log, first = key
         offset, at = HEAD_SIZE, first
         while first >= 0 and log == identity().group and offset < len(blob):
             if at == index:
-                place = offset + (4 if header else HEADER_SIZE + 1)
+                path = offset + (4 if header else HEADER_SIZE + 1)
                 changed = bytearray(blob)
-                changed[place] ^= 1
+                changed[path] ^= 1
                 disk.cache[key] = bytes(changed)
                 return
             offset += HEADER_SIZE + int.from_bytes(blob[offset + 4 : offset + 8], "big")
@@ -128,7 +131,7 @@ def damage(disk: Disk, index: int, *, header: bool = False) -> None:
     raise AssertionError(f"no entry {index}")
 
 
-def written(disk: Disk, directory: Path) -> None:
+def write_log(disk: Disk, directory: Path) -> None:
     store = open_disk(disk, directory)
     log = store.log(identity())
     for at in range(0, 100, 10):
@@ -144,9 +147,9 @@ def findings(disk: Disk, directory: Path) -> list[Finding]:
         store.close()
 
 
-def test_a_good_log_has_no_findings(tmp_path: Path) -> None:
+def test_scan_of_valid_log_has_no_findings(tmp_path: Path) -> None:
     disk = Disk()
-    written(disk, tmp_path)
+    write_log(disk, tmp_path)
     assert findings(disk, tmp_path) == []
     store = open_disk(disk, tmp_path)
     reached: list[int] = []
@@ -154,28 +157,28 @@ def test_a_good_log_has_no_findings(tmp_path: Path) -> None:
     assert reached[-1] == 100
 
 
-def test_every_bad_entry_is_named(tmp_path: Path) -> None:
+def test_scan_reports_every_corrupt_entry(tmp_path: Path) -> None:
     disk = Disk()
-    written(disk, tmp_path)
+    write_log(disk, tmp_path)
     for index in (13, 14, 55, 98):
-        damage(disk, index)
+        corrupt_entry(disk, index)
     checksum = "its checksum does not match its content"
     named = [(13, 14, checksum), (55, 55, checksum), (98, 98, checksum)]
     assert findings(disk, tmp_path) == [Finding(*each) for each in named]
 
 
-def test_what_lies_behind_a_damaged_length_is_named_too(tmp_path: Path) -> None:
+def test_scan_reports_entries_hidden_by_corrupt_length(tmp_path: Path) -> None:
     disk = Disk()
-    written(disk, tmp_path)
-    damage(disk, 36, header=True)
+    write_log(disk, tmp_path)
+    corrupt_entry(disk, 36, header=True)
     found = findings(disk, tmp_path)
     assert [(each.first, each.last) for each in found] == [(36, 36), (37, 40)]
     assert "corruption before it" in found[1].reason
 
 
-def test_missing_entries_are_named_to_the_last_that_was_acknowledged(tmp_path: Path) -> None:
+def test_scan_reports_missing_entries_up_to_watermark(tmp_path: Path) -> None:
     disk = Disk()
-    written(disk, tmp_path)
+    write_log(disk, tmp_path)
     group = identity().group
     disk.cache = {
         key: blob for key, blob in disk.cache.items() if key not in {(group, 91), (group, 41)}
@@ -187,33 +190,33 @@ def test_missing_entries_are_named_to_the_last_that_was_acknowledged(tmp_path: P
     assert [(each.first, each.last) for each in findings(disk, tmp_path)] == [(41, 50), (91, 100)]
 
 
-def test_a_suspect_tail_is_named_as_such(tmp_path: Path) -> None:
+def test_scan_reports_tail_beyond_watermark_as_suspect(tmp_path: Path) -> None:
     disk = Disk()
     store = open_disk(disk, tmp_path)
     log = store.log(identity())
     log.append(RUN[:90])
-    store.idle()  # the watermark stands at 90
+    store.idle()  # The watermark is at entry 90.
     log.append(RUN[90:])
     store._mark_poisoned(KeyboardInterrupt("killed"))
-    damage(disk, 97)
+    corrupt_entry(disk, 97)
     (found,) = findings(disk, tmp_path)
     assert (found.first, found.last, found.suspect) == (97, 100, True)
 
 
-def test_a_view_is_not_written_to(tmp_path: Path) -> None:
+def test_inspected_log_is_read_only_and_must_be_closed(tmp_path: Path) -> None:
     disk = Disk()
-    written(disk, tmp_path)
+    write_log(disk, tmp_path)
     store = open_disk(disk, tmp_path)
-    look = inspect_log(store, identity().group)
+    inspected = inspect_log(store, identity().group)
     with pytest.raises(InvalidBatch, match="a read-only view"):
-        look.log.append(entries(1, after=end_of(RUN)))
+        inspected.log.append(entries(1, after=end_of(RUN)))
     log = store.log(identity())
     assert log.last_id == end_of(RUN)
     with pytest.raises(StorageLocked):
         inspect_log(store, identity().group)
 
 
-def test_a_log_is_given_up_without_being_opened(durable_backend: str, tmp_path: Path) -> None:
+def test_reset_log_empties_one_log_with_new_store_id(durable_backend: str, tmp_path: Path) -> None:
     store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
     log = store.log(identity())
     log.append(RUN)
@@ -223,21 +226,21 @@ def test_a_log_is_given_up_without_being_opened(durable_backend: str, tmp_path: 
     store = open_existing(durable_backend, data_dir=tmp_path)
     assert isinstance(store, SharedStore)
     assert isinstance(store.shared, EngineStore)
-    fresh = reset_log(store.shared, identity().group)
-    assert fresh is not None
-    assert fresh.store != before
+    hard_state = reset_log(store.shared, identity().group)
+    assert hard_state is not None
+    assert hard_state.store != before
     log = store.log(identity())
-    assert log.hard_state == fresh
+    assert log.hard_state == hard_state
     assert log.last_id.index == 0
     assert log.get_range(0, 999) == []
     assert store.log(identity("other")).get_range(0, 999) == RUN
     store.close()
     store = open_existing(durable_backend, data_dir=tmp_path)
-    assert store.log(identity()).hard_state == fresh
+    assert store.log(identity()).hard_state == hard_state
     store.close()
 
 
-def test_a_log_whose_record_is_damaged_can_be_given_up(tmp_path: Path) -> None:
+def test_reset_log_deletes_log_with_corrupt_record(tmp_path: Path) -> None:
     disk, group = Disk(), identity("a").group
     store = open_disk(disk, tmp_path)
     for name in "ab":
@@ -253,8 +256,8 @@ def test_a_log_whose_record_is_damaged_can_be_given_up(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("lost", ["vote", "entries"])
-def test_a_damaged_log_is_refused_until_it_is_given_up(tmp_path: Path, lost: str) -> None:
-    """Giving it up may fail for want of room, or be cut short before and after its only transaction."""
+def test_corrupt_log_is_refused_until_reset_completes(tmp_path: Path, lost: str) -> None:
+    """The reset may fail on a full disk, or be interrupted after its transaction."""
     disk, group = Disk(), identity().group
     store = open_disk(disk, tmp_path)
     log = store.log(identity())

@@ -1,4 +1,4 @@
-"""Rules 1 and 9: whose store it is, whose log, and whether the machine restarted under it."""
+"""Tests of the checks on a store's owner, on its logs' identities, and on reboots with ``sync=os``."""
 
 from __future__ import annotations
 
@@ -20,7 +20,6 @@ from mosaik.primitives.ids import short
 from mosaik.primitives.position import Cursor
 from mosaik.storage import Change, SyncMode, open_storage
 from mosaik.storage.store import catalog, ownership
-from mosaik.storage.store import ownership as identity_module
 from mosaik.storage.store.format import metadata
 from mosaik.storage.store.format.metadata import STORE_KEY, StoreRecord
 from tests.storage.stores import child, place_of, url_of
@@ -41,7 +40,7 @@ def disk() -> Disk:
     return Disk()
 
 
-def test_a_store_belongs_to_one_node(disk: Disk, tmp_path: Path) -> None:
+def test_store_refuses_another_node(disk: Disk, tmp_path: Path) -> None:
     open_disk(disk, tmp_path).close()
     with pytest.raises(
         StorageMismatch, match="belongs to node 7070707070, not to 6f6f6f6f6f"
@@ -54,9 +53,7 @@ def test_a_store_belongs_to_one_node(disk: Disk, tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_changed_parameter_is_named_with_its_values_and_the_cure(
-    disk: Disk, tmp_path: Path
-) -> None:
+def test_changed_component_error_names_values_and_remedy(disk: Disk, tmp_path: Path) -> None:
     store = open_disk(disk, tmp_path)
     store.log(identity("a", machine="counter", heartbeat_interval="0.5")).append(entries(1))
     store.close()
@@ -73,7 +70,7 @@ def test_a_changed_parameter_is_named_with_its_values_and_the_cure(
     store.close()
 
 
-def test_the_same_group_under_another_key_is_refused(disk: Disk, tmp_path: Path) -> None:
+def test_store_refuses_same_group_with_another_key(disk: Disk, tmp_path: Path) -> None:
     store = open_disk(disk, tmp_path)
     mine = identity("a")
     store.log(mine)
@@ -83,7 +80,7 @@ def test_the_same_group_under_another_key_is_refused(disk: Disk, tmp_path: Path)
 
 
 @pytest.mark.parametrize("field", ["group", "peer", "key"])
-def test_ids_have_their_length(disk: Disk, tmp_path: Path, field: str) -> None:
+def test_store_refuses_id_of_wrong_length(disk: Disk, tmp_path: Path, field: str) -> None:
     store = open_disk(disk, tmp_path)
     short = msgspec.structs.replace(identity(), **{field: b"short"})
     with pytest.raises(ValueError, match=field):
@@ -91,7 +88,7 @@ def test_ids_have_their_length(disk: Disk, tmp_path: Path, field: str) -> None:
     store.close()
 
 
-def test_a_store_id_stays(disk: Disk, tmp_path: Path) -> None:
+def test_store_id_survives_reopening(disk: Disk, tmp_path: Path) -> None:
     store = open_disk(disk, tmp_path)
     first = store.log(identity()).hard_state.store
     store.close()
@@ -100,14 +97,14 @@ def test_a_store_id_stays(disk: Disk, tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_lost_watermark_is_refused(disk: Disk, tmp_path: Path) -> None:
+def test_store_without_its_watermark_is_refused(disk: Disk, tmp_path: Path) -> None:
     open_disk(disk, tmp_path).close()
     (tmp_path / "mosaik.watermark").unlink()
     with pytest.raises(CorruptEntry, match=r"watermark .* is missing"):
         open_disk(disk, tmp_path)
 
 
-def test_another_stores_watermark_is_refused(disk: Disk, tmp_path: Path) -> None:
+def test_watermark_of_another_store_is_refused(disk: Disk, tmp_path: Path) -> None:
     open_disk(disk, tmp_path / "a").close()
     open_disk(Disk(), tmp_path / "b").close()
     (tmp_path / "b" / "mosaik.watermark").rename(tmp_path / "a" / "mosaik.watermark")
@@ -116,14 +113,14 @@ def test_another_stores_watermark_is_refused(disk: Disk, tmp_path: Path) -> None
     assert caught.value.part == "store"
 
 
-def test_a_store_that_died_while_it_was_made_is_made_again(disk: Disk, tmp_path: Path) -> None:
-    # The watermark is there first; a stamped store without one would be refused for good.
+def test_interrupted_store_creation_is_repeated(disk: Disk, tmp_path: Path) -> None:
+    # The watermark is created first, because a stamped store without one could never be opened.
     open_disk(disk, tmp_path).close()
     disk.cache.clear()
     open_disk(disk, tmp_path).close()
 
 
-def test_logs_without_a_store_record_are_refused(disk: Disk, tmp_path: Path) -> None:
+def test_logs_without_store_record_are_refused(disk: Disk, tmp_path: Path) -> None:
     store = open_disk(disk, tmp_path)
     store.log(identity())
     store.close()
@@ -132,13 +129,13 @@ def test_logs_without_a_store_record_are_refused(disk: Disk, tmp_path: Path) -> 
         open_disk(disk, tmp_path)
 
 
-def test_somebody_elses_database_is_left_as_it_is(tmp_path: Path) -> None:
+def test_foreign_sqlite_database_is_refused_untouched(tmp_path: Path) -> None:
     pytest.importorskip("sqlalchemy")
     path = tmp_path / "app.db"
-    with sqlite3.connect(path) as theirs:
-        theirs.execute("CREATE TABLE alembic_version (version_num VARCHAR(32) NOT NULL)")
-        theirs.execute("INSERT INTO alembic_version VALUES ('0001')")
-    theirs.close()
+    with sqlite3.connect(path) as foreign:
+        foreign.execute("CREATE TABLE alembic_version (version_num VARCHAR(32) NOT NULL)")
+        foreign.execute("INSERT INTO alembic_version VALUES ('0001')")
+    foreign.close()
     before = path.read_bytes()
     for _ in range(2):
         with pytest.raises(StorageUnavailable, match="does not belong to a store of mosaik"):
@@ -147,19 +144,21 @@ def test_somebody_elses_database_is_left_as_it_is(tmp_path: Path) -> None:
     assert [each.name for each in tmp_path.iterdir()] == ["app.db"]
 
 
-def test_somebody_elses_lmdb_is_left_as_it_is(tmp_path: Path) -> None:
-    """It would take our keys, and be removed with them where the machine may have lost some."""
+def test_foreign_lmdb_database_is_refused_untouched(tmp_path: Path) -> None:
+    """Otherwise mosaik would add its keys to it, and delete the whole database after a machine crash."""
     lmdb = pytest.importorskip("lmdb")
-    with lmdb.open(str(tmp_path)) as theirs, theirs.begin(write=True) as transaction:
+    with lmdb.open(str(tmp_path)) as foreign, foreign.begin(write=True) as transaction:
         transaction.put(b"their", b"value")
     before = {each.name: each.read_bytes() for each in tmp_path.iterdir()}
     for _ in range(2):
-        with pytest.raises(StorageUnavailable, match=r"data\.mdb is not of a store of mosaik"):
+        with pytest.raises(
+            StorageUnavailable, match=r"data\.mdb does not belong to a store of mosaik"
+        ):
             open_storage(f"lmdb://{tmp_path}?sync=os", peer=PEER)
     assert {each.name: each.read_bytes() for each in tmp_path.iterdir()} == before
 
 
-def test_a_newer_format_is_refused(
+def test_store_of_newer_format_is_refused(
     disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(metadata, "FORMAT", 2)
@@ -170,11 +169,11 @@ def test_a_newer_format_is_refused(
 
 
 class _Boots:
-    """A machine that can be restarted."""
+    """A fake boot id. Incrementing ``number`` simulates a reboot."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.number = 0
-        monkeypatch.setattr(identity_module, "boot_id", lambda: bytes([self.number]) * 16)
+        monkeypatch.setattr(ownership, "boot_id", lambda: bytes([self.number]) * 16)
 
 
 @pytest.fixture
@@ -182,46 +181,44 @@ def boots(monkeypatch: pytest.MonkeyPatch) -> _Boots:
     return _Boots(monkeypatch)
 
 
-def test_unsynced_entries_survive_the_process(disk: Disk, tmp_path: Path, boots: _Boots) -> None:
-    handle = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = handle.log(identity())
+def test_unsynced_store_survives_killed_process(disk: Disk, tmp_path: Path, boots: _Boots) -> None:
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    log = store.log(identity())
     log.append(entries(3))
-    store = log.hard_state.store
-    abandon(handle)
-    handle = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = handle.log(identity())
-    assert (log.last().index, log.hard_state.store) == (3, store)
-    handle.close()
+    store_id = log.hard_state.store
+    abandon(store)
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    log = store.log(identity())
+    assert (log.last().index, log.hard_state.store) == (3, store_id)
+    store.close()
 
 
 @pytest.mark.parametrize("then", SyncMode)
-def test_after_a_restart_of_the_machine_an_unsynced_store_is_a_new_one(
+def test_unsynced_store_is_emptied_with_new_id_after_reboot(
     disk: Disk, tmp_path: Path, boots: _Boots, caplog: pytest.LogCaptureFixture, then: SyncMode
 ) -> None:
-    handle = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = handle.log(identity(machine="counter"))
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    log = store.log(identity(machine="counter"))
     log.append(entries(3))
-    handle.idle()
-    store = log.hard_state.store
-    abandon(handle)
+    store.idle()
+    store_id = log.hard_state.store
+    abandon(store)
     boots.number += 1
     with caplog.at_level(logging.WARNING):
-        handle = open_disk(disk, tmp_path, sync=then)
+        store = open_disk(disk, tmp_path, sync=then)
     assert "new store id" in caplog.text
-    assert handle.logs() == [identity(machine="counter")]
-    log = handle.log(identity(machine="counter"))
+    assert store.logs() == [identity(machine="counter")]
+    log = store.log(identity(machine="counter"))
     assert log.last() == Cursor(0, 0)
-    assert log.hard_state.store != store
-    store = log.hard_state.store
-    handle.close()
-    handle = open_disk(disk, tmp_path, sync=then)
-    assert handle.log(identity(machine="counter")).hard_state.store == store
-    handle.close()
+    assert log.hard_state.store != store_id
+    store_id = log.hard_state.store
+    store.close()
+    store = open_disk(disk, tmp_path, sync=then)
+    assert store.log(identity(machine="counter")).hard_state.store == store_id
+    store.close()
 
 
-def test_another_node_does_not_take_over_a_store_that_a_restart_made_worthless(
-    disk: Disk, tmp_path: Path, boots: _Boots
-) -> None:
+def test_invalidated_store_refuses_another_node(disk: Disk, tmp_path: Path, boots: _Boots) -> None:
     store = open_disk(disk, tmp_path, sync=SyncMode.OS)
     store.log(identity()).append(entries(3))
     abandon(store)
@@ -232,10 +229,10 @@ def test_another_node_does_not_take_over_a_store_that_a_restart_made_worthless(
 
 
 @pytest.mark.slow_variants
-def test_what_a_power_failure_left_of_an_unsynced_store_is_not_shown_to_its_engine(
+def test_files_of_invalidated_store_are_deleted_before_engine_opens(
     durable_backend: str, tmp_path: Path, boots: _Boots
 ) -> None:
-    """It would refuse it, or end the process. What else lies in the directory stays."""
+    """The engine might refuse the files or crash on them. Unrelated files in the directory are kept."""
     url = url_of(durable_backend, tmp_path, "sync=os")
     store = open_storage(url, peer=PEER)
     store.log(identity()).append(entries(3))
@@ -252,8 +249,8 @@ def test_what_a_power_failure_left_of_an_unsynced_store_is_not_shown_to_its_engi
     others = [inside / "ledger.db", inside / "key", inside / "more" / "data.mdb"]
     for other in others:
         other.parent.mkdir(exist_ok=True)
-        other.write_text("somebody else's")
-    # The child's boot is the machine's own, and this process's is another.
+        other.write_text("unrelated data")
+    # The child used the real boot id, and this process uses a fake one.
     with pytest.raises(StorageMismatch, match="belongs to node"):
         open_storage(url, peer=OTHER)
     for count in (3, 6):
@@ -262,10 +259,10 @@ def test_what_a_power_failure_left_of_an_unsynced_store_is_not_shown_to_its_engi
         assert log.last_id.index == count - 3
         log.append(entries(3, log.last_id))
         store.close()
-    assert [other.read_text() for other in others] == ["somebody else's"] * 3
+    assert [other.read_text() for other in others] == ["unrelated data"] * 3
 
 
-def test_a_synced_store_that_is_opened_unsynced_is_watched_from_then_on(
+def test_synced_store_reopened_with_sync_os_is_invalidated_by_reboot(
     disk: Disk, tmp_path: Path, boots: _Boots
 ) -> None:
     open_disk(disk, tmp_path).close()
@@ -278,21 +275,23 @@ def test_a_synced_store_that_is_opened_unsynced_is_watched_from_then_on(
     store.close()
 
 
-def test_after_a_clean_close_it_is_the_old_one(disk: Disk, tmp_path: Path, boots: _Boots) -> None:
-    handle = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = handle.log(identity())
+def test_unsynced_store_survives_reboot_after_clean_close(
+    disk: Disk, tmp_path: Path, boots: _Boots
+) -> None:
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    log = store.log(identity())
     log.append(entries(3))
-    store = log.hard_state.store
-    handle.close()
+    store_id = log.hard_state.store
+    store.close()
     disk.lose_power()
     boots.number += 1
-    handle = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = handle.log(identity())
-    assert (log.last().index, log.hard_state.store) == (3, store)
-    handle.close()
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    log = store.log(identity())
+    assert (log.last().index, log.hard_state.store) == (3, store_id)
+    store.close()
 
 
-def test_a_close_that_could_not_sync_is_not_clean(
+def test_close_with_failed_sync_is_not_recorded_as_clean(
     disk: Disk, tmp_path: Path, boots: _Boots
 ) -> None:
     store = open_disk(disk, tmp_path, sync=SyncMode.OS)
@@ -307,7 +306,7 @@ def test_a_close_that_could_not_sync_is_not_clean(
     store.close()
 
 
-def test_a_restart_during_the_renewal_repeats_it(
+def test_interrupted_recreation_is_repeated(
     disk: Disk, tmp_path: Path, boots: _Boots, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_disk(disk, tmp_path, sync=SyncMode.OS)
@@ -327,31 +326,33 @@ def _fail(*_: object) -> None:
     raise OSError(5, "Input/output error")
 
 
-def test_without_the_boot_id_the_restart_would_go_unseen(
+def test_planted_bug_with_constant_boot_id_misses_reboot(
     disk: Disk, tmp_path: Path, boots: _Boots
 ) -> None:
-    # Planted bug: the machine restarts and the boot id stays. Half of what was unsynced is back.
-    handle = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = handle.log(identity())
+    # Planted bug: the machine reboots, but the boot id stays. Only some of the unsynced writes
+    # survive.
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    log = store.log(identity())
     disk.sync()
     log.append(entries(3))
-    store = log.hard_state.store
-    abandon(handle)
+    store_id = log.hard_state.store
+    abandon(store)
     disk.lose_power()
-    handle = open_disk(disk, tmp_path, sync=SyncMode.OS)
-    log = handle.log(identity())
-    assert (log.last().index, log.hard_state.store) == (0, store)  # it votes as one who forgot
-    handle.close()
+    store = open_disk(disk, tmp_path, sync=SyncMode.OS)
+    log = store.log(identity())
+    # The same replica, without its entries.
+    assert (log.last().index, log.hard_state.store) == (0, store_id)
+    store.close()
 
 
-def test_the_kernel_names_the_boot(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_boot_id_is_stable_or_random_if_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
     assert ownership.boot_id() == ownership.boot_id()
     assert len(ownership.boot_id()) == 16
     monkeypatch.setattr(ownership, "_SOURCE", Path("/nowhere"))
     assert ownership.boot_id() != ownership.boot_id()
 
 
-def test_an_unreadable_log_record_does_not_stop_the_renewal(
+def test_recreation_deletes_log_with_unreadable_record(
     disk: Disk, tmp_path: Path, boots: _Boots
 ) -> None:
     store = open_disk(disk, tmp_path, sync=SyncMode.OS)
@@ -364,8 +365,8 @@ def test_an_unreadable_log_record_does_not_stop_the_renewal(
     store.close()
 
 
-def test_a_changed_format_is_damage() -> None:
-    """A newer mosaik is not to be looked for when a bit of the version is wrong."""
+def test_bit_flip_in_format_version_is_reported_as_corruption() -> None:
+    """The error must not tell the user to install a newer version."""
     written = metadata.store_record.encode(StoreRecord(b"s" * 16, b"p" * 32, "disk"))
     for bit in range(16):
         changed = int.from_bytes(written[:2]) ^ 1 << bit
@@ -373,8 +374,8 @@ def test_a_changed_format_is_damage() -> None:
             metadata.store_record.decode(changed.to_bytes(2) + written[2:], url="disk")
 
 
-def test_whose_record_is_damaged_is_said(disk: Disk, tmp_path: Path) -> None:
-    """Whoever opens another log has to know which one to look after."""
+def test_corrupt_record_error_names_its_group(disk: Disk, tmp_path: Path) -> None:
+    """The caller may be opening another log, and needs to know which one is corrupt."""
     store = open_disk(disk, tmp_path)
     store.log(identity("a"))
     store.close()
@@ -386,10 +387,10 @@ def test_whose_record_is_damaged_is_said(disk: Disk, tmp_path: Path) -> None:
     store.close()
 
 
-def test_there_are_no_more_logs_than_a_watermark_holds(
+def test_store_refuses_more_logs_than_watermark_holds(
     disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With one more, the next opening would refuse all of them."""
+    """With one more log, the next open would refuse the whole store."""
     monkeypatch.setattr(catalog, "MAX_LOGS", 2)
     store = open_disk(disk, tmp_path)
     for name in ("a", "b"):

@@ -1,4 +1,4 @@
-"""Rule 8: groups that name the same store share it."""
+"""Tests that the groups of one process share a store."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ class Options(msgspec.Struct, frozen=True):
     speed: int = 1
 
 
-class Fixture:
-    """A plugin on one disk that counts its openings."""
+class DiskPlugin:
+    """A plugin on one simulated disk that counts how often its engine is opened."""
 
     def __init__(self) -> None:
         self.disk = Disk()
         self.opened = 0
         self.plugin = EnginePlugin("disk", Options, self.connect)
 
-    def connect(self, place: Location, options: Options) -> DiskEngine:
+    def connect(self, location: Location, options: Options) -> DiskEngine:
         self.opened += 1
         return DiskEngine(self.disk)
 
@@ -49,30 +49,29 @@ class Fixture:
 
 
 @pytest.fixture
-def store() -> Fixture:
-    return Fixture()
+def disk_plugin() -> DiskPlugin:
+    return DiskPlugin()
 
 
-def test_a_store_that_was_closed_by_way_of_a_log_is_opened_anew(
-    store: Fixture, tmp_path: Path
-) -> None:
-    a = store.open(tmp_path)
+def test_pool_reopens_store_closed_through_a_log(disk_plugin: DiskPlugin, tmp_path: Path) -> None:
+    a = disk_plugin.open(tmp_path)
     log = a.log(identity())
     log.append(entries(1))
     log.store.close()
     with pytest.raises(StorageClosed):
         a.log(identity())
-    b = store.open(tmp_path)
-    assert store.opened == 2
+    b = disk_plugin.open(tmp_path)
+    assert disk_plugin.opened == 2
     assert b.log(identity()).last().index == 1
     a.close()
-    assert b.log(identity()).last().index == 1  # which is no user of the old one
+    # Closing the old handle did not affect the new store.
+    assert b.log(identity()).last().index == 1
     b.close()
 
 
-def test_the_last_user_closes_it(store: Fixture, tmp_path: Path) -> None:
-    a, b = store.open(tmp_path), store.open(tmp_path)
-    assert store.opened == 1
+def test_store_closes_with_its_last_handle(disk_plugin: DiskPlugin, tmp_path: Path) -> None:
+    a, b = disk_plugin.open(tmp_path), disk_plugin.open(tmp_path)
+    assert disk_plugin.opened == 1
     assert a.key == b.key
     assert a.shared is b.shared
     a.close()
@@ -81,35 +80,41 @@ def test_the_last_user_closes_it(store: Fixture, tmp_path: Path) -> None:
         a.log(identity())
     b.log(identity()).append(entries(1))
     b.close()
-    with store.open(tmp_path) as again:
-        assert store.opened == 2
+    with disk_plugin.open(tmp_path) as again:
+        assert disk_plugin.opened == 2
         assert again.log(identity()).last().index == 1
 
 
-def test_it_is_known_by_its_real_path(store: Fixture, tmp_path: Path) -> None:
+def test_pool_identifies_store_by_real_path(disk_plugin: DiskPlugin, tmp_path: Path) -> None:
     (tmp_path / "real").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "real")
-    with store.open(tmp_path / "real") as a, store.open(tmp_path / "link" / ".." / "link") as b:
+    with (
+        disk_plugin.open(tmp_path / "real") as a,
+        disk_plugin.open(tmp_path / "link" / ".." / "link") as b,
+    ):
         assert a.shared is b.shared
 
 
-def test_other_options_are_refused_and_named(store: Fixture, tmp_path: Path) -> None:
-    with store.open(tmp_path), pytest.raises(ConfigError, match="speed=1 there and speed=2 here"):
-        store.open(tmp_path, speed=2)
-    store.open(tmp_path, speed=2).close()
+def test_pool_refuses_other_options_and_names_them(disk_plugin: DiskPlugin, tmp_path: Path) -> None:
+    with (
+        disk_plugin.open(tmp_path),
+        pytest.raises(ConfigError, match="speed=1 there and speed=2 here"),
+    ):
+        disk_plugin.open(tmp_path, speed=2)
+    disk_plugin.open(tmp_path, speed=2).close()
 
 
-def test_another_node_of_this_process_is_refused(store: Fixture, tmp_path: Path) -> None:
-    with store.open(tmp_path), pytest.raises(StorageLocked, match="a store of its own"):
-        store.open(tmp_path, peer=OTHER)
+def test_pool_refuses_another_node_in_same_process(disk_plugin: DiskPlugin, tmp_path: Path) -> None:
+    with disk_plugin.open(tmp_path), pytest.raises(StorageLocked, match="a store of its own"):
+        disk_plugin.open(tmp_path, peer=OTHER)
 
 
-def test_a_poisoned_opening_is_not_shared_any_further(store: Fixture, tmp_path: Path) -> None:
-    a = store.open(tmp_path)
-    store.disk.fail_syncs = 1
+def test_pool_does_not_share_poisoned_store(disk_plugin: DiskPlugin, tmp_path: Path) -> None:
+    a = disk_plugin.open(tmp_path)
+    disk_plugin.disk.fail_syncs = 1
     with pytest.raises(StoragePoisoned):
         a.log(identity())
-    b, c = store.open(tmp_path), store.open(tmp_path)
+    b, c = disk_plugin.open(tmp_path), disk_plugin.open(tmp_path)
     assert b.shared is c.shared is not a.shared
     a.close()
     b.close()
@@ -117,15 +122,15 @@ def test_a_poisoned_opening_is_not_shared_any_further(store: Fixture, tmp_path: 
     c.close()
 
 
-def test_an_opening_that_fails_holds_nothing(store: Fixture, tmp_path: Path) -> None:
-    store.disk.fail_syncs = 1
+def test_failed_open_releases_lock(disk_plugin: DiskPlugin, tmp_path: Path) -> None:
+    disk_plugin.disk.fail_syncs = 1
     with pytest.raises(StorageUnavailable, match="Input/output"):
-        store.open(tmp_path)
-    store.open(tmp_path).close()
+        disk_plugin.open(tmp_path)
+    disk_plugin.open(tmp_path).close()
 
 
-def test_a_store_that_takes_long_to_open_keeps_no_other_waiting() -> None:
-    """Nor a fork, which may be asked for on the event loop."""
+def test_slow_open_does_not_block_other_stores() -> None:
+    """It must not block a fork either, which may be requested on the event loop."""
     asked, answer = threading.Event(), threading.Event()
     opened: list[SharedStore] = []
 
@@ -147,7 +152,7 @@ def test_a_store_that_takes_long_to_open_keeps_no_other_waiting() -> None:
     share("quick", Options(), at_once, peer=PEER).close()
     child = os.fork()
     if child == 0:
-        signal.alarm(5)  # which ends it with a signal, should it wait
+        signal.alarm(5)  # Ends the child if it hangs.
         share("slow", Options(), at_once, peer=PEER).close()
         os._exit(0)
     assert os.waitpid(child, 0)[1] == 0

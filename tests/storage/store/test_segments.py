@@ -1,4 +1,4 @@
-"""How far a damaged row may have reached is never underestimated: entries would be forgotten."""
+"""Tests that the last index of a corrupt segment is never underestimated, which would lose entries."""
 
 from __future__ import annotations
 
@@ -10,57 +10,60 @@ from mosaik.storage.store.format.segments import HEAD_SIZE, ReadSegments, pack, 
 from tests.storage.support import entries
 
 COUNT = 8
-#: Payloads with which one flipped bit of a length makes an entry reach over others exactly, or nearly.
+#: Payload sizes with which one flipped bit in a length makes an entry end on or near a later
+#: boundary.
 SIZES = [0, 8, 24, 60, 88]
 
 
-def row(size: int) -> bytes:
+def make_segment(size: int) -> bytes:
     stored = entries(COUNT, size=size)
     [packed] = pack(stored, [entry.sealed for entry in stored])
     return packed.blob
 
 
-def too_short(size: int, *, zeroed: int = 0) -> list[int]:
-    """The places where a flipped bit, or so many zeros, make the row seem shorter than it is."""
-    blob = row(size)
+def underestimating_offsets(size: int, *, zeroed: int = 0) -> list[int]:
+    """Return the offsets at which a flipped bit, or ``zeroed`` zero bytes, make the segment seem shorter."""
+    blob = make_segment(size)
     found: list[int] = []
     for at in range(len(blob)):
         for bit in range(8) if not zeroed else (0,):
-            damaged = bytearray(blob)
+            corrupt = bytearray(blob)
             if zeroed:
-                damaged[at : at + zeroed] = bytes(len(damaged[at : at + zeroed]))
+                corrupt[at : at + zeroed] = bytes(len(corrupt[at : at + zeroed]))
             else:
-                damaged[at] ^= 1 << bit
-            good, reach = valid_prefix(1, bytes(damaged))
-            if reach < COUNT and bytes(damaged) != blob:
+                corrupt[at] ^= 1 << bit
+            valid, max_index = valid_prefix(1, bytes(corrupt))
+            if max_index < COUNT and bytes(corrupt) != blob:
                 found.append(at)
-            assert good is None or good.index <= max(0, at - HEAD_SIZE) // (HEADER_SIZE + size) + 1
+            assert (
+                valid is None or valid.index <= max(0, at - HEAD_SIZE) // (HEADER_SIZE + size) + 1
+            )
     return found
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_no_flipped_bit_hides_an_entry(size: int) -> None:
-    assert too_short(size) == []
+def test_valid_prefix_never_underestimates_after_bit_flip(size: int) -> None:
+    assert underestimating_offsets(size) == []
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_no_zeros_hide_an_entry(size: int) -> None:
-    assert too_short(size, zeroed=16) == []
+def test_valid_prefix_never_underestimates_after_zeroed_bytes(size: int) -> None:
+    assert underestimating_offsets(size, zeroed=16) == []
 
 
-def test_damage_that_leaves_lengths_alone_is_measured_exactly() -> None:
-    """Too much would delay a replica for nothing."""
-    blob = bytearray(row(60))
-    blob[HEAD_SIZE + 3 * 100 + HEADER_SIZE] ^= 1  # the payload of entry 4
-    good, reach = valid_prefix(1, bytes(blob))
-    assert good is not None
-    assert (good.index, reach) == (3, COUNT)
+def test_valid_prefix_is_exact_for_corrupt_payload() -> None:
+    """An overestimate would delay the replica needlessly."""
+    blob = bytearray(make_segment(60))
+    blob[HEAD_SIZE + 3 * 100 + HEADER_SIZE] ^= 1  # The payload of entry 4.
+    valid, max_index = valid_prefix(1, bytes(blob))
+    assert valid is not None
+    assert (valid.index, max_index) == (3, COUNT)
     blob[HEAD_SIZE + 7 * 100 + HEADER_SIZE] ^= 1
     assert valid_prefix(1, bytes(blob))[1] == COUNT
 
 
-def rows_of(blob: bytes) -> ReadSegments:
-    """An engine that has this one row."""
+def reader_of(blob: bytes) -> ReadSegments:
+    """Return a reader of a log that has only this segment."""
 
     def found(_first: int, _last: int, _limit: int) -> list[tuple[int, bytes]]:
         return [(1, blob)]
@@ -69,37 +72,37 @@ def rows_of(blob: bytes) -> ReadSegments:
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_a_row_that_its_engine_hands_out_cut_hides_no_entry(size: int) -> None:
-    """An engine keeps a row's size in structures of its own, and one bit of those may flip, too."""
-    blob = row(size)
+def test_valid_prefix_never_underestimates_truncated_segment(size: int) -> None:
+    """The engine stores a value's size in its own structures, which can be corrupted too."""
+    blob = make_segment(size)
     for at in range(1, len(blob)):
-        good, reach = valid_prefix(1, blob[:at])
-        assert reach >= COUNT
-        assert reach > (good.index if good is not None else 0)
+        valid, max_index = valid_prefix(1, blob[:at])
+        assert max_index >= COUNT
+        assert max_index > (valid.index if valid is not None else 0)
     with pytest.raises(Corruption, match=r"missing|cut short"):
-        list(read(rows_of(blob[: HEAD_SIZE + HEADER_SIZE + size]), 1, COUNT, 1 << 20, None))
+        list(read(reader_of(blob[: HEAD_SIZE + HEADER_SIZE + size]), 1, COUNT, 1 << 20, None))
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_what_stands_behind_a_row_is_not_taken_for_its_entries(size: int) -> None:
-    blob = row(size)
+def test_valid_prefix_ignores_bytes_after_segment(size: int) -> None:
+    blob = make_segment(size)
     more = entries(COUNT + 1, size=size)[-1].sealed
-    good, reach = valid_prefix(1, blob + more)
-    assert good is not None
-    assert (good.index, reach) == (COUNT, COUNT)
+    valid, max_index = valid_prefix(1, blob + more)
+    assert valid is not None
+    assert (valid.index, max_index) == (COUNT, COUNT)
 
 
-def test_the_planted_bug_that_measures_a_row_by_its_bytes_is_caught(
+def test_planted_bug_that_ignores_segment_head_misses_truncation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A row cut at the end of an entry looks whole."""
-    blob = row(60)[: HEAD_SIZE + 5 * (HEADER_SIZE + 60)]
+    """Without the head, a segment that is truncated on an entry boundary looks complete."""
+    blob = make_segment(60)[: HEAD_SIZE + 5 * (HEADER_SIZE + 60)]
     assert valid_prefix(1, blob)[1] == COUNT
 
-    def believes(_first: int, _blob: bytes) -> int:
+    def last_by_length(_first: int, _blob: bytes) -> int:
         return 5
 
-    monkeypatch.setattr(segments, "_last_of", believes)
-    good, reach = valid_prefix(1, blob)
-    assert good is not None
-    assert (good.index, reach) == (5, 5)
+    monkeypatch.setattr(segments, "_last_of", last_by_length)
+    valid, max_index = valid_prefix(1, blob)
+    assert valid is not None
+    assert (valid.index, max_index) == (5, 5)

@@ -1,4 +1,4 @@
-"""Any thread may read: while a batch is committed it waits, and then sees the whole of it."""
+"""Tests that a read from another thread waits for a commit, and then sees the whole batch."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ from mosaik.storage.store.store import EngineStore
 from tests.storage.support import PEER, end_of, entries, identity
 
 
-class Interrupted(MemoryEngine):
-    """Lets somebody in when a commit is done, and has not returned."""
+class CallbackEngine(MemoryEngine):
+    """An engine that runs a callback after it has applied a commit, before the commit returns."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.let_in: Callable[[], None] | None = None
+        self.during_commit: Callable[[], None] | None = None
 
     def commit(self, changes: Sequence[Change]) -> None:
         super().commit(changes)
-        if self.let_in is not None:
-            self.let_in()
+        if self.during_commit is not None:
+            self.during_commit()
 
 
-def a_reader_sees_whole_batches(amend: Callable[[EngineStore], None]) -> None:
-    engine = Interrupted()
+def assert_reader_sees_whole_batch(modify: Callable[[EngineStore], None]) -> None:
+    engine = CallbackEngine()
     store = open_engine_store(lambda: engine, key="here", url="here", peer=PEER)
-    amend(store)
+    modify(store)
     log = store.log(identity())
     old = entries(5)
     log.append(old)
@@ -44,30 +44,30 @@ def a_reader_sees_whole_batches(amend: Callable[[EngineStore], None]) -> None:
     def read() -> None:
         try:
             found.append(log.get_range(1, 9))
-        except Exception as error:  # a thread's error is the test's to look at
+        except Exception as error:  # The main thread checks the error.
             found.append(error)
 
     reader = Thread(target=read)
 
-    def let_in() -> None:
+    def during_commit() -> None:
         reader.start()
-        reader.join(0.1)  # in vain, unless it does not wait for the commit
+        reader.join(0.1)  # Times out, unless the reader fails to wait for the commit.
 
-    engine.let_in = let_in
+    engine.during_commit = during_commit
     log.write(WriteBatch(truncate_from=3, entries=new[2:]))
     reader.join()
     assert found == [new]
     store.close()
 
 
-def test_a_reader_sees_whole_batches() -> None:
-    a_reader_sees_whole_batches(lambda _: None)
+def test_concurrent_reader_sees_whole_batch() -> None:
+    assert_reader_sees_whole_batch(lambda _: None)
 
 
-def test_without_the_lock_it_would_not() -> None:
+def test_planted_bug_without_lock_is_caught() -> None:
     # Planted bug: callers do not wait for each other.
     def unlocked(store: Any) -> None:
         store._lock = nullcontext()
 
     with pytest.raises(AssertionError):
-        a_reader_sees_whole_batches(unlocked)
+        assert_reader_sees_whole_batch(unlocked)

@@ -1,4 +1,4 @@
-"""The watermark's file: two slots each, torn writes, and never too high."""
+"""Tests of the watermark: its file survives torn writes, and a mark is never too high."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ A, B = b"a" * 32, b"b" * 32
 
 
 def reopen(path: Path) -> Watermark:
-    again = Watermark.open(path)
-    assert again is not None
-    return again
+    reopened = Watermark.open(path)
+    assert reopened is not None
+    return reopened
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "mark"
 
 
-def test_marks_come_back(path: Path) -> None:
+def test_flushed_marks_survive_reopening(path: Path) -> None:
     mark = Watermark.create(path, HEADER)
     assert not mark.has_marks
     mark.acknowledge(A, Mark(LogId(1, 10, 3)))
@@ -45,15 +45,15 @@ def test_marks_come_back(path: Path) -> None:
     mark.flush()
     mark.acknowledge(A, Mark(LogId(1, 11, 5)))
     mark.close()
-    again = reopen(path)
-    assert again.header == HEADER
-    assert again.has_marks
-    assert again.mark(A) == Mark(LogId(1, 10, 3))  # what was only noted is lost
-    assert again.mark(B) == Mark(LogId(2, 20, 4))
-    assert again.mark(b"c" * 32) == Mark()
+    reopened = reopen(path)
+    assert reopened.header == HEADER
+    assert reopened.has_marks
+    assert reopened.mark(A) == Mark(LogId(1, 10, 3))  # The pending mark was not flushed.
+    assert reopened.mark(B) == Mark(LogId(2, 20, 4))
+    assert reopened.mark(b"c" * 32) == Mark()
 
 
-def test_a_new_file_is_durable_before_it_has_its_name(
+def test_create_syncs_file_then_renames_then_syncs_directory(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     steps: list[str] = []
@@ -73,7 +73,7 @@ def test_a_new_file_is_durable_before_it_has_its_name(
     assert steps == ["file", "name", "directory"]
 
 
-def test_only_what_changed_is_written(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unchanged_marks_are_not_written(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     mark = Watermark.create(path, HEADER)
     mark.acknowledge(A, Mark(LogId(1, 10, 3)))
     mark.flush()
@@ -85,18 +85,18 @@ def test_only_what_changed_is_written(path: Path, monkeypatch: pytest.MonkeyPatc
     mark.close()
 
 
-def test_no_file_is_no_watermark(path: Path) -> None:
+def test_open_returns_none_without_file(path: Path) -> None:
     assert Watermark.open(path) is None
 
 
-def test_a_torn_write_leaves_the_mark_before(path: Path) -> None:
+def test_torn_write_leaves_previous_mark(path: Path) -> None:
     mark = Watermark.create(path, HEADER)
     for index in (1, 2, 3):
         mark.acknowledge(A, Mark(LogId(1, index, index)))
         mark.flush()
     mark.close()
     content = bytearray(path.read_bytes())
-    for slot, expected in ((3, 2), (2, 3)):  # the third mark lies in slot 1 of the pair
+    for slot, expected in ((3, 2), (2, 3)):  # The third mark is in slot 1 of the pair.
         torn = content.copy()
         torn[slot * SLOT_SIZE + 50 : (slot + 1) * SLOT_SIZE] = b"\xff" * (SLOT_SIZE - 50)
         path.write_bytes(torn)
@@ -109,7 +109,7 @@ def test_a_torn_write_leaves_the_mark_before(path: Path) -> None:
         Watermark.open(path)
 
 
-def test_a_first_write_that_tore_promised_nothing(path: Path) -> None:
+def test_torn_first_write_leaves_no_mark(path: Path) -> None:
     mark = Watermark.create(path, HEADER)
     mark.acknowledge(A, Mark(LogId(1, 1, 1)))
     mark.flush()
@@ -122,20 +122,20 @@ def test_a_first_write_that_tore_promised_nothing(path: Path) -> None:
     assert reopen(path).mark(A) == Mark()
 
 
-def test_a_slot_that_no_other_could_follow_is_damaged(path: Path) -> None:
+def test_slot_with_maximum_sequence_number_is_ignored(path: Path) -> None:
     mark = Watermark.create(path, HEADER)
     mark.acknowledge(A, Mark(LogId(1, 10, 3)))
     mark._pair(A).sequence = (1 << 64) - 2
     mark.flush()
     mark.close()
-    again = reopen(path)
-    again.acknowledge(A, Mark(LogId(1, 11, 3)))
-    again.flush()
-    again.close()
+    reopened = reopen(path)
+    reopened.acknowledge(A, Mark(LogId(1, 11, 3)))
+    reopened.flush()
+    reopened.close()
     assert reopen(path).mark(A) == Mark(LogId(1, 11, 3))
 
 
-def test_forgotten_logs_make_room(path: Path) -> None:
+def test_slots_of_removed_log_are_reused(path: Path) -> None:
     mark = Watermark.create(path, HEADER)
     for log in (A, B):
         mark.acknowledge(log, Mark(LogId(1, 1, 1)))
@@ -147,18 +147,18 @@ def test_forgotten_logs_make_room(path: Path) -> None:
     mark.flush()
     mark.close()
     assert path.stat().st_size == size
-    again = reopen(path)
-    assert again.mark(A) == Mark()
-    assert again.mark(b"c" * 32) == Mark(LogId(3, 3, 3))
+    reopened = reopen(path)
+    assert reopened.mark(A) == Mark()
+    assert reopened.mark(b"c" * 32) == Mark(LogId(3, 3, 3))
 
 
-def test_a_file_that_is_none_is_refused(path: Path) -> None:
+def test_open_refuses_file_that_is_no_watermark(path: Path) -> None:
     path.write_bytes(b"hello" * 100)
     with pytest.raises(CorruptEntry):
         Watermark.open(path)
 
 
-def test_a_newer_format_is_refused(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_open_refuses_newer_format(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watermark, "FORMAT", 2)
     Watermark.create(path, HEADER).close()
     monkeypatch.undo()
@@ -166,7 +166,7 @@ def test_a_newer_format_is_refused(path: Path, monkeypatch: pytest.MonkeyPatch) 
         Watermark.open(path)
 
 
-def test_the_mark_is_late_by_a_bound(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_mark_is_overdue_after_max_lag(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = [100.0]
     monkeypatch.setattr("mosaik.storage.store.format.watermark.time.monotonic", lambda: clock[0])
     mark = Watermark.create(path, HEADER)
@@ -182,7 +182,7 @@ def test_the_mark_is_late_by_a_bound(path: Path, monkeypatch: pytest.MonkeyPatch
     mark.close()
 
 
-def test_commits_write_an_overdue_mark(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commit_flushes_overdue_mark(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = [100.0]
     monkeypatch.setattr("mosaik.storage.store.format.watermark.time.monotonic", lambda: clock[0])
     disk = Disk()
@@ -197,7 +197,7 @@ def test_commits_write_an_overdue_mark(tmp_path: Path, monkeypatch: pytest.Monke
     mark.close()
 
 
-def test_what_an_opening_shows_is_marked(tmp_path: Path) -> None:
+def test_opening_a_log_marks_its_recovered_entries(tmp_path: Path) -> None:
     disk = Disk()
     store = open_disk(disk, tmp_path)
     store.log(identity()).append(entries(3))
@@ -210,8 +210,8 @@ def test_what_an_opening_shows_is_marked(tmp_path: Path) -> None:
     mark.close()
 
 
-def a_lawful_truncation_is_no_alarm(path: Path) -> None:
-    """Whatever moment the process dies at, around a truncation below the watermark."""
+def assert_truncation_causes_no_alarm(path: Path) -> None:
+    """Assert that a log opens after a crash before or after a truncation below its mark."""
     disk = Disk()
     store = open_disk(disk, path)
     log = store.log(identity())
@@ -229,25 +229,28 @@ def a_lawful_truncation_is_no_alarm(path: Path) -> None:
         abandon(store)
 
 
-def test_a_lawful_truncation_is_no_alarm(tmp_path: Path) -> None:
-    a_lawful_truncation_is_no_alarm(tmp_path)
+def test_crash_around_truncation_causes_no_false_alarm(tmp_path: Path) -> None:
+    assert_truncation_causes_no_alarm(tmp_path)
 
 
-def test_a_mark_that_is_not_lowered_would_be_one(
+def test_planted_bug_that_does_not_lower_mark_is_caught(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Planted bug: the watermark is left as it was when entries below it are removed.
-    def forgets_to(mark: Watermark, log: bytes, to: Mark) -> None:
+    def skip_lower(mark: Watermark, log: bytes, to: Mark) -> None:
         pass
 
-    monkeypatch.setattr(Watermark, "lower", forgets_to)
+    monkeypatch.setattr(Watermark, "lower", skip_lower)
     with pytest.raises(CorruptEntry):
-        a_lawful_truncation_is_no_alarm(tmp_path)
+        assert_truncation_causes_no_alarm(tmp_path)
 
 
-def a_truncation_begun_twice_is_no_alarm(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A process is killed between writing and syncing the lowered mark, the next one truncates, too, and then
-    the power fails."""
+def assert_repeated_truncation_causes_no_alarm(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Assert that a log opens after this sequence of failures.
+
+    A process is killed between writing and syncing the lowered mark. The next process repeats the
+    truncation, and then the power fails.
+    """
     disk, file = Disk(), path / "mosaik.watermark"
     store = open_disk(disk, path)
     store.log(identity()).append(entries(20))
@@ -281,27 +284,27 @@ def a_truncation_begun_twice_is_no_alarm(path: Path, monkeypatch: pytest.MonkeyP
     abandon(store)
 
 
-def test_a_truncation_begun_twice_is_no_alarm(
+def test_repeated_truncation_after_kill_causes_no_false_alarm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    a_truncation_begun_twice_is_no_alarm(tmp_path, monkeypatch)
+    assert_repeated_truncation_causes_no_alarm(tmp_path, monkeypatch)
 
 
-def test_a_mark_that_is_only_in_the_cache_would_be_one(
+def test_planted_bug_that_skips_sync_on_open_is_caught(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def trusts(_: Watermark) -> None:
-        """Planted bug: what the file shows is taken to be on the disk."""
+    def skip_sync(_: Watermark) -> None:
+        """Planted bug: assume that the file's contents are on the disk."""
 
-    monkeypatch.setattr(Watermark, "sync", trusts)
+    monkeypatch.setattr(Watermark, "sync", skip_sync)
     with pytest.raises(CorruptEntry, match="20 entries were acknowledged"):
-        a_truncation_begun_twice_is_no_alarm(tmp_path, monkeypatch)
+        assert_repeated_truncation_causes_no_alarm(tmp_path, monkeypatch)
 
 
-def test_a_truncation_after_a_flush_that_was_interrupted_is_no_alarm(
+def test_truncation_after_partial_flush_causes_no_false_alarm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One log's mark was written, and for that of a new one there was no room."""
+    """The flush wrote one log's mark, and then found no space for the mark of a new log."""
     disk, write = Disk(), os.pwrite
     store = open_disk(disk, tmp_path)
     log = store.log(identity("a"))
@@ -325,14 +328,14 @@ def test_a_truncation_after_a_flush_that_was_interrupted_is_no_alarm(
 
 
 @pytest.mark.parametrize("last_pruned", [LogId(), LogId(5, 10, 99), LogId(5, 50, 99)])
-def test_a_lawful_reset_is_no_alarm(tmp_path: Path, anchor: LogId) -> None:
+def test_crash_around_reset_causes_no_false_alarm(tmp_path: Path, last_pruned: LogId) -> None:
     disk = Disk()
     store = open_disk(disk, tmp_path)
     log = store.log(identity())
     log.append(entries(10))
     store.idle()
     before = dict(disk.cache)
-    log.write(WriteBatch(reset_to=anchor, truncate_from=anchor.index))
+    log.write(WriteBatch(reset_to=last_pruned, truncate_from=last_pruned.index))
     after = dict(disk.cache)
     abandon(store)
     for pages in (after, before):
@@ -342,7 +345,7 @@ def test_a_lawful_reset_is_no_alarm(tmp_path: Path, anchor: LogId) -> None:
         abandon(store)
 
 
-def test_a_retired_log_is_no_alarm(tmp_path: Path) -> None:
+def test_crash_around_deletion_causes_no_false_alarm(tmp_path: Path) -> None:
     disk = Disk()
     store = open_disk(disk, tmp_path)
     log = store.log(identity())
@@ -359,9 +362,7 @@ def test_a_retired_log_is_no_alarm(tmp_path: Path) -> None:
         abandon(store)
 
 
-def test_a_mark_that_cannot_be_written_poisons(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_flush_poisons_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = open_disk(Disk(), tmp_path)
     log = store.log(identity())
     log.append(entries(1))
@@ -375,12 +376,12 @@ def test_a_mark_that_cannot_be_written_poisons(
     assert store.poisoned is not None
 
 
-def _no_room(*_: object) -> int:
+def _disk_full(*_: object) -> int:
     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 @pytest.mark.parametrize("call", ["pwrite", "fdatasync"])
-def test_a_log_that_cannot_be_forgotten_for_want_of_room_keeps_its_place(
+def test_log_keeps_its_slots_if_deletion_fails_on_full_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     disk = Disk()
@@ -389,9 +390,9 @@ def test_a_log_that_cannot_be_forgotten_for_want_of_room_keeps_its_place(
     for each in (other, log):
         each.append(entries(10))
         store.idle()
-    other.delete()  # there is another place that is free
+    other.delete()  # Frees another pair of slots.
     with monkeypatch.context() as patch:
-        patch.setattr(os, call, _no_room)
+        patch.setattr(os, call, _disk_full)
         with pytest.raises(StorageFull):
             log.delete()
     log.truncate(6)
@@ -405,7 +406,7 @@ def test_a_log_that_cannot_be_forgotten_for_want_of_room_keeps_its_place(
 
 
 @pytest.mark.parametrize("call", ["pwrite", "fdatasync"])
-def test_a_truncation_without_room_leaves_the_mark_where_the_log_ends(
+def test_truncation_on_full_disk_restores_mark(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     store = open_disk(Disk(), tmp_path)
@@ -413,7 +414,7 @@ def test_a_truncation_without_room_leaves_the_mark_where_the_log_ends(
     log.append(entries(10))
     store.idle()
     with monkeypatch.context() as patch:
-        patch.setattr(os, call, _no_room)
+        patch.setattr(os, call, _disk_full)
         with pytest.raises(StorageFull):
             log.truncate(3)
     store.idle()
@@ -424,14 +425,14 @@ def test_a_truncation_without_room_leaves_the_mark_where_the_log_ends(
 
 
 @pytest.mark.parametrize("call", ["pwrite", "fdatasync"])
-def test_a_truncation_that_is_tried_again_lowers_the_mark_again(
+def test_retried_lower_syncs_the_mark(
     path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     mark = Watermark.create(path, HEADER)
     mark.acknowledge(A, Mark(LogId(1, 10, 3)))
     mark.flush()
     with monkeypatch.context() as patch:
-        patch.setattr(os, call, _no_room)
+        patch.setattr(os, call, _disk_full)
         with pytest.raises(OSError, match="No space"):
             mark.lower(A, Mark(LogId(1, 2, 3)))
     synced: list[int] = []
@@ -443,15 +444,13 @@ def test_a_truncation_that_is_tried_again_lowers_the_mark_again(
 
     monkeypatch.setattr(os, "fdatasync", syncs)
     mark.lower(A, Mark(LogId(1, 2, 3)))
-    assert synced, "what the file shows is not on the disk"
+    assert synced, "the lowered mark was not synced"
     mark.close()
     assert reopen(path).mark(A).last_id.index == 2
 
 
-def test_marks_are_on_the_disk_before_the_store_is_called_clean(
-    path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """They lie in other pages of the file, and the power may fail between two of them."""
+def test_marks_are_synced_before_clean_header(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The marks are in other pages of the file, and the power may fail between two page writes."""
     mark = Watermark.create(path, HEADER._replace(sync=SyncMode.OS, clean=False))
     mark.acknowledge(A, Mark(LogId(1, 10, 3)))
     mark.flush()
@@ -473,13 +472,13 @@ def test_marks_are_on_the_disk_before_the_store_is_called_clean(
     assert steps == ["sync", "write", "sync"]
 
 
-def test_a_watermark_is_closed_though_its_last_write_fails(
+def test_watermark_is_closed_even_if_last_write_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_disk(Disk(), tmp_path, sync=SyncMode.OS)
     watermark = store._watermark
     assert watermark is not None
-    monkeypatch.setattr(os, "pwrite", _no_room)
+    monkeypatch.setattr(os, "pwrite", _disk_full)
     with pytest.raises(StorageUnavailable, match="No space"):
         store.close()
     assert watermark._descriptor < 0
