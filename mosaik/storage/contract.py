@@ -21,8 +21,8 @@ Terms
 - A store is *poisoned* after a write with an unknown outcome. It then refuses all calls until it is
   reopened.
 
-``docs/explanation/storage.md`` lists the rules that an implementation must follow, and ``mosaik
-storage check`` tests them.
+``docs/explanation/storage.md`` lists the rules that an implementation must follow, and
+``mosaik storage check`` tests them.
 """
 
 from __future__ import annotations
@@ -165,7 +165,7 @@ class GroupLog(Protocol[C]):
     def suspect(self) -> IndexRange | None:
         """The corrupt or missing entries after `last_id` that may have been acknowledged, or None.
 
-        Beyond the watermark, a torn write cannot be told from later corruption (Alagappan et al.,
+        Beyond the watermark, a torn write looks the same as later corruption (Alagappan et al.,
         "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018). The store therefore
         neither returns these entries nor forgets that they existed. The range shrinks as entries
         are appended, and is cleared by a batch with ``truncate_from`` or ``reset_to`` that covers

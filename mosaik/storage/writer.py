@@ -51,7 +51,7 @@ from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.store.format.watermark import MAX_LAG
 from mosaik.storage.store.pool import SharedStore
 
-__all__ = ["IDLE_DELAY", "MAX_TRANSACTION", "Job", "Stop", "Worker", "Write", "Writer"]
+__all__ = ["IDLE_DELAY", "MAX_TRANSACTION", "Job", "Stop", "Worker", "WriteRequest", "Writer"]
 
 T = TypeVar("T")
 _logger = logging.getLogger(__name__)
@@ -66,7 +66,7 @@ IDLE_DELAY: Final = 0.1
 _REFUSALS: Final = (InvalidBatch, StorageFull, StorageUnavailable, StorageClosed, CorruptEntry)
 
 
-class Write(NamedTuple):
+class WriteRequest(NamedTuple):
     """A request to commit a batch."""
 
     log: GroupLog[Any]
@@ -87,7 +87,7 @@ class Stop(NamedTuple):
     """The request that ends the thread."""
 
 
-Item = Write | Job | Stop
+Item = WriteRequest | Job | Stop
 
 
 class Worker:
@@ -154,7 +154,7 @@ class Worker:
         """Run a job and deliver its outcome."""
         _deliver([(job, _outcome(job.work))])
 
-    def gather(self, first: Write) -> list[Write]:
+    def gather(self, first: WriteRequest) -> list[WriteRequest]:
         """Return ``first`` and the queued writes that can share its transaction."""
         writes, logs, size = [first], {id(first.log)}, _size(first)
         while size < MAX_TRANSACTION:
@@ -162,7 +162,7 @@ class Worker:
                 item = self.queue.get_nowait()
             except Empty:
                 break
-            if isinstance(item, Write) and id(item.log) not in logs:
+            if isinstance(item, WriteRequest) and id(item.log) not in logs:
                 size += _size(item)
                 if size <= MAX_TRANSACTION:
                     writes.append(item)
@@ -172,7 +172,7 @@ class Worker:
             break
         return writes
 
-    def commit(self, writes: list[Write]) -> None:
+    def commit(self, writes: list[WriteRequest]) -> None:
         """Commit writes in one transaction and deliver their outcomes."""
         error = self._try_commit(writes)
         if len(writes) > 1 and isinstance(error, _REFUSALS) and not self._is_poisoned:
@@ -181,7 +181,7 @@ class Worker:
         else:
             _deliver([(write, error) for write in writes])
 
-    def _try_commit(self, writes: list[Write]) -> StorageError | None:
+    def _try_commit(self, writes: list[WriteRequest]) -> StorageError | None:
         batches = [(write.log, write.batch) for write in writes]
         if self.failure is None:
             error = _outcome(lambda: self.store.commit(batches))
@@ -205,14 +205,14 @@ class Worker:
         _logger.error("%s failed with an unexpected exception: %r", self.store.key, error)
 
 
-def _size(write: Write) -> int:
+def _size(write: WriteRequest) -> int:
     return sum([len(entry.sealed) for entry in write.batch.entries])
 
 
 def _outcome(work: Callable[[], T]) -> T | Exception:
     try:
         return work()
-    except Exception as error:  # noqa: BLE001  # it is handed to whoever asked
+    except Exception as error:  # noqa: BLE001  # The caller receives it as the outcome.
         return error
     except BaseException as error:  # noqa: BLE001
         # A panic in a Rust driver is a BaseException. The thread must survive it to serve other
@@ -222,7 +222,7 @@ def _outcome(work: Callable[[], T]) -> T | Exception:
         return panic
 
 
-def _deliver(completions: list[tuple[Write | Job, Any]]) -> None:
+def _deliver(completions: list[tuple[WriteRequest | Job, Any]]) -> None:
     """Schedule the callbacks on their event loops, with one wake-up per loop."""
     by_loop: dict[asyncio.AbstractEventLoop, list[tuple[Callable[[Any], None], Any]]] = {}
     for item, outcome in completions:
@@ -347,7 +347,7 @@ class Writer:
         Raises:
             StorageClosed: This writer is closed.
         """
-        self._submit(Write(log, batch, asyncio.get_running_loop(), done))
+        self._submit(WriteRequest(log, batch, asyncio.get_running_loop(), done))
 
     def run(self, work: Callable[[], T], done: Callable[[T | Exception], None]) -> None:
         """Queue a blocking function, such as a read, behind all earlier work.
@@ -400,7 +400,7 @@ class Writer:
                 del workers[id(self.shared_store)]
         await asyncio.shield(closing)
 
-    def _submit(self, item: Write | Job) -> None:
+    def _submit(self, item: WriteRequest | Job) -> None:
         if self._closed:
             raise StorageClosed("the writer of this store was closed")
         if self._pid != os.getpid():

@@ -22,7 +22,7 @@ from mosaik.machines import Counter
 from mosaik.storage import SqliteLogStore, open_storage
 from mosaik.storage.backends.user.plugin import open_instance
 from tests.processes.support.forking import descriptors
-from tests.storage.store.test_fork_safety import forked
+from tests.storage.store.test_fork_safety import run_forked
 from tests.storage.stores import ROOT, require
 from tests.storage.support import PEER
 
@@ -66,7 +66,7 @@ def test_child_keeps_an_application_socket_that_reuses_a_number() -> None:
         number = closed.fileno()
     with socket.socket() as application:
         assert application.fileno() == number
-        assert forked(lambda: descriptors()[number])() == repr(descriptors()[number])
+        assert run_forked(lambda: descriptors()[number])() == repr(descriptors()[number])
 
 
 def test_child_keeps_no_file_of_a_user_store_with_a_path(tmp_path: Path) -> None:
@@ -95,7 +95,7 @@ def test_child_keeps_no_file_of_a_user_store_with_a_path(tmp_path: Path) -> None
     application = tmp_path / "raft.log"
     with closing(open_instance(Wrapper(), peer=PEER, data_dir=None)), application.open("w"):
         assert {str(Wrapper.path), str(tmp_path / "inner.db")} <= set(files())
-        assert forked(files)() == repr([str(application)])
+        assert run_forked(files)() == repr([str(application)])
 
 
 def test_fork_waits_for_a_socket_that_another_thread_is_registering() -> None:
@@ -112,7 +112,7 @@ def test_fork_waits_for_a_socket_that_another_thread_is_registering() -> None:
     thread = threading.Thread(target=create)
     thread.start()
     assert created.wait(10)
-    assert forked(lambda: descriptors()[sockets[0].fileno()])() == repr(os.devnull)
+    assert run_forked(lambda: descriptors()[sockets[0].fileno()])() == repr(os.devnull)
     thread.join()
     sockets[0].close()
 

@@ -132,7 +132,7 @@ def test_read_options_converts_types_and_applies_defaults() -> None:
     ("query", "message"),
     [
         ("map_sise=1", "did you mean map_size"),
-        ("zzz=1", "there are: count, flag, map_size, sync"),
+        ("zzz=1", "known names: count, flag, map_size, sync"),
         ("map_size=lots", "not a size"),
         ("sync=never", "never"),
         ("count=two", "int"),

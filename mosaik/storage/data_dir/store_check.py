@@ -2,8 +2,9 @@
 
 Theory of operation
 -------------------
-The data directory's manifest (`Manifest`) has an entry for each durable log. The entry is
-written after the log is created and before consensus uses it, so a log without an entry has promised nothing.
+The data directory's manifest (`Manifest`) has an entry for each durable log. The entry is written after
+the log is created and before consensus uses it, so a log without an entry has promised nothing.
+
 A join checks the configured store in three steps. Each runs before the step that would create something:
 
 1. `StoreCheck.open`: the store exists. Otherwise opening would create one, perhaps on an unmounted volume.

@@ -137,20 +137,20 @@ class _Draft:
         "has_corrupt_tail",
         "last_id",
         "last_pruned",
+        "last_time_ms",
         "record_is_current",
         "revision",
         "snapshot",
         "starts",
         "suspect",
         "suspect_term",
-        "time",
     )
 
     def __init__(self, state: LogState, segments: ReadSegments) -> None:
         self.hard_state = state.hard_state
         self.last_pruned = state.last_pruned
         self.last_id = state.last_id
-        self.time = state.last_time_ms
+        self.last_time_ms = state.last_time_ms
         self.starts = state.term_starts
         self.snapshot = state.snapshot
         self.suspect = state.suspect
@@ -159,6 +159,7 @@ class _Draft:
         self.faulty_index = state.faulty_index
         self.record_is_current = True
         self.revision = state.revision
+        # If entries are removed from the end, the last one that remains.
         self.cut: LogId | None = None
         self._read = segments
         self._drop = False
@@ -167,8 +168,7 @@ class _Draft:
         self._segments: list[Segment] = []
         self._entries: Sequence[Entry[Any]] = ()
 
-    # -- The fields of a batch, in the order of application
-    # ------------------------------------------
+    # -- The fields of a batch, in the order of application ----------------------------------------
 
     def replace(self, new: HardState, *, emptied: bool) -> None:
         """Replace the hard state, and enforce Raft's safety rules for it."""
@@ -200,7 +200,7 @@ class _Draft:
         # The mark drops to zero, not to `last_pruned`: until the commit, the log may hold another
         # entry there.
         self.cut = LogId()
-        self.time = 0
+        self.last_time_ms = 0
         self.starts = ()
         self.suspect = None
         self.has_corrupt_tail = False
@@ -231,7 +231,7 @@ class _Draft:
         if max(last.index, last.term) > MAX_COUNT:
             raise _BatchError(f"terms and indices end at {MAX_COUNT}")
         self.last_id = LogId(last.term, last.index, last.checksum)
-        self.time = last.time_ms
+        self.last_time_ms = last.time_ms
         if starts:
             self.starts = (*self.starts, *starts)
             self.record_is_current = False
@@ -257,11 +257,10 @@ class _Draft:
             term, checksum = self._prune_boundary(up_to)
             self.last_pruned = LogId(term, up_to, checksum)
         self.starts = () if prunes_all else starts_from(self.starts, up_to + 1)
-        self.time = 0 if prunes_all else self.time
+        self.last_time_ms = 0 if prunes_all else self.last_time_ms
         self._segments = [segment for segment in self._segments if segment.last > up_to]
 
-    # -- The result
-    # ---------------------------------------------------------------------------------
+    # -- The result --------------------------------------------------------------------------------
 
     def state(self) -> LogState:
         """Return the log's state after the commit."""
@@ -269,7 +268,7 @@ class _Draft:
             hard_state=self.hard_state,
             last_pruned=self.last_pruned,
             last_id=self.last_id,
-            last_time_ms=self.time,
+            last_time_ms=self.last_time_ms,
             term_starts=self.starts,
             snapshot=self.snapshot,
             suspect=self.suspect,
@@ -290,8 +289,7 @@ class _Draft:
             meta=meta,
         )
 
-    # -- Helpers
-    # ------------------------------------------------------------------------------------
+    # -- Helpers -----------------------------------------------------------------------------------
 
     def _may_be_continued(self, last: Entry[Any]) -> bool:
         """Return True if the stored entries after a faulty one may continue the appended entry ``last``."""
@@ -308,16 +306,15 @@ class _Draft:
         if at <= self.last_pruned.index + 1:
             self._delete_from = 0
             self.last_id = self.last_pruned
-            self.time = 0
+            self.last_time_ms = 0
         else:
             location = find(self._read, at - 1)
-            # The segment is deleted and stored again, so that an engine need not handle an
-            # overwrite here.
+            # The segment that is split is deleted, and stored again in its shortened form.
             self._delete_from = location.first
             self._segments.append(location.truncated_segment())
             entry = location.entry
             self.last_id = LogId(entry.term, entry.index, entry.checksum)
-            self.time = entry.time_ms
+            self.last_time_ms = entry.time_ms
         if not self._drop:
             self.cut = self.last_id
         self.has_corrupt_tail = False
@@ -343,9 +340,9 @@ class _Draft:
             indices != list(range(after, after + len(indices)))
             or previous != [last.checksum, *checksums[:-1]]
             or _decreases(last.term, terms)
-            or _decreases(self.time, times)
+            or _decreases(self.last_time_ms, times)
         ):
-            raise _BatchError(_describe_discontinuity(entries, last, self.time))
+            raise _BatchError(_describe_discontinuity(entries, last, self.last_time_ms))
         # In an empty log the first entry always starts a term, even if `last_pruned` has the same
         # term.
         term = last.term if self.starts else None

@@ -138,7 +138,7 @@ class LogCatalog:
                 f"the store holds {len(groups)} logs, which is the limit", url=self._url
             )
 
-    # -- Repair -------------------------------------------------------------------------------------
+    # -- Repair ------------------------------------------------------------------------------------
 
     def first_corrupt(self, group: bytes, index: int) -> int:
         """Return the start of the run of unreadable entries that ends at ``index``."""

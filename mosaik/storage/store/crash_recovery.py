@@ -11,7 +11,7 @@ three things:
 - The log's record is at least as new as the acknowledged revision.
 
 If a check fails, it raises `CorruptEntry`. Beyond the watermark, a write torn by a power loss
-cannot be told from later corruption. A corrupt tail there is *suspect*: it is kept and reported,
+looks the same as later corruption. A corrupt tail there is *suspect*: it is kept and reported,
 but not returned by reads. Corruption earlier in the log is detected when those entries are read.
 """
 
@@ -100,9 +100,7 @@ def recover(
         end = _end_before(segments, end.last.index, last_pruned, end.max_index)
     last_id = _log_id(end.last) if end.last else last_pruned
     # Every term start in the record proves that an entry existed at that index.
-    max_index = max(
-        end.max_index, record.suspect, record.term_starts[-1][0] if record.term_starts else 0
-    )
+    max_index = max(end.max_index, record.suspect, _last_start(record))
     if not record.faulty_index:
         _check_end(mark.last_id, last_id, last_pruned, segments, url)
     if reason := describe_stale_record(record, mark):
@@ -172,8 +170,8 @@ def _find_end(
     segment, max_index = last_segment, 0
     while segment is not None:
         first, blob = segment
-        valid, held = valid_prefix(first, blob, last_pruned.index)
-        max_index = max(max_index, held)
+        valid, segment_end = valid_prefix(first, blob, last_pruned.index)
+        max_index = max(max_index, segment_end)
         if valid is not None and valid.index > last_pruned.index:
             return _End(valid, max_index)
         before = max(first - 1, 0)
@@ -278,11 +276,11 @@ def _check_end(
             ),
             url=url,
         )
-    held = last_pruned if mark.index == last_pruned.index else last_id
-    if mark.index != held.index:
+    stored = last_pruned if mark.index == last_pruned.index else last_id
+    if mark.index != stored.index:
         try:
-            held = _log_id(find(segments, mark.index).entry)
+            stored = _log_id(find(segments, mark.index).entry)
         except Corruption as corruption:
             raise CorruptEntry(corruption.index, corruption.reason, url=url) from corruption
-    if held != mark:
+    if stored != mark:
         raise CorruptEntry(mark.index, "it is not the entry that was acknowledged", url=url)

@@ -99,11 +99,8 @@ def overwrite_entries(segments: ReadSegments, entries: Sequence[Entry[Any]]) -> 
     offset += sum(len(entry.sealed) for entry in entries[max(segment_first, first) - first :])
     with suppress(Corruption):
         following = find(segments, last + 1)
-        segment_first, blob, offset = (
-            following.first,
-            following.blob,
-            following.end - len(following.entry.sealed),
-        )
+        segment_first, blob = following.first, following.blob
+        offset = following.end - len(following.entry.sealed)
     rest = segment_suffix(segment_first, blob, offset, last + 1) if segment_first <= last else None
     return [*result, rest] if rest is not None else result
 

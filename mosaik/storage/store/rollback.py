@@ -64,8 +64,7 @@ __all__ = ["claim_remote_store", "successor_store"]
 def claim_remote_store(
     engine: Engine, fenced: Fenced, peer: bytes, url: str, path: Path
 ) -> tuple[StoreRecord, Watermark]:
-    """Check a remote store for a rollback, then claim it as `mosaik.storage.store.ownership.claim`
-    does.
+    """Check a remote store for a rollback, then `claim` it.
 
     Args:
         engine: The open and synced engine.
@@ -116,8 +115,7 @@ def _adopt_newest_watermark(engine: Engine, fenced: Fenced, url: str, path: Path
     candidates = [(header, each) for header, each in headers if header and header.store == store]
     if not candidates:
         return  # Keep the file at `path`: it may describe this same location before it was emptied.
-    # On a tie prefer `path`. A tool that only read a copy has the same write epoch and knows no
-    # more.
+    # On a tie prefer `path`: the watermark of a copy that a tool has only read is no newer.
     newest, newest_path = max(
         candidates, key=lambda one: (one[0].write_epoch, one[1] == path, one[0].open_epoch)
     )
@@ -253,9 +251,9 @@ def successor_store(
     others = {store_id for other, store_id in _store_ids(engine, url) if other != group}
     successors = others - {None, record.store}
     successor = next(iter(successors), None) or os.urandom(STORE_ID_SIZE)
-    return successor, record if others - successors else msgspec.structs.replace(
-        record, store=successor
-    )
+    if others - successors:  # Some logs have not been replaced yet.
+        return successor, record
+    return successor, msgspec.structs.replace(record, store=successor)
 
 
 def _store_ids(engine: Engine, url: str) -> list[tuple[bytes, bytes | None]]:

@@ -110,7 +110,7 @@ class EngineStore:
         self._lock = ForkSafeLock()
         self._pid = os.getpid()
 
-    # -- Store --------------------------------------------------------------------------------------
+    # -- Store -------------------------------------------------------------------------------------
 
     @property
     def key(self) -> str:
@@ -186,7 +186,7 @@ class EngineStore:
             finally:
                 self._close_engine()
 
-    # -- Repairable ---------------------------------------------------------------------------------
+    # -- Repairable --------------------------------------------------------------------------------
 
     def first_corrupt(self, identity: LogIdentity, index: int) -> int:
         """See `Repairable.first_corrupt`."""
@@ -229,7 +229,7 @@ class EngineStore:
             slot.state = state  # Every open handle of the log shares the slot.
             return True
 
-    # -- Status -------------------------------------------------------------------------------------
+    # -- Status ------------------------------------------------------------------------------------
 
     @property
     def closed(self) -> bool:
@@ -273,7 +273,7 @@ class EngineStore:
             self._require_usable()
             return self.catalog.find(bytes(group)) is not None
 
-    # -- Used by EngineLog --------------------------------------------------------------------------
+    # -- Used by EngineLog -------------------------------------------------------------------------
 
     @contextmanager
     def reading(self, slot: LogSlot) -> Generator[ReadSegments]:
@@ -293,7 +293,7 @@ class EngineStore:
             slot.deleted = True
             del self._slots[group]
 
-    # -- Changing a log's identity ------------------------------------------------------------------
+    # -- Changing a log's identity -----------------------------------------------------------------
 
     def move_log(self, old: bytes, identity: LogIdentity) -> None:
         """Move the closed log of the group ``old`` to a new identity; see `mosaik.admin.rebind`.
@@ -391,7 +391,7 @@ class EngineStore:
         message = "%s: moved the log of group %s to its new group id %s"
         _logger.info(message, self.url, short(former), short(identity.group))
 
-    # -- Opening a log ------------------------------------------------------------------------------
+    # -- Opening a log -----------------------------------------------------------------------------
 
     def _open(self, engine: Engine, identity: LogIdentity) -> LogSlot:
         record = self.catalog.find(identity.group) or self._create_log(engine, identity)
@@ -423,7 +423,7 @@ class EngineStore:
             raise InvalidBatch(f"{log!r} is not a log of this store", url=self.url)
         return log.slot
 
-    # -- Committing batches -------------------------------------------------------------------------
+    # -- Committing batches ------------------------------------------------------------------------
 
     def _plan(
         self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]
@@ -479,7 +479,7 @@ class EngineStore:
                 self.acknowledge(group, mark)
             raise
 
-    # -- Low-level access, shared with the maintenance module ---------------------------------------
+    # -- Low-level access, shared with the maintenance module --------------------------------------
 
     @contextmanager
     def exclusive(self, *groups: bytes) -> Generator[Engine]:
@@ -547,7 +547,7 @@ class EngineStore:
             self._mark_poisoned(error)
             raise self._poisoned_error() from error
 
-    # -- Poisoning and closing ----------------------------------------------------------------------
+    # -- Poisoning and closing ---------------------------------------------------------------------
 
     def _require_usable(self, slot: LogSlot | None = None) -> Engine:
         if self._poison is not None:

@@ -110,8 +110,7 @@ def test_open_existing_leaves_invalidated_store_untouched(
     store.close()
 
 
-# -- Inspecting and resetting logs
-# ------------------------------------------------------------------
+# -- Inspecting and resetting logs -----------------------------------------------------------------
 
 
 def corrupt_entry(disk: Disk, index: int, *, header: bool = False) -> None:

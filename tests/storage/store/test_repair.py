@@ -250,8 +250,7 @@ def test_mark_faulty_raises_if_vote_was_lost(stored: StoredLog) -> None:
     store.close()
 
 
-# -- Repair from peers
-# ------------------------------------------------------------------------------
+# -- Repair from peers -----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("index", [2, 5, 9])

@@ -79,7 +79,7 @@ def test_valid_prefix_never_underestimates_truncated_segment(size: int) -> None:
         valid, max_index = valid_prefix(1, blob[:at])
         assert max_index >= COUNT
         assert max_index > (valid.index if valid is not None else 0)
-    with pytest.raises(Corruption, match=r"missing|cut short"):
+    with pytest.raises(Corruption, match=r"missing|truncated"):
         list(read(reader_of(blob[: HEAD_SIZE + HEADER_SIZE + size]), 1, COUNT, 1 << 20, None))
 
 

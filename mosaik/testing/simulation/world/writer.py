@@ -7,7 +7,7 @@ from queue import Empty
 from typing import Final
 
 from mosaik.storage.contract import Store
-from mosaik.storage.writer import IDLE_DELAY, Job, Stop, Worker, Write
+from mosaik.storage.writer import IDLE_DELAY, Job, Stop, Worker, WriteRequest
 from mosaik.testing.simulation.world.disk import SimEnvironment
 from mosaik.testing.simulation.world.scheduler import Scheduler
 
@@ -28,7 +28,7 @@ class SimWorker(Worker):
     def __init__(self, store: Store) -> None:
         assert isinstance(store, SimEnvironment)
         super().__init__(store)
-        self.writing: list[Write] | None = None
+        self.writing: list[WriteRequest] | None = None
         self.dead = False
         self._busy = False
         self._worked = 0.0
@@ -40,7 +40,7 @@ class SimWorker(Worker):
     def start(self) -> None:
         """It begins when there is something to do."""
 
-    def submit(self, item: Write | Job | Stop) -> None:
+    def submit(self, item: WriteRequest | Job | Stop) -> None:
         super().submit(item)
         if not self._busy:
             self._busy = True
