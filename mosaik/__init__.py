@@ -8,6 +8,8 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from mosaik._version import __version__
+
 if TYPE_CHECKING:
     from mosaik.errors import ApplyError as ApplyError
     from mosaik.errors import ConfigError as ConfigError
@@ -66,7 +68,6 @@ __all__ = [
     "__version__",
 ]
 
-__version__ = "0.1.0"
 
 _CURSOR = "mosaik.primitives.position"
 _DIGEST = "mosaik.primitives.ids"

@@ -14,8 +14,7 @@ from mosaik.groups.config import (
 from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
 from mosaik.groups.manager import Groups
-from mosaik.groups.results import Consistency, Pending
-from mosaik.groups.runtime.request import AppliedRange
+from mosaik.groups.results import AppliedRange, Consistency, Pending
 from mosaik.groups.session import Session
 from mosaik.groups.status import GroupReport, LogReport, MemberReport
 from mosaik.groups.when import When

@@ -23,7 +23,7 @@ from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
-from mosaik.groups.runtime.log.open import StorageChoice
+from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.machines.machine import StateMachine
 from mosaik.machines.noop import NoOp
 from mosaik.primitives.encoding.declared_types import require_encodable, require_round_trip

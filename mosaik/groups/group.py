@@ -5,21 +5,22 @@ from __future__ import annotations
 import asyncio
 import os
 import warnings
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, NamedTuple, Self, TypeVar
 
 from mosaik.admin.backup import write_backup
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, NoCommands
 from mosaik.groups.bonds.bond import Bonds
 from mosaik.groups.config import GroupConfig
-from mosaik.groups.results import Consistency, Pending
+from mosaik.groups.results import AppliedRange, Consistency, Pending
+from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.reads import run_query
-from mosaik.groups.runtime.request import VALIDATED_PER_TURN, AppliedRange, WriteRequest
+from mosaik.groups.runtime.request import VALIDATED_PER_TURN, WriteRequest
 from mosaik.groups.session import Session, open_session, skip_ahead
-from mosaik.groups.status import GroupReport, report_on, stream_group
+from mosaik.groups.status import GroupReport, report_on
 from mosaik.groups.when import When
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
@@ -29,6 +30,14 @@ __all__ = ["Group"]
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
+
+
+class _SessionProposer(NamedTuple):
+    """The `Proposer` of a group's sessions. Its bound methods keep the handle alive."""
+
+    encode: Callable[[Any], bytes]
+    propose: Callable[[Any, bytes], Pending[Applied[Any]]]
+    when: Callable[[], When]
 
 
 class Group(Generic[C, Q, R]):
@@ -214,9 +223,10 @@ class Group(Generic[C, Q, R]):
             raise ConfigError(
                 "a session goes on from its id and its next number: keep both, and give both"
             )
+        proposer = _SessionProposer(self._encode_canonical, self._propose_payload, self.when)
         if id is None or next_sequence is None:
-            return await open_session(self)
-        return Session(self, id, next_sequence=skip_ahead(next_sequence))
+            return await open_session(proposer)
+        return Session(proposer, id, next_sequence=skip_ahead(next_sequence))
 
     def _propose_payload(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
         """Replicates a payload as it is, for a `Session`; outcomes as `execute` tells them."""

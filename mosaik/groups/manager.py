@@ -3,42 +3,32 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Sequence
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
-from mosaik._util.logging import RateLimitedLog
-from mosaik.errors import ConfigError, JoinConflict, LinkClosed, StoragePoisoned
+from mosaik.errors import ConfigError, JoinConflict, StoragePoisoned
 from mosaik.groups._host import HostNode
+from mosaik.groups.bonds.acceptor import Acceptor
 from mosaik.groups.bonds.dialer import DialLimits
-from mosaik.groups.bonds.handshake import HandshakeFailed, read_start
-from mosaik.groups.bonds.mesh import HANDSHAKE_TIMEOUT
+from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.bonds.wire import PROTOCOL
 from mosaik.groups.builder import KeyStage
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.log.open import StorageChoice
+from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.ids import Digest
 from mosaik.tickets.validator import TicketValidator, has_same_keys
-from mosaik.transport.contract import CloseReason, Link
+from mosaik.transport.contract import CloseReason
 
 __all__ = ["Groups"]
-
-log = logging.getLogger("mosaik.groups")
-_quiet: Final = RateLimitedLog(log)
 
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
-
-#: Links whose first frame has not come yet, in all and of one peer. When there are more, the oldest goes:
-#: an honest handshake takes milliseconds, so the oldest are those that stall.
-_MOST_HALF_OPEN: Final = 256
-_MOST_OF_ONE: Final = 8
 
 
 #: Which replica's state a machine is, by its identity; whoever runs holds on to it.
@@ -60,9 +50,9 @@ class Groups:
         self._auth = tuple(auth)
         self._active: dict[Digest, RunningGroup] = {}
         self._dial_limits = DialLimits()
-        self._half_open: dict[asyncio.Task[None], Link] = {}
+        self._acceptor = Acceptor(self._find_mesh, self._count_refusal)
         self._closed = False
-        node.accept(PROTOCOL, self._accept)
+        node.accept(PROTOCOL, self._acceptor.accept)
 
     def with_key(self, key: GroupKey) -> KeyStage:
         """Begins to describe a group; see `mosaik.groups.builder`.
@@ -127,63 +117,21 @@ class Groups:
             if running is not reporter and running.store is store:
                 running.release_store(error)
 
-    # -- links that arrive --------------------------------------------------------------------------
+    def _find_mesh(self, group_id: Digest) -> Mesh | None:
+        running = self._active.get(group_id)
+        return None if running is None or running.has_ended else running.mesh
 
-    def _accept(self, link: Link) -> None:
-        if self._closed:
-            link.close(CloseReason.CANCELLED, "the node shuts down")
-            return
-        self._make_room(link)
-        task = asyncio.get_running_loop().create_task(
-            self._greet(link), name=f"mosaik handshake {link.remote.short}"
-        )
-        self._half_open[task] = link
-        task.add_done_callback(lambda done: self._half_open.pop(done, None))
-
-    def _make_room(self, link: Link) -> None:
-        of_this = [task for task, open_ in self._half_open.items() if open_.remote == link.remote]
-        for tasks, most in ((of_this, _MOST_OF_ONE), (list(self._half_open), _MOST_HALF_OPEN)):
-            if len(tasks) >= most:
-                oldest = self._half_open.pop(tasks[0], None)
-                if oldest is not None:
-                    self._refuse(oldest, CloseReason.TOO_MANY, "too many handshakes at once")
-                    tasks[0].cancel()
-
-    async def _greet(self, link: Link) -> None:
-        try:
-            start = await read_start(link, HANDSHAKE_TIMEOUT)
-        except HandshakeFailed as error:
-            _quiet.warning("%s sent no handshake: %s", link.remote.short, error)
-            self._refuse(link, error.code, str(error)[:200])
-        except TimeoutError:
-            self._refuse(link, CloseReason.TIMEOUT, "the handshake took too long")
-        except LinkClosed:
-            return
-        except asyncio.CancelledError:
-            link.close(CloseReason.CANCELLED, "the node shuts down")
-            raise
-        else:
-            running = self._active.get(Digest.from_bytes(start.group))
-            if running is None or running.has_ended:
-                self._refuse(link, CloseReason.GROUP_NOT_FOUND, "this group does not run here")
-            else:
-                await running.mesh.accept(link, start)
-
-    def _refuse(self, link: Link, code: CloseReason, reason: str) -> None:
-        """Closes a link that has named no group of this node: it counts in all of them."""
+    def _count_refusal(self, code: CloseReason) -> None:
+        """Count a refused link in every group, because it named none of them."""
         for running in self._active.values():
             running.bonds.refused[code.name] += 1
-        link.close(code, reason)
-
-    # -- the end ------------------------------------------------------------------------------------
 
     async def close(self) -> None:
         """Closes every group."""
         self._closed = True
-        for task in list(self._half_open):
-            task.cancel()
+        self._acceptor.close()
         await asyncio.gather(*(running.close() for running in list(self._active.values())))
-        await asyncio.gather(*self._half_open, return_exceptions=True)
+        await self._acceptor.wait_closed()
 
 
 def _require_unused(machine: StateMachine[Any, Any, Any], previous: RunningGroup | None) -> None:

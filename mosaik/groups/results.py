@@ -6,10 +6,13 @@ import asyncio
 from collections.abc import Coroutine, Generator
 from enum import StrEnum
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
-__all__ = ["Consistency", "Pending"]
+from mosaik.primitives.position import IndexRange
 
+__all__ = ["AppliedRange", "Consistency", "Pending"]
+
+R = TypeVar("R")
 T = TypeVar("T")
 
 
@@ -22,6 +25,27 @@ class Consistency(StrEnum):
 
     WEAK = "weak"
     STRONG = "strong"
+
+
+class AppliedRange(IndexRange, Generic[R]):
+    """The result of `Group.execute_many`: a range of log indices and the state machine's results.
+
+    A batch of up to 512 commands and 512 KiB occupies consecutive indices. A larger batch is appended in
+    slices, in order. Other entries, such as a membership change, may lie between two slices.
+
+    Attributes:
+        results: The state machine's result for each command, in order.
+    """
+
+    results: list[R]
+
+    def __new__(cls, start: int, end: int, results: list[R]) -> AppliedRange[R]:
+        self = super().__new__(cls, start, end)
+        self.results = results
+        return self
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.start, self.end, self.results)
 
 
 class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):

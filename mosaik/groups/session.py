@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import OrderedDict
+from collections.abc import Awaitable
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
 from mosaik.errors import (
     ConfigError,
@@ -25,13 +26,11 @@ from mosaik.groups.runtime.session_table import (
     SequenceReused,
     UnknownSession,
 )
+from mosaik.groups.when import When
 from mosaik.primitives.position import MAX_COUNT, Applied
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 
-if TYPE_CHECKING:
-    from mosaik.groups.group import Group
-
-__all__ = ["Session"]
+__all__ = ["Proposer", "Session", "open_session", "skip_ahead"]
 
 C = TypeVar("C")
 Q = TypeVar("Q")
@@ -47,6 +46,22 @@ _RETRY_DELAY: Final = 0.1
 _ONLINE_TIMEOUT: Final = 2.0
 
 
+class Proposer(Protocol):
+    """The operations that a `Session` needs from the group that it writes to."""
+
+    def encode(self, command: Any, /) -> bytes:
+        """Validate a command and return its canonical encoding, which is equal in every process."""
+        ...
+
+    def propose(self, command: Any, payload: bytes, /) -> Awaitable[Applied[Any]]:
+        """Replicate a payload, with the outcomes of `Group.execute`. Errors carry ``command``."""
+        ...
+
+    def when(self) -> When:
+        """Return the group's awaitable conditions."""
+        ...
+
+
 class Session(Generic[C, Q, R]):
     """Commands that are applied once (thesis §6.3). `Group.session` opens one.
 
@@ -58,8 +73,8 @@ class Session(Generic[C, Q, R]):
         id: names it: a number that was drawn when it was opened.
     """
 
-    def __init__(self, group: Group[C, Q, R], id: int, *, next_sequence: int = 1) -> None:
-        self._group = group
+    def __init__(self, proposer: Proposer, id: int, *, next_sequence: int = 1) -> None:
+        self._proposer = proposer
         self.id: Final = id
         self._next_sequence = next_sequence
         #: Numbers that were reserved and not given yet. Of all dicts this one finds its first key at once.
@@ -127,7 +142,7 @@ class Session(Generic[C, Q, R]):
             raise ConfigError(
                 f"a command's number is from 1 to {MAX_COUNT - 1}, and not {sequence}"
             )
-        payload = self._group._encode_canonical(command)
+        payload = self._proposer.encode(command)
         deadline = None if timeout is None else asyncio.get_running_loop().time() + timeout
         try:
             async with asyncio.timeout_at(deadline):
@@ -220,10 +235,10 @@ class Session(Generic[C, Q, R]):
                 SessionOp.COMMAND, self.id, sequence, self._first_unanswered(sequence)
             )
             try:
-                applied = await self._group._propose_payload(command, wrap(header, payload))
+                applied = await self._proposer.propose(command, wrap(header, payload))
             except (Offline, OutcomeUnknown) as error:
                 is_new = is_new and isinstance(error, Offline)  # which is certainly not done
-                await _wait_before_retry(self._group)
+                await _wait_before_retry(self._proposer)
                 continue
             outcome = applied.result
             if isinstance(outcome, CachedResult):
@@ -261,7 +276,7 @@ class Session(Generic[C, Q, R]):
             with suppress(
                 GroupError
             ):  # whatever kept it from them: they forget the session in time
-                await self._group._propose_payload(None, wrap(header))
+                await self._proposer.propose(None, wrap(header))
 
     async def __aenter__(self) -> Self:
         return self
@@ -284,28 +299,28 @@ def skip_ahead(sequence: int) -> int:
     return sequence + 1 + int.from_bytes(os.urandom(_SKIP_BYTES))
 
 
-async def open_session(group: Group[C, Q, R]) -> Session[C, Q, R]:
+async def open_session(proposer: Proposer) -> Session[Any, Any, Any]:
     """Opens one through the log."""
     # Enough that no two are ever equal; a positive number, for whoever keeps it in a database.
     id_ = int.from_bytes(os.urandom(8)) >> 1
     payload = wrap(SessionHeader(SessionOp.OPEN, id_))
     while True:
         try:
-            await group._propose_payload(None, payload)
+            await proposer.propose(None, payload)
         except (Offline, OutcomeUnknown):
-            await _wait_before_retry(group)
+            await _wait_before_retry(proposer)
         else:
-            return Session(group, id_)
+            return Session(proposer, id_)
 
 
-async def _wait_before_retry(group: Group[Any, Any, Any]) -> None:
+async def _wait_before_retry(proposer: Proposer) -> None:
     """Waits until a command is likely to be taken again."""
     # Not for ever: a group that has lost its history is never online again, and says so to whoever gives one.
     with suppress(TimeoutError):
         async with asyncio.timeout(_ONLINE_TIMEOUT):
-            await group.when().online()
+            await proposer.when().online()
     # Online is what this node believes; a leader that has just died may still be believed in. So the next
     # attempt comes with news of the log, or after a moment.
     with suppress(TimeoutError):
         async with asyncio.timeout(_RETRY_DELAY):
-            await group.when().log().changed()
+            await proposer.when().log().changed()

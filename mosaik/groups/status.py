@@ -6,23 +6,14 @@ committed when it began: that never changes, so the slices that it is read in ma
 
 from __future__ import annotations
 
-import asyncio
-import time
-from collections.abc import AsyncGenerator, Mapping
-from typing import TYPE_CHECKING, Literal
+from collections.abc import Mapping
+from typing import Literal
 
 import msgspec
 
-import mosaik
-from mosaik.admin.backup import BackupHeader, stream_backup, truncate_header
-from mosaik.admin.copy import LogHeader, read_header
-from mosaik.errors import StorageUnavailable
-from mosaik.primitives.hard_state import LogId
+from mosaik.groups.runtime.lifecycle import RunningGroup
 
-if TYPE_CHECKING:
-    from mosaik.groups.runtime.lifecycle import RunningGroup
-
-__all__ = ["GroupReport", "LogReport", "MemberReport", "report_on", "stream_group"]
+__all__ = ["GroupReport", "LogReport", "MemberReport", "report_on"]
 
 
 class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -115,7 +106,7 @@ async def report_on(running: RunningGroup) -> GroupReport:
     log = await _log_report(running)
     view = running.driver.view
     if view is None:
-        raise _not_open(running)
+        raise running.store_unavailable()
     peers = {bond.remote for bond in running.bonds}
     members = tuple(
         MemberReport(
@@ -154,7 +145,7 @@ async def report_on(running: RunningGroup) -> GroupReport:
 async def _log_report(running: RunningGroup) -> LogReport:
     opened = running.opened
     if opened is None:
-        raise _not_open(running)
+        raise running.store_unavailable()
     described = opened.describe()
     log = opened.storage
 
@@ -172,70 +163,3 @@ async def _log_report(running: RunningGroup) -> LogReport:
         )
 
     return await opened.call(read)
-
-
-def _not_open(running: RunningGroup) -> StorageUnavailable:
-    if running.has_ended:
-        return StorageUnavailable(f"the group {running.config.group_id.short} has ended here")
-    return StorageUnavailable(
-        f"the store of group {running.config.group_id.short} is being opened; try again in a moment"
-    )
-
-
-async def _wait_for_catch_up(running: RunningGroup) -> None:
-    try:
-        await asyncio.wait_for(running.caught_up(), running.leader_timeout)
-    except TimeoutError:
-        volatile = running.opened is not None and running.opened.volatile
-        remedy = (
-            "do not stop it: what it holds is in memory only"
-            if volatile
-            else "once the node is stopped, `mosaik log backup` keeps all that it has"
-        )
-        raise StorageUnavailable(
-            f"this node could not learn within {running.leader_timeout:g} s what the group has committed, or lacks "
-            f"some of it; {remedy}"
-        ) from None
-
-
-async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
-    """The bytes of a backup of what is committed; where a majority forgot its history, of all that is here.
-
-    Raises:
-        StorageUnavailable: the store is not open, or was closed meanwhile; or this node cannot learn, or does
-            not have, all that is committed.
-        CorruptEntry: an entry is damaged, or the log's end is suspect.
-    """
-    if running.store is None:
-        raise _not_open(running)
-    lost = running.driver.view is not None and running.driver.view.lost
-    if not lost:  # nobody can tell any more: then all that is here is kept
-        await _wait_for_catch_up(running)
-    opened, view = running.opened, running.driver.view
-    if opened is None or view is None:
-        raise _not_open(running)
-    # Since the store was opened again the core may know of fewer commits than were applied before.
-    committed = (
-        view.last_index if lost else max(view.applicable_index, running.driver.applier.applied)
-    )
-    log, identity = opened.storage, opened.identity
-
-    def read() -> LogHeader:
-        whole = read_header(identity, log)
-        if committed >= whole.last_id.index:
-            return whole
-        entry = log.get(committed)
-        if entry is None:
-            return truncate_header(whole, whole.last_pruned)
-        return truncate_header(whole, LogId(entry.term, entry.index, entry.checksum))
-
-    head = BackupHeader(
-        made_ms=time.time_ns() // 1_000_000,
-        version=mosaik.__version__,
-        url=opened.describe().url,
-        peer=bytes(running.node.peer),
-        hot=True,
-    )
-    log_head = await opened.call(read)
-    async for piece in stream_backup(head, [(log_head, log)], opened.call):
-        yield piece

@@ -15,7 +15,7 @@ import pytest_asyncio
 
 from mosaik.errors import CodecError, ConfigError, GroupTerminated, StorageMismatch
 from mosaik.groups import ConsensusConfig, Group, Groups
-from mosaik.groups.runtime.log.open import StorageChoice
+from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.machines import ApplyContext, Counter, NoOp, StateMachine
 from mosaik.primitives.ids import Digest
 from mosaik.storage import Description, LogIdentity, open_storage

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-import pytest_asyncio
 
 from mosaik.errors import (
     ApplyError,
@@ -28,13 +26,6 @@ from tests.groups.fakes import FAST, KEY, FakeNode, FakeStore, World, fast
 from tests.waiting import turns, until
 
 CounterGroup = Group[Counter.Increment | Counter.Reset, Counter.Value, int]
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 def join(

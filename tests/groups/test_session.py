@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-import pytest_asyncio
 
 from mosaik.errors import (
     ApplyError,
@@ -42,13 +40,6 @@ from tests.waiting import turns
 
 ADD = Counter.Increment
 CounterSession = Session[Any, Any, Any]
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 class Deaf:

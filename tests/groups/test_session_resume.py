@@ -5,10 +5,8 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-from collections.abc import AsyncIterator
 
 import pytest
-import pytest_asyncio
 
 from mosaik.errors import (
     ClusterLost,
@@ -26,13 +24,6 @@ from tests.groups.test_session import Deaf
 from tests.waiting import until
 
 ADD = Counter.Increment
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])

@@ -9,7 +9,8 @@ import pytest
 
 from mosaik.errors import GroupTerminated
 from mosaik.groups.results import Pending
-from mosaik.groups.when import GroupState, When
+from mosaik.groups.runtime.state import GroupState
+from mosaik.groups.when import When
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Cursor, Index, IndexRange
 

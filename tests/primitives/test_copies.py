@@ -15,7 +15,7 @@ from mosaik.errors import (
     MosaikError,
     Offline,
 )
-from mosaik.groups.runtime.request import AppliedRange
+from mosaik.groups.results import AppliedRange
 from mosaik.primitives.position import Applied, Index, IndexRange
 
 

@@ -56,7 +56,7 @@ class Admission:
     def __init__(self, config: GroupConfig, on_keys_changed: Callable[[], None]) -> None:
         self._config = config
         self._on_keys_changed = on_keys_changed
-        self._quiet = RateLimitedLog(log)
+        self._limited_log = RateLimitedLog(log)
         self._verdicts: dict[PeerId, _Verdict] = {}
         self._unwatch = watch(config.auth, self._on_keys_rotated)
 
@@ -82,7 +82,7 @@ class Admission:
             expiration = self._config.authorize_peer(entry.entry, now)
         except InvalidTicket as error:
             peer = entry.entry.peer.short
-            self._quiet.warning("%s: %s may not bond: %s", self._config, peer, error.reason)
+            self._limited_log.warning("%s: %s may not bond: %s", self._config, peer, error.reason)
             retry = float("inf") if error.retry_at is None else error.retry_at
             return _Verdict(entry, allowed=False, until=retry)
         return _Verdict(entry, allowed=True, until=expiration.seconds)

@@ -55,7 +55,7 @@ from mosaik.transport.contract import CloseReason, Link
 __all__ = ["HANDSHAKE_TIMEOUT", "BondListener", "Mesh"]
 
 log = logging.getLogger("mosaik.groups")
-_quiet: Final = RateLimitedLog(log)
+_limited_log: Final = RateLimitedLog(log)
 
 #: Seconds that either side waits for the other's part of a handshake.
 HANDSHAKE_TIMEOUT: Final = 2.0
@@ -319,7 +319,7 @@ class Mesh:
                 link, self._node.entry(), HANDSHAKE_TIMEOUT
             )
         except HandshakeFailed as error:
-            _quiet.warning("%s: %s at %r: %s", self._config, peer.short, address, error)
+            _limited_log.warning("%s: %s at %r: %s", self._config, peer.short, address, error)
             self.bonds.refused[error.code.name] += 1
             self._disproved[peer] = listed
             if link is not None:
@@ -333,7 +333,7 @@ class Mesh:
             else:
                 limit.failed_at = asyncio.get_running_loop().time()
         except Exception as error:  # noqa: BLE001 - the next address may be good
-            _quiet.warning(
+            _limited_log.warning(
                 "%s: dialling %s at %r raised %r", self._config, peer.short, address, error
             )
             if link is not None:

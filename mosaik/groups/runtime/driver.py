@@ -79,7 +79,7 @@ from mosaik.groups.runtime.log.io import AsyncLog, LogIO
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
 from mosaik.groups.runtime.reads import ReadQueue
-from mosaik.groups.when import GroupState, StatePublisher
+from mosaik.groups.runtime.state import GroupState, StatePublisher
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import PeerId

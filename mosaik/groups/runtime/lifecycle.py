@@ -27,6 +27,7 @@ import os
 import random
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final
 
 from mosaik.consensus import LAST_VOTER, Consensus, Done, Leave, Refused, TransferLeadership
@@ -58,9 +59,10 @@ from mosaik.groups.config import GroupConfig
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.bootstrap_guard import BootstrapGuard
 from mosaik.groups.runtime.driver import Driver
-from mosaik.groups.runtime.log.open import OpenedLog, StorageChoice, open_log
+from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
 from mosaik.groups.runtime.log.repair import repair
-from mosaik.groups.when import GroupState
+from mosaik.groups.runtime.log.storage_choice import StorageChoice
+from mosaik.groups.runtime.state import GroupState
 from mosaik.machines.machine import StateMachine
 from mosaik.primitives.membership import Role
 
@@ -221,15 +223,12 @@ class RunningGroup:
         """Whether somebody gave a damaged entry back; that of one index is asked for once."""
         if not index or index in self._repaired:
             return False  # it is no entry; or the disk does not keep what is written to it
-        if not await repair(self, index):
+        open_store = partial(open_corrupt_log, self.storage, self.config, self.node)
+        fetcher = self.driver.repair_fetcher
+        if not await repair(str(self.config), index, open_store, fetcher, self._stop):
             return False
         self._repaired.add(index)
         return True
-
-    @property
-    def stopping(self) -> asyncio.Event:
-        """Set once somebody wants this run to end."""
-        return self._stop
 
     def _announce(self) -> None:
         """Announces the group and begins to bond. This comes before the store is opened, which can take
@@ -369,6 +368,13 @@ class RunningGroup:
         )
         error.__cause__ = self._cause
         return error
+
+    def store_unavailable(self) -> StorageUnavailable:
+        """Return the error for an operation that needs the store while it is not open."""
+        group = self.config.group_id.short
+        if self.has_ended:
+            return StorageUnavailable(f"the group {group} has ended on this node")
+        return StorageUnavailable(f"the store of group {group} is being opened; try again shortly")
 
     @property
     def leader_timeout(self) -> float:

@@ -3,39 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from mosaik.errors import CodecError, MosaikError, Offline, OutcomeUnknown
-from mosaik.groups.results import Pending
+from mosaik.groups.results import AppliedRange, Pending
 from mosaik.primitives.position import Applied, Index, IndexRange
 
-__all__ = ["VALIDATED_PER_TURN", "AppliedRange", "WriteRequest"]
+__all__ = ["VALIDATED_PER_TURN", "WriteRequest"]
 
 #: Commands that are proven in one turn of the event loop: less than half a millisecond's work.
 VALIDATED_PER_TURN: Final = 1024
-
-R = TypeVar("R")
-
-
-class AppliedRange(IndexRange, Generic[R]):
-    """Where a batch of commands was applied, together with what the state machine answered.
-
-    A batch of up to 512 commands and 512 KiB is contiguous. A longer one is appended in slices, in order, and
-    the group's own entries (a new member, say) may stand between two slices.
-
-    Attributes:
-        results: one answer for each command, in order.
-    """
-
-    results: list[R]
-
-    def __new__(cls, start: int, end: int, results: list[R]) -> AppliedRange[R]:
-        self = super().__new__(cls, start, end)
-        self.results = results
-        return self
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self.start, self.end, self.results)
 
 
 class WriteRequest:

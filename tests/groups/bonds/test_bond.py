@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from functools import partial
 from typing import Any
 
 import msgspec
 import pytest
-import pytest_asyncio
 
 from mosaik.consensus import Envelope
 from mosaik.consensus.messages import Target, TimeoutNow
@@ -40,13 +38,6 @@ from tests.waiting import leave_time, until
 CONFIG = fast(max_missed_heartbeats=3)
 GROUP = GroupConfig(KEY, CONFIG, NoOp().signature())
 AnyGroup = Group[Any, Any, Any]
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 def join(node: FakeNode) -> AnyGroup:
@@ -201,7 +192,7 @@ async def test_nonsense_closes_the_link_and_nothing_else(world: World) -> None:
 async def test_who_stalls_in_the_handshake_is_cut_off(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mosaik.groups.manager.HANDSHAKE_TIMEOUT", 0.1)
+    monkeypatch.setattr("mosaik.groups.bonds.acceptor.HANDSHAKE_TIMEOUT", 0.1)
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
@@ -212,7 +203,7 @@ async def test_who_stalls_in_the_handshake_is_cut_off(
 async def test_an_operator_sees_how_many_were_refused(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mosaik.groups.manager.HANDSHAKE_TIMEOUT", 0.2)
+    monkeypatch.setattr("mosaik.groups.bonds.acceptor.HANDSHAKE_TIMEOUT", 0.2)
     node = await world.node()
     async with join(node) as group:
         await group.when().online()

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 
 import pytest
-import pytest_asyncio
 
 from mosaik.errors import DialError
 from mosaik.groups import ConsensusConfig, GroupKey
@@ -16,13 +14,6 @@ from mosaik.transport import Link
 from tests.groups.fakes import FakeNode, FakeStore, World, fast
 from tests.groups.test_group import CounterGroup
 from tests.waiting import leave_time, until
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 def join_many(nodes: list[FakeNode], count: int, config: ConsensusConfig) -> list[CounterGroup]:

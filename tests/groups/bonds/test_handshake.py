@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
 import pytest
-import pytest_asyncio
 
 from mosaik.groups import GroupKey
 from mosaik.groups.bonds.handshake import Handshake
@@ -18,13 +17,6 @@ from mosaik.transport.contract import CloseReason, Link
 from tests.groups.bonds.test_bond import GROUP, AnyGroup, closed, dial, join
 from tests.groups.fakes import KEY, FakeNode, World
 from tests.waiting import until
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 class FalseAcceptor:

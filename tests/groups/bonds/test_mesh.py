@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 
 import pytest
-import pytest_asyncio
 
 from mosaik.errors import DialError
 from mosaik.primitives.ids import PeerId
@@ -14,13 +12,6 @@ from mosaik.transport import CloseReason, Link
 from tests.groups.bonds.test_bond import GROUP, bonded, closed, dial, join, start
 from tests.groups.fakes import World
 from tests.waiting import leave_time, turns, until
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 async def test_when_both_dial_at_once_one_link_stays(world: World) -> None:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 
 import pytest
-import pytest_asyncio
 
 from mosaik.groups import Bond
 from mosaik.groups.bonds.bond import BondEvent
@@ -17,13 +16,6 @@ from tests.groups.bonds.test_bond import GROUP, join, start
 from tests.groups.bonds.test_handshake import said
 from tests.groups.fakes import KEY, FakeNode, World
 from tests.waiting import until
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 def _ignore(frame: bytes) -> None:

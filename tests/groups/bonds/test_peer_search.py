@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
 
 import pytest
-import pytest_asyncio
 
 from mosaik.groups.bonds.dialer import FAILURE_DELAY, MAX_ATTEMPTS
 from mosaik.primitives.ids import Digest, PeerId
@@ -22,13 +20,6 @@ pytestmark = pytest.mark.usefixtures("short_claim_timeout")
 
 #: An address where somebody takes connections and says nothing.
 SILENCE = "memory: silence"
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 class Patient:

@@ -3,29 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import msgspec
 import pytest
-import pytest_asyncio
 
 from mosaik.admin.backup import read_backup
 from mosaik.errors import StorageFull, StoragePoisoned, StorageUnavailable
-from mosaik.groups import status
+from mosaik.groups.runtime import backup as online_backup
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.machines import Counter
 from tests.groups.fakes import FakeStore, World
 from tests.groups.runtime.log.test_storage_faults import Fault, formed
 from tests.groups.test_group import close_all, join
 from tests.waiting import until
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 def last_of(path: Path) -> int:
@@ -53,14 +44,14 @@ async def test_what_was_applied_is_in_it_though_the_store_was_opened_again(
     """The machine was kept, and its new core is told the commits one after the other."""
     _, _, groups = await formed(world)
     last = await groups[0].execute(Counter.Increment(1))
-    learn = status._wait_for_catch_up
+    learn = online_backup._wait_for_catch_up
 
     async def told_one(running: RunningGroup) -> None:
         await learn(running)
         assert running.driver.view is not None
         running.driver.view = msgspec.structs.replace(running.driver.view, applicable_index=1)
 
-    monkeypatch.setattr(status, "_wait_for_catch_up", told_one)
+    monkeypatch.setattr(online_backup, "_wait_for_catch_up", told_one)
     await groups[0].backup(tmp_path / "backup")
     assert last_of(tmp_path / "backup") >= last
     await close_all(groups)

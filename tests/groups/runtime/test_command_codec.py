@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
-import pytest_asyncio
 
 from mosaik.errors import CodecError, FrameTooLarge, NoCommands, Offline
 from mosaik.groups.runtime.request import VALIDATED_PER_TURN
@@ -20,13 +18,6 @@ from mosaik.primitives.entry import MAX_ENTRY_SIZE
 from mosaik.primitives.ids import Digest, PeerId
 from tests.groups.fakes import FAST, KEY, FakeStore, World, fast
 from tests.groups.test_group import close_all, formed, join
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 async def test_a_command_that_cannot_be_encoded_is_refused_at_the_call(world: World) -> None:

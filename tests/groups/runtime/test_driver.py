@@ -23,7 +23,7 @@ from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.request import WriteRequest
-from mosaik.groups.when import GroupState
+from mosaik.groups.runtime.state import GroupState
 from mosaik.machines import Counter
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import pytest
-import pytest_asyncio
 
 from mosaik.consensus import step
 from mosaik.errors import (
@@ -31,13 +30,6 @@ from tests.groups.fakes import KEY, FakeStore, World, fast
 from tests.groups.runtime.log.test_storage_faults import Fault, formed
 from tests.groups.test_group import CounterGroup, close_all, join
 from tests.waiting import turns, until
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 @pytest.mark.parametrize("where", ["in the core", "in the driver"])

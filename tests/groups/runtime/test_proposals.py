@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 
 from mosaik.errors import CodecError, GroupTerminated, Offline, OutcomeUnknown
-from mosaik.groups.results import Pending
+from mosaik.groups.results import AppliedRange, Pending
 from mosaik.groups.runtime.proposals import (
     MAX_BATCH_BYTES,
     MAX_BATCH_COMMANDS,
     LeaderTerm,
     ProposalPipeline,
 )
-from mosaik.groups.runtime.request import VALIDATED_PER_TURN, AppliedRange, WriteRequest
+from mosaik.groups.runtime.request import VALIDATED_PER_TURN, WriteRequest
 from mosaik.primitives.entry import Entry, seal
 from mosaik.primitives.position import Applied, Index, IndexRange
 from tests.groups.runtime.pipeline_harness import A1, B2, Scene, outcome

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 
 import pytest
-import pytest_asyncio
 
 from mosaik.errors import ClusterLost, StoragePoisoned
 from mosaik.groups import Consistency
@@ -17,13 +15,6 @@ from tests.groups.test_group import close_all, join, settle
 from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("short_claim_timeout")
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 async def test_a_history_without_commands_gives_way_to_one_with(world: World) -> None:

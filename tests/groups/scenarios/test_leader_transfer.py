@@ -15,10 +15,8 @@ from mosaik.groups import Group, Observer
 from mosaik.groups.bonds.bond import Bond, BondEvent
 from mosaik.machines import Counter
 from tests.groups.fakes import FakeStore, World, fast
-from tests.groups.test_group import CounterGroup, close_all, join, settle, world
+from tests.groups.test_group import CounterGroup, close_all, join, settle
 from tests.waiting import turns, until
-
-__all__ = ["world"]
 
 #: Timeouts are long, so that no election happens but the planned one.
 CONFIG = fast(bootstrap_expect=3, election_timeout=5.0, forward_timeout=10.0, query_timeout=10.0)

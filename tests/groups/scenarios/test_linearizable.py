@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 import pytest
-import pytest_asyncio
 
 from mosaik.errors import MosaikError, OutcomeUnknown
 from mosaik.groups import Consistency, Group
@@ -30,13 +29,6 @@ KEYS = ("a", "b", "c")
 CLIENTS = 6
 CHANGES = 4
 AnyGroup = Group[Any, Any, Any]
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 def join(node: FakeNode) -> AnyGroup:

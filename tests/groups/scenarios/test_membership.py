@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
 
 import pytest
-import pytest_asyncio
 
 from mosaik.errors import ConfigError, GroupTerminated, LastVoter
 from mosaik.machines import Counter
@@ -17,13 +15,6 @@ from tests.waiting import until
 
 #: Seconds; no test lasts long enough for this timeout to help.
 NEVER = 3600.0
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 def warnings(caplog: pytest.LogCaptureFixture) -> str:

@@ -2,23 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-
 import pytest
-import pytest_asyncio
 
 from mosaik.errors import GroupError
 from mosaik.machines import Counter
 from tests.groups.fakes import World, fast
 from tests.groups.test_group import CounterGroup, close_all, formed, join, voters
 from tests.waiting import until
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 def members(group: CounterGroup) -> list[bytes]:

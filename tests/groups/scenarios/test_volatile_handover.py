@@ -7,10 +7,8 @@ import asyncio
 from mosaik.groups import Consistency
 from mosaik.machines import Counter
 from tests.groups.fakes import FakeStore, World, fast
-from tests.groups.test_group import join, voters, world
+from tests.groups.test_group import join, voters
 from tests.waiting import until
-
-__all__ = ["world"]
 
 
 async def test_the_only_voter_waits_for_a_disk_that_is_just_starting_again(world: World) -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import logging
-import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -20,6 +18,7 @@ from mosaik.errors import (
 from mosaik.groups._host import HostNode
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.log.repair_fetch import EntriesCallback
+from mosaik.groups.runtime.log.storage_choice import StorageChoice, require_durable_identity
 from mosaik.machines import Map, StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry
@@ -31,23 +30,19 @@ from mosaik.storage import (
     GroupLog,
     LogIdentity,
     Repairable,
-    Storage,
     Store,
     Writer,
 )
 from mosaik.storage.backends.user.builtin import native_url
-from mosaik.storage.backends.user.plugin import instance_url
 from mosaik.storage.data_dir.store_check import StoreCheck, open_unrecorded
-from mosaik.storage.protocol import require_storage
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.ownership import check_supplied_log
 from mosaik.storage.store.store import EngineStore
-from mosaik.storage.url import StorageURL, is_memory_url
+from mosaik.storage.url import is_memory_url
 
 __all__ = [
     "CorruptLog",
     "OpenedLog",
-    "StorageChoice",
     "open_corrupt_log",
     "open_log",
     "recover",
@@ -55,110 +50,10 @@ __all__ = [
 
 T = TypeVar("T")
 
-_logger = logging.getLogger("mosaik.groups")
 
 #: Newest entries that consensus starts with in memory, in sealed bytes.
 _NEWEST_BYTES: Final = 256 * 1024
 _NEWEST_ENTRIES: Final = 1024
-MEMORY: Final = "memory://"
-
-
-class StorageChoice:
-    """Where a log is to be kept, as the application said it.
-
-    Args:
-        storage: a name or URL, a `Storage`, an environment, a log of one, or None for what is configured.
-        allow_volatile: take a store that does not survive this process.
-    """
-
-    __slots__ = ("allow_volatile", "storage")
-
-    def __init__(
-        self,
-        storage: str | Storage[Any] | Store | GroupLog[Any] | None = None,
-        *,
-        allow_volatile: bool = False,
-    ) -> None:
-        self.storage = storage
-        self.allow_volatile = allow_volatile
-
-    @classmethod
-    def checked(
-        cls,
-        storage: str | Storage[Any] | Store | GroupLog[Any],
-        *,
-        allow_volatile: bool,
-    ) -> StorageChoice:
-        """Returns the choice for an argument of ``with_log_storage``. A built-in store becomes its URL.
-
-        Raises:
-            ConfigError: the argument is no store, or an incomplete one.
-        """
-        if isinstance(storage, str | GroupLog | Store):
-            if storage == "":
-                raise ConfigError(
-                    "with_log_storage got an empty name; name a backend, or leave the call out"
-                )
-            return cls(storage, allow_volatile=allow_volatile)
-        _require_instance(storage)
-        require_storage(storage)
-        if (url := native_url(storage)) is not None:
-            storage = url.text() if storage.durable else MEMORY
-        return cls(storage, allow_volatile=allow_volatile)
-
-    def resolve(self, node: HostNode) -> StorageChoice:
-        """This choice, with what the node's configuration says in the place of nothing.
-
-        Raises:
-            ConfigError: the store is durable and the node's identity is not.
-        """
-        storage = self.storage if self.storage is not None else node.storage_url
-        if storage is None:
-            storage = MEMORY
-            if node.data_dir is not None:
-                _logger.warning(
-                    "no store is named, so this group is kept in memory and ends with its process; set "
-                    '[storage] url, to "sqlite" for one in %s, or to "memory" if that is meant',
-                    node.data_dir,
-                )
-        if isinstance(storage, str) and not is_memory_url(storage):
-            _require_identity(node, storage)
-        elif isinstance(storage, Storage) and storage.durable:
-            _require_identity(node, instance_url(storage))
-        return StorageChoice(storage, allow_volatile=self.allow_volatile)
-
-    def same_as(self, other: StorageChoice) -> bool:
-        """Whether both name the same store in the same way."""
-        mine, theirs = self.storage, other.storage
-        return mine is theirs or (isinstance(mine, str) and mine == theirs)
-
-    def __repr__(self) -> str:
-        if isinstance(self.storage, str):
-            return StorageURL.redact(self.storage)
-        if isinstance(self.storage, Storage):
-            return instance_url(self.storage)
-        return type(self.storage).__name__
-
-
-def _require_instance(storage: object) -> None:
-    if isinstance(storage, type):
-        raise ConfigError(
-            f"with_log_storage takes an instance, not a class; write {storage.__name__}(...)"
-        )
-    if isinstance(storage, os.PathLike) or type(storage).__module__ == "builtins":
-        raise ConfigError(
-            "with_log_storage takes a backend's name, a URL, or a store such as SqliteLogStore(path), "
-            f"not {storage!r}"
-        )
-
-
-def _require_identity(node: HostNode, storage: str) -> None:
-    if not node.durable:
-        raise ConfigError(
-            f"the store {StorageURL.redact(storage)} is durable, but this node's identity ends with its "
-            "process, so it would come back as a stranger to its own log; set [network] data_dir, or give "
-            "Network(data_dir=...) a directory or identity=... a key"
-        )
 
 
 def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
@@ -167,7 +62,7 @@ def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
     Raises:
         CorruptEntry: a configuration entry that the hard state names is missing or damaged.
     """
-    hard, anchor, tail = log.hard_state, log.last_pruned, log.last_id
+    hard = log.hard_state
     configurations: list[tuple[int, Any]] = []
     suspect = log.suspect
     for index in hard.configs:
@@ -180,8 +75,8 @@ def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
     return RecoveredState(
         peer=peer,
         hard_state=hard,
-        last_pruned=anchor,
-        last_id=tail,
+        last_pruned=log.last_pruned,
+        last_id=log.last_id,
         term_starts=log.term_starts,
         configurations=configurations,
         recent_entries=_newest(log),
@@ -483,7 +378,7 @@ def _mark_faulty(store: Store, identity: LogIdentity, corruption: CorruptEntry) 
 def _require_durability(choice: StorageChoice, node: HostNode, store: Store) -> None:
     described = store.describe()
     if Capability.KILL_SAFE in described.capabilities:
-        _require_identity(node, described.url)
+        require_durable_identity(node, described.url)
     elif not choice.allow_volatile and not is_memory_url(described.url):
         raise ConfigError(
             f"the store {described.url} does not survive the death of its process under these settings; "

@@ -5,41 +5,43 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable
 
 from mosaik.errors import StorageError
-from mosaik.groups.runtime.log.open import CorruptLog, open_corrupt_log
+from mosaik.groups.runtime.log.open import CorruptLog
 from mosaik.groups.runtime.log.repair_fetch import MAX_WAIT, RepairFetcher
-
-if TYPE_CHECKING:
-    from mosaik.groups.runtime.lifecycle import RunningGroup
 
 __all__ = ["repair"]
 
 log = logging.getLogger("mosaik.groups")
 
 
-async def repair(running: RunningGroup, index: int) -> bool:
+async def repair(
+    name: str,
+    index: int,
+    open_store: Callable[[], Awaitable[CorruptLog]],
+    fetcher: RepairFetcher,
+    stop: asyncio.Event,
+) -> bool:
     """Whether somebody gave a damaged entry back, and what else is missing beside it."""
     what = "%s: entry %d is damaged; asking the others for it, for up to %g s"
-    log.warning(what, running.config, index, MAX_WAIT)
+    log.warning(what, name, index, MAX_WAIT)
     try:
-        opened = await open_corrupt_log(running.storage, running.config, running.node)
+        opened = await open_store()
     except StorageError:
         return False  # whoever opens the log next hears of it
-    fetcher = running.driver.repair_fetcher
     fetcher.reader = opened.read_for_repair
     repairing = asyncio.create_task(_fetch_and_repair(fetcher, opened, index))
     tasks = [
         repairing,
-        *map(asyncio.create_task, (running.stopping.wait(), fetcher.wait_until_timeout())),
+        *map(asyncio.create_task, (stop.wait(), fetcher.wait_until_timeout())),
     ]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         if not repairing.done() or isinstance(repairing.exception(), StorageError):
             return False
         repairing.result()
-        log.warning("%s: entry %d is there again", running.config, index)
+        log.warning("%s: entry %d is there again", name, index)
         return True
     finally:
         for task in tasks:

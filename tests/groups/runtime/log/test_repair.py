@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import cast
 
 import pytest
-import pytest_asyncio
 from msgspec.structs import replace
 
 from mosaik.errors import CorruptEntry, GroupTerminated
@@ -28,13 +26,6 @@ from tests.storage.support import Disk, DiskEngine, entries, identity, open_disk
 from tests.waiting import leave_time, until
 
 COMMANDS = 12
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 class Engine(DiskEngine):

@@ -6,11 +6,10 @@ import asyncio
 import inspect
 import threading
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from typing import Any
 
 import pytest
-import pytest_asyncio
 
 from mosaik.consensus import Persist
 from mosaik.errors import (
@@ -38,13 +37,6 @@ from mosaik.storage.backends.memory import MemoryEngine
 from tests.groups.fakes import KEY, FakeLog, FakeNode, FakeStore, World, fast
 from tests.groups.test_group import CounterGroup, close_all, join, settle
 from tests.waiting import until
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await made.close()
 
 
 async def formed(

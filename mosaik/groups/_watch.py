@@ -1,0 +1,75 @@
+"""An observable value that coroutines can wait on."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from mosaik.errors import GroupTerminated
+from mosaik.groups.results import Pending
+
+__all__ = ["Watch"]
+
+T = TypeVar("T")
+
+
+class Watch(Generic[T]):
+    """One value, and those who wait for it to become something."""
+
+    __slots__ = ("_make_error", "_prune_at", "_waiters", "value")
+
+    def __init__(self, value: T) -> None:
+        self.value = value
+        self._waiters: list[tuple[Callable[[T], bool], Pending[T]]] = []
+        #: When so many wait, it is looked who of them does not any more.
+        self._prune_at = 1
+        self._make_error: Callable[[], GroupTerminated] | None = None
+
+    def set(self, value: T) -> None:
+        """Changes the value and wakes whoever waited for one like it."""
+        if value == self.value:
+            return
+        self.value = value
+        if not self._waiters:
+            return
+        waiters, self._waiters = self._waiters, []
+        for wanted, pending in waiters:
+            if pending.done():
+                continue
+            if wanted(value):
+                pending.set_result(value)
+            else:
+                self._waiters.append((wanted, pending))
+
+    def until(self, wanted: Callable[[T], bool]) -> Pending[T]:
+        """The first value, from now on, that is wanted; the present one if it is.
+
+        Raises (when awaited):
+            GroupTerminated: the group ended before that.
+        """
+        pending: Pending[T] = Pending(loop=asyncio.get_running_loop())
+        if self._make_error is not None:
+            _fail(pending, self._make_error())
+        elif wanted(self.value):
+            pending.set_result(self.value)
+        else:
+            if len(self._waiters) >= self._prune_at:
+                self._waiters = [each for each in self._waiters if not each[1].done()]
+                self._prune_at = max(1, 2 * len(self._waiters))
+            self._waiters.append((wanted, pending))
+        return pending
+
+    def end(self, error: Callable[[], GroupTerminated]) -> None:
+        """No value will come any more."""
+        self._make_error = error
+        waiters, self._waiters = self._waiters, []
+        for _, pending in waiters:
+            if not pending.done():
+                _fail(pending, error())
+
+
+def _fail(pending: Pending[T], error: GroupTerminated) -> None:
+    pending.set_exception(error)
+    # A watcher that nobody awaits any more is not worth asyncio's "exception was never retrieved".
+    pending.exception()

@@ -1,0 +1,126 @@
+"""The store that the application chose for a log, before it is opened."""
+
+from __future__ import annotations
+
+import logging
+import os
+from typing import Any, Final
+
+from mosaik.errors import (
+    ConfigError,
+)
+from mosaik.groups._host import HostNode
+from mosaik.storage import (
+    GroupLog,
+    Storage,
+    Store,
+)
+from mosaik.storage.backends.user.plugin import instance_url
+from mosaik.storage.log_stores import native_url
+from mosaik.storage.protocol import require_storage
+from mosaik.storage.url import StorageURL, is_memory_url
+
+__all__ = ["StorageChoice", "require_durable_identity"]
+
+_logger = logging.getLogger("mosaik.groups")
+
+
+MEMORY: Final = "memory://"
+
+
+class StorageChoice:
+    """Where a log is to be kept, as the application said it.
+
+    Args:
+        storage: a name or URL, a `Storage`, an environment, a log of one, or None for what is configured.
+        allow_volatile: take a store that does not survive this process.
+    """
+
+    __slots__ = ("allow_volatile", "storage")
+
+    def __init__(
+        self,
+        storage: str | Storage[Any] | Store | GroupLog[Any] | None = None,
+        *,
+        allow_volatile: bool = False,
+    ) -> None:
+        self.storage = storage
+        self.allow_volatile = allow_volatile
+
+    @classmethod
+    def checked(
+        cls,
+        storage: str | Storage[Any] | Store | GroupLog[Any],
+        *,
+        allow_volatile: bool,
+    ) -> StorageChoice:
+        """Returns the choice for an argument of ``with_log_storage``. A built-in store becomes its URL.
+
+        Raises:
+            ConfigError: the argument is no store, or an incomplete one.
+        """
+        if isinstance(storage, str | GroupLog | Store):
+            if storage == "":
+                raise ConfigError(
+                    "with_log_storage got an empty name; name a backend, or leave the call out"
+                )
+            return cls(storage, allow_volatile=allow_volatile)
+        _require_instance(storage)
+        require_storage(storage)
+        if (url := native_url(storage)) is not None:
+            storage = url.text() if storage.durable else MEMORY
+        return cls(storage, allow_volatile=allow_volatile)
+
+    def resolve(self, node: HostNode) -> StorageChoice:
+        """This choice, with what the node's configuration says in the place of nothing.
+
+        Raises:
+            ConfigError: the store is durable and the node's identity is not.
+        """
+        storage = self.storage if self.storage is not None else node.storage_url
+        if storage is None:
+            storage = MEMORY
+            if node.data_dir is not None:
+                _logger.warning(
+                    "no store is named, so this group is kept in memory and ends with its process; set "
+                    '[storage] url, to "sqlite" for one in %s, or to "memory" if that is meant',
+                    node.data_dir,
+                )
+        if isinstance(storage, str) and not is_memory_url(storage):
+            require_durable_identity(node, storage)
+        elif isinstance(storage, Storage) and storage.durable:
+            require_durable_identity(node, instance_url(storage))
+        return StorageChoice(storage, allow_volatile=self.allow_volatile)
+
+    def same_as(self, other: StorageChoice) -> bool:
+        """Whether both name the same store in the same way."""
+        mine, theirs = self.storage, other.storage
+        return mine is theirs or (isinstance(mine, str) and mine == theirs)
+
+    def __repr__(self) -> str:
+        if isinstance(self.storage, str):
+            return StorageURL.redact(self.storage)
+        if isinstance(self.storage, Storage):
+            return instance_url(self.storage)
+        return type(self.storage).__name__
+
+
+def _require_instance(storage: object) -> None:
+    if isinstance(storage, type):
+        raise ConfigError(
+            f"with_log_storage takes an instance, not a class; write {storage.__name__}(...)"
+        )
+    if isinstance(storage, os.PathLike) or type(storage).__module__ == "builtins":
+        raise ConfigError(
+            "with_log_storage takes a backend's name, a URL, or a store such as SqliteLogStore(path), "
+            f"not {storage!r}"
+        )
+
+
+def require_durable_identity(node: HostNode, storage: str) -> None:
+    if not node.durable:
+        raise ConfigError(
+            f"the store {StorageURL.redact(storage)} is durable, but this node's identity ends with its "
+            "process, so it would come back as a stranger to its own log; set [network] data_dir, or give "
+            "Network(data_dir=...) a directory or identity=... a key"
+        )
