@@ -1,4 +1,4 @@
-"""What a group needs of the node it runs on, and no more: tests put something smaller in its place."""
+"""The interface between a group and the node that hosts it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["HostNode"]
 
 
 class HostNode(Protocol):
-    """One node, as its groups see it."""
+    """The services that groups need from their node. `Network` provides them; tests use a fake."""
 
     @property
     def peer(self) -> PeerId: ...
@@ -25,7 +25,7 @@ class HostNode(Protocol):
 
     @property
     def durable(self) -> bool:
-        """Its identity outlives the process, so it may own a durable store."""
+        """True if the node's identity survives a restart. Only such a node may use a durable store."""
         ...
 
     @property
@@ -33,44 +33,44 @@ class HostNode(Protocol):
 
     @property
     def storage_url(self) -> str | None:
-        """The store that the configuration names."""
+        """The store that the node's configuration names, if any."""
         ...
 
     @property
     def consensus(self) -> Mapping[str, Any]:
-        """The parameters of groups that the configuration sets, by name."""
+        """The consensus parameters that the node's configuration sets, by name."""
         ...
 
     def entry(self) -> SignedPeerEntry:
-        """The node's own entry."""
+        """Return this node's own signed entry."""
         ...
 
     def members(self, group: Digest) -> Iterable[SignedPeerEntry]:
-        """Entries of other nodes that list this group."""
+        """Return the entries of the other nodes that list this group."""
         ...
 
     def peers(self) -> Iterable[SignedPeerEntry]:
-        """Entries of all other nodes that are known."""
+        """Return the entries of all other known nodes."""
         ...
 
     def bootstrap_status(self) -> BootstrapStatus:
-        """Whether the node has reached its bootstrap addresses."""
+        """Return which bootstrap addresses the node has reached."""
         ...
 
     def entry_of(self, peer: PeerId) -> SignedPeerEntry | None:
-        """The newest entry of another node that is known."""
+        """Return the newest known entry of a peer, or None."""
         ...
 
     def neighbours(self) -> Collection[PeerId]:
-        """Other nodes that this one has a link with, whatever group they are in."""
+        """Return the peers that discovery is connected to, whatever groups they are in."""
         ...
 
     def feed(self, entry: SignedPeerEntry) -> None:
-        """Takes what was learned of another node."""
+        """Add a peer's entry to the catalog."""
         ...
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
-        """Calls ``changed`` whenever any entry changes; returns what ends that."""
+        """Call ``changed`` whenever an entry changes. Return a function that unsubscribes."""
         ...
 
     def add_group(self, group: Digest) -> None: ...

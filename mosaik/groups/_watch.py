@@ -15,19 +15,20 @@ T = TypeVar("T")
 
 
 class Watch(Generic[T]):
-    """One value, and those who wait for it to become something."""
+    """A value, and the futures that wait for it to satisfy a predicate."""
 
     __slots__ = ("_make_error", "_prune_at", "_waiters", "value")
 
     def __init__(self, value: T) -> None:
         self.value = value
         self._waiters: list[tuple[Callable[[T], bool], Pending[T]]] = []
-        #: When so many wait, it is looked who of them does not any more.
+        #: The number of waiters at which cancelled ones are removed. Doubling it amortizes the
+        #: cost.
         self._prune_at = 1
         self._make_error: Callable[[], GroupTerminated] | None = None
 
     def set(self, value: T) -> None:
-        """Changes the value and wakes whoever waited for one like it."""
+        """Set the value and resolve the waiters whose predicate it satisfies."""
         if value == self.value:
             return
         self.value = value
@@ -43,10 +44,10 @@ class Watch(Generic[T]):
                 self._waiters.append((wanted, pending))
 
     def until(self, wanted: Callable[[T], bool]) -> Pending[T]:
-        """The first value, from now on, that is wanted; the present one if it is.
+        """Return a future for the first value that satisfies ``wanted``, starting with the current
+        one.
 
-        Raises (when awaited):
-            GroupTerminated: the group ended before that.
+        The future fails with `GroupTerminated` if the group ends first.
         """
         pending: Pending[T] = Pending(loop=asyncio.get_running_loop())
         if self._make_error is not None:
@@ -61,7 +62,7 @@ class Watch(Generic[T]):
         return pending
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:
-        """No value will come any more."""
+        """Fail all current and future waiters with a new ``error()`` each."""
         self._make_error = error
         waiters, self._waiters = self._waiters, []
         for _, pending in waiters:
@@ -71,5 +72,5 @@ class Watch(Generic[T]):
 
 def _fail(pending: Pending[T], error: GroupTerminated) -> None:
     pending.set_exception(error)
-    # A watcher that nobody awaits any more is not worth asyncio's "exception was never retrieved".
+    # Retrieve the exception, so that asyncio does not log it for a future that is never awaited.
     pending.exception()

@@ -1,16 +1,17 @@
-"""How a group is joined, step by step; each step offers what may follow it and nothing else.
+"""The builder that joins a group. Each stage offers only the steps that may follow it.
 
-::
+```text
+groups.with_key(key)                 KeyStage
+      .with_state_machine(machine)   MachineStage   (default: NoOp)
+      .with_log_storage("lmdb")      StorageStage   (default: the configured store)
+      .join()                        Group
+```
 
-    groups.with_key(key)                    KeyStage
-          .with_state_machine(machine)      MachineStage      (without: a group of NoOp)
-          .with_log_storage("lmdb")         StorageStage      (without: what the configuration says)
-          .join()                           Group
+`with_consensus_config` and `require_ticket` may be called at any stage. The storage comes after the
+state machine because it is typed by the machine's command type.
 
-``with_consensus_config`` and ``require_ticket`` may stand after any step. Storage comes after the
-machine because it is typed by the machine's command.
-
-Stages are immutable: every step returns a new stage, so one stage can be the base of several groups.
+Stages are immutable. Every step returns a new stage, so one stage can be the base of several
+groups.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ R = TypeVar("R")
 
 
 class Joiner(Protocol):
-    """Whoever runs groups on this node."""
+    """The object that runs groups on this node; see `Groups`."""
 
     def join(
         self,
@@ -47,18 +48,18 @@ class Joiner(Protocol):
         machine: StateMachine[C, Q, R],
         storage: StorageChoice,
     ) -> Group[C, Q, R]:
-        """A handle to the group, which begins to run if it does not yet."""
+        """Return a handle to the group, and start the group if it is not running."""
         ...
 
 
 class BuilderOrderError(ConfigError, AttributeError):
-    """A builder's step was called before the step that it belongs after."""
+    """A builder step was called at a stage that does not allow it."""
 
 
 class _Stage:
-    """What every step offers."""
+    """The steps that every stage offers."""
 
-    #: Why a step that belongs elsewhere cannot stand here.
+    #: For each step that this stage does not allow, the reason to report.
     _misplaced: ClassVar[dict[str, str]] = {}
 
     def __init__(
@@ -74,12 +75,17 @@ class _Stage:
         self._auth = auth
 
     def with_consensus_config(self, config: ConsensusConfig) -> Self:
-        """Returns a stage with these consensus parameters; this stage is unchanged.
+        """Set the consensus parameters.
 
-        ``config`` replaces the node's configured parameters and those of any earlier call as a whole.
+        Args:
+            config: The parameters. They replace, as a whole, the node's configured parameters and
+                those of any earlier call.
+
+        Returns:
+            A new stage. This stage is unchanged.
 
         Raises:
-            ConfigError: it is not a `ConsensusConfig`.
+            ConfigError: ``config`` is not a `ConsensusConfig`.
         """
         if not isinstance(config, ConsensusConfig):  # pyright: ignore[reportUnnecessaryIsInstance]  # for the untyped
             raise ConfigError(f"with_consensus_config takes a ConsensusConfig, not {config!r}")
@@ -88,24 +94,29 @@ class _Stage:
         return stage
 
     def require_ticket(self, validator: TicketValidator) -> Self:
-        """Returns a stage whose group bonds only with peers that carry a ticket this validator accepts.
+        """Admit only peers that hold a ticket which ``validator`` accepts.
 
-        This stage is unchanged: a group that is joined from it does not require the ticket.
+        Each call adds to the validators of the node's configuration, and a peer must satisfy all of
+        them. The validators and their order are part of the group id. A validator replaces an
+        earlier one that has the same signature.
 
-        Each call adds a validator to those that the configuration asks for, and all of them have to be
-        satisfied. Their order matters: it enters the group's id. One that judges like an earlier one takes
-        its place.
+        Args:
+            validator: The validator, for example a `mosaik.tickets.Jwt`.
+
+        Returns:
+            A new stage. This stage is unchanged: a group joined from it does not require the
+            ticket.
 
         Raises:
-            ConfigError: it is not a validator.
+            ConfigError: ``validator`` is not a `TicketValidator` instance.
         """
-        # A class has the members that its instances have, and none of them works.
+        # A validator class has the protocol's attributes too, so it would pass the second check.
         if isinstance(validator, type) or not isinstance(validator, TicketValidator):  # pyright: ignore[reportUnnecessaryIsInstance]  # as above
             raise ConfigError(
                 "require_ticket takes a validator with class_, signature and validate(), "
                 f"not {validator!r}"
             )
-        class_of(validator)  # a wrong class would otherwise only refuse every peer
+        class_of(validator)  # Fail early: an invalid ticket class would refuse every peer.
         signature = signature_of(validator)
         stage = copy(self)
         stage._auth = (*(each for each in self._auth if signature_of(each) != signature), validator)
@@ -115,45 +126,62 @@ class _Stage:
         consensus = self._consensus or ConsensusConfig()
         return GroupConfig(self._key, consensus, machine.signature(), self._auth)
 
-    if not TYPE_CHECKING:  # a type checker has to see the missing method itself
+    if not TYPE_CHECKING:  # Type checkers must report a misplaced step as missing.
 
         def __getattr__(self, name: str) -> NoReturn:
             hint = self._misplaced.get(name)
             if hint is None:
                 raise AttributeError(f"{type(self).__name__} has no attribute {name!r}")
-            raise BuilderOrderError(f"{name}() cannot stand here: {hint}")
+            raise BuilderOrderError(f"{name}() cannot be called at this stage: {hint}")
 
 
 class KeyStage(_Stage):
-    """A group with a key."""
+    """The builder stage after `Groups.with_key`."""
 
     _misplaced: ClassVar[dict[str, str]] = {
-        "with_log_storage": "storage is typed by the machine's command, so call "
-        "with_state_machine() first",
-        "with_key": "the group has a key already",
+        "with_log_storage": (
+            "the storage is typed by the machine's command type, so call with_state_machine() first"
+        ),
+        "with_key": "the group already has a key",
     }
 
     def with_state_machine(self, machine: StateMachine[C, Q, R]) -> MachineStage[C, Q, R]:
-        """Says what is replicated.
+        """Set the state machine that the group replicates.
+
+        The group calls the machine's ``reset()`` when it starts and then replays the log. Each
+        replica needs its own instance.
+
+        Args:
+            machine: The state machine. Its ``signature()`` is part of the group id.
+
+        Returns:
+            A new stage. This stage is unchanged.
 
         Raises:
-            ConfigError: it is not a state machine, or has methods that nobody would await.
+            ConfigError: ``machine`` is not a `StateMachine`, or one of its methods is ``async
+                def``.
         """
         if not isinstance(machine, StateMachine):  # pyright: ignore[reportUnnecessaryIsInstance]  # as above
             raise ConfigError(f"with_state_machine takes a StateMachine, not {machine!r}")
         for method in ("apply", "apply_batch", "query", "reset"):
             if iscoroutinefunction(getattr(machine, method)):
                 name = f"{type(machine).__name__}.{method}()"
-                raise ConfigError(f"{name} is 'async def', and nobody would await it; write 'def'")
+                raise ConfigError(
+                    f"{name} is 'async def', but mosaik calls it synchronously; write 'def'"
+                )
         return MachineStage(self._joiner, self._key, machine, self._consensus, self._auth)
 
     def join(self) -> Group[None, None, None]:
-        """Joins with the machine that does nothing, on the configured storage."""
+        """Join the group with the `NoOp` state machine and the configured storage.
+
+        Such a group replicates no state. It is useful for leader election. See `MachineStage.join`
+        for the errors.
+        """
         return self.with_state_machine(NoOp()).join()
 
 
 class _Joinable(_Stage, Generic[C, Q, R]):
-    """A group with a machine."""
+    """A stage that has a state machine and can therefore be joined."""
 
     _storage = StorageChoice()
 
@@ -169,20 +197,28 @@ class _Joinable(_Stage, Generic[C, Q, R]):
         self._machine = machine
 
     def join(self) -> Group[C, Q, R]:
-        """Joins the group, and returns at once: nothing is read, written or sent yet.
+        """Start the group on this node and return a handle to it.
 
-        Joining a group that runs on this node already gives another handle to it; this machine is then
-        not used.
+        The call returns at once. The store is opened and the peers are dialled in the background;
+        await ``group.when().online()`` to wait for that. Errors from opening the store are raised
+        there, as the cause of `GroupTerminated`.
+
+        If the group is already running on this node, the call returns another handle to it, and
+        this stage's machine instance is not used.
+
+        Returns:
+            The handle. Close it with `Group.close`, or use it in ``async with``.
 
         Raises:
-            CodecError: the machine's command, query or result type cannot be encoded, or its commands
-                would not arrive equal.
-            ConfigError: the store is durable and the node's identity is not.
-            JoinConflict: the group runs here with another machine, another storage, or other keys of a
-                ticket's issuer.
+            CodecError: The machine's command, query or result type cannot be encoded, or its
+                commands would not decode to equal values.
+            ConfigError: The store is durable but the node's identity is not, or the network is
+                closed.
+            JoinConflict: The group is running on this node with another machine class, storage or
+                set of issuer keys, or another replica is using this machine instance.
         """
         machine = self._machine
-        # Queries and results stay in the process that made them, so they arrive as they are.
+        # Only commands cross the network, so only they must survive a round trip.
         for what, of, require in (
             ("command", machine.command_type, require_round_trip),
             ("query", machine.query_type, require_encodable),
@@ -196,9 +232,11 @@ class _Joinable(_Stage, Generic[C, Q, R]):
 
 
 class MachineStage(_Joinable[C, Q, R]):
-    """A group with a key and a machine."""
+    """The builder stage after `KeyStage.with_state_machine`."""
 
-    _misplaced: ClassVar[dict[str, str]] = {"with_state_machine": "the group has a machine already"}
+    _misplaced: ClassVar[dict[str, str]] = {
+        "with_state_machine": "the group already has a state machine"
+    }
 
     def with_log_storage(
         self,
@@ -206,16 +244,22 @@ class MachineStage(_Joinable[C, Q, R]):
         *,
         allow_volatile: bool = False,
     ) -> StorageStage[C, Q, R]:
-        """Says where this node keeps its log.
+        """Set where this node stores the group's log. Members may use different backends.
 
         Args:
-            storage: a backend's name (``"lmdb"``: in the node's data directory), a URL, a `Storage` such
-                as ``LmdbLogStore(path)`` or the application's own, an opened environment, or a log of one.
-                The group opens and closes a `Storage`; several groups of one node may share an instance.
-            allow_volatile: take a store, other than memory, that does not survive this process.
+            storage: A backend name such as ``"lmdb"`` (stored in the node's data directory), a
+                storage URL, a `Storage` such as ``LmdbLogStore(path)`` or your own, an open
+                `Store`, or a `GroupLog` of one. The group opens and closes a `Storage`, and several
+                groups of one node may share an instance.
+            allow_volatile: Accept a store that loses its data when the process dies. The memory
+                backend does not need this flag.
+
+        Returns:
+            A new stage. This stage is unchanged.
 
         Raises:
-            ConfigError: it is none of these. For an incomplete `Storage` it lists what is missing.
+            ConfigError: ``storage`` is none of these. For an incomplete `Storage`, the message
+                lists the missing methods.
         """
         chosen = StorageChoice.checked(storage, allow_volatile=allow_volatile)
         return StorageStage(
@@ -224,11 +268,11 @@ class MachineStage(_Joinable[C, Q, R]):
 
 
 class StorageStage(_Joinable[C, Q, R]):
-    """A group with a key, a machine and a storage."""
+    """The builder stage after `MachineStage.with_log_storage`."""
 
     _misplaced: ClassVar[dict[str, str]] = {
-        "with_state_machine": "the storage was typed by the machine that came before it",
-        "with_log_storage": "the group has a storage already",
+        "with_state_machine": "the group already has a state machine, and its storage is typed by it",
+        "with_log_storage": "the group already has a storage",
     }
 
     def __init__(

@@ -1,4 +1,4 @@
-"""What members of a group agree on: its parameters, and the id that is made of them."""
+"""The consensus parameters of a group, and the group id that is derived from them."""
 
 from __future__ import annotations
 
@@ -45,26 +45,29 @@ _IN_GROUP_ID: Final = (
 
 def _require_int(name: str, value: object, least: int, most: int) -> int:
     if isinstance(value, bool) or not isinstance(value, int):
-        raise ConfigError(f"{name} is a whole number, not {value!r}")
+        raise ConfigError(f"{name} must be an integer, not {value!r}")
     if not least <= value <= most:
         raise ConfigError(f"{name} is {value}; it must be from {least} to {most}")
     return value
 
 
 def _format_component(value: float | str) -> str:
-    # Rounded, so that 0.1 + 0.2 and timedelta(seconds=0.3) name the same group.
+    # Round, so that 0.1 + 0.2 and timedelta(seconds=0.3) produce the same group id.
     return f"{round(value, 6)!r} s" if isinstance(value, float) else str(value)
 
 
 class Normal(msgspec.Struct, frozen=True):
-    """May lead like anybody else."""
+    """The default leadership preference: the node votes and may become the leader."""
 
 
 class Reluctant(msgspec.Struct, frozen=True):
-    """May lead, but waits ``factor`` times as long before it stands for election.
+    """The leadership preference of a node that should lead only if no other node can.
+
+    Attributes:
+        factor: The multiplier for the node's election timeout and bootstrap delay.
 
     Raises:
-        ConfigError: the factor is not a whole number of at least 1.
+        ConfigError: ``factor`` is not an integer from 1 to 1000.
     """
 
     factor: int = 3
@@ -74,13 +77,16 @@ class Reluctant(msgspec.Struct, frozen=True):
 
 
 class Observer(msgspec.Struct, frozen=True):
-    """Never a voter and never leads; it applies, asks and forwards commands like anybody else."""
+    """The leadership preference of a node that never votes and never leads.
+
+    An observer still replicates the log, serves queries and forwards commands.
+    """
 
 
-#: How gladly a node leads. Its own matter: members of one group may differ in it.
+#: How willing a node is to lead. It is a local setting: members of one group may differ in it.
 LeadershipPreference = Normal | Reluctant | Observer
 
-#: As a file of settings writes them.
+#: The preferences by their names in a configuration file.
 _PREFERENCES: Final[Mapping[str, LeadershipPreference]] = {
     "normal": Normal(),
     "reluctant": Reluctant(),
@@ -93,36 +99,49 @@ def _preference(value: object) -> LeadershipPreference:
         return Normal()
     if isinstance(value, Normal | Reluctant | Observer):
         return value
-    raise ConfigError(f"leadership is Normal(), Reluctant(n) or Observer(), not {value!r}")
+    raise ConfigError(f"leadership must be Normal(), Reluctant(n) or Observer(), not {value!r}")
 
 
 @dataclass(frozen=True, init=False, slots=True)
 class ConsensusConfig:
-    """The parameters of a group's consensus.
+    """The consensus parameters of a group.
 
-    The first eight are part of the group id, so every member must use the same values. ``max_voters`` and
-    ``on_state_loss`` are recorded in the log at bootstrap, and every member follows the log. The others
-    may differ between nodes. Times are kept as seconds.
+    The first eight parameters are part of the group id, so every member must use the same values.
+    ``max_voters`` and ``on_state_loss`` are recorded in the log at bootstrap, and every member
+    follows the log. The others may differ between nodes.
+
+    Pass durations as seconds or as a ``timedelta``. The attributes hold seconds.
 
     Attributes:
-        heartbeat_interval: how often a leader speaks when it has nothing to say, and how often the
-            two ends of a bond make sure of each other.
-        heartbeat_jitter: at most this is taken off each bond heartbeat's interval, at random.
-        max_missed_heartbeats: a bond is dead after so many silent intervals.
-        election_timeout: the shortest silence after which a voter stands for election.
-        election_timeout_jitter: at most this is added to it, at random.
-        bootstrap_delay: how long a node without history listens before it proposes one.
-        forward_timeout: how long commands are held while no leader accepts them, and how long the leader
-            may take to answer.
-        query_timeout: how long a strong query may take.
-        bootstrap_expect: how many nodes must meet before the group bootstraps; nodes without a log go by
-            the largest value among them. None means 1, except that a node which has reached none of its
-            bootstrap addresses does not bootstrap alone.
-        max_voters: at most so many members vote; the rest learn.
-        dead_voter_timeout: while this node leads, it replaces a voter that is silent for so long.
-        on_state_loss: what a group on memory storage does when a majority forgot: ``"block"``
-            refuses writes until somebody decides; ``"reset"`` starts a new history, as a cache may.
-        leadership: how gladly this node leads.
+        heartbeat_interval: The interval between heartbeats of an idle leader, and of an idle bond.
+            Default: 0.5 s.
+        heartbeat_jitter: The largest random amount subtracted from a bond's heartbeat interval.
+            Default: 0.15 s, or 30% of ``heartbeat_interval`` if that is less.
+        max_missed_heartbeats: The number of consecutive silent intervals that ends a bond. Default:
+            10.
+        election_timeout: The minimum time without a leader before a voter campaigns (thesis §3.4).
+            Default: 2 s.
+        election_timeout_jitter: The largest random amount added to ``election_timeout``. Default:
+            0.5 s.
+        bootstrap_delay: How long a node without a log looks for an existing cluster before it
+            bootstraps one. Default: 3 s.
+        forward_timeout: How long a command is held while no leader accepts it, and how long the
+            leader may take to reply. Default: 2 s.
+        query_timeout: How long a strong query may take. Default: 2 s.
+        bootstrap_expect: The number of nodes that must meet before the group bootstraps. Nodes
+            without a log use the largest value among them. The default, None, means 1, except that
+            a node which has reached none of its bootstrap addresses does not bootstrap alone.
+        max_voters: The largest number of voters. Further members are learners. Default: 5.
+        dead_voter_timeout: How long a voter may be silent before this node, as the leader, replaces
+            it with a learner. Default: 60 s.
+        on_state_loss: What a volatile group does when a majority of its voters has lost the log.
+            ``"block"``, the default, refuses writes until an operator restarts the remaining nodes.
+            ``"reset"`` starts a new, empty cluster, which suits a cache.
+        leadership: How willing this node is to lead. Default: `Normal`.
+
+    Raises:
+        ConfigError: A value is out of range, or two values contradict each other. The message names
+            the parameters.
     """
 
     heartbeat_interval: float
@@ -156,14 +175,6 @@ class ConsensusConfig:
         on_state_loss: Literal["block", "reset"] = "block",
         leadership: LeadershipPreference | None = None,
     ) -> None:
-        """Every default is that of the table in ``docs/reference/groups.md``.
-
-        Args:
-            heartbeat_jitter: when not given, 0.15 s, or less with short heartbeats.
-
-        Raises:
-            ConfigError: a value is out of range, or two contradict each other; names them.
-        """
         interval = seconds("heartbeat_interval", heartbeat_interval, least=0.001)
         jitter = min(0.15, 0.3 * interval) if heartbeat_jitter is None else heartbeat_jitter
         values: dict[str, Any] = {
@@ -191,12 +202,14 @@ class ConsensusConfig:
         if self.heartbeat_jitter >= self.heartbeat_interval:
             raise ConfigError(
                 f"heartbeat_jitter ({self.heartbeat_jitter} s) must be shorter than "
-                f"heartbeat_interval ({self.heartbeat_interval} s), which it shortens"
+                f"heartbeat_interval ({self.heartbeat_interval} s), from which it is "
+                "subtracted"
             )
         if self.election_timeout <= self.heartbeat_interval:
             raise ConfigError(
                 f"election_timeout ({self.election_timeout} s) must be longer than "
-                f"heartbeat_interval ({self.heartbeat_interval} s), or voters depose every leader"
+                f"heartbeat_interval ({self.heartbeat_interval} s), or voters time out "
+                "between heartbeats"
             )
         if self.dead_voter_timeout <= self.election_timeout:
             raise ConfigError(
@@ -209,60 +222,70 @@ class ConsensusConfig:
             and _require_int("bootstrap_expect", expect, 1, 1000) > self.max_voters
         ):
             raise ConfigError(
-                f"bootstrap_expect ({self.bootstrap_expect}) may not exceed max_voters "
-                f"({self.max_voters}): every founder votes"
+                f"bootstrap_expect ({self.bootstrap_expect}) must not exceed max_voters "
+                f"({self.max_voters}), because every node that bootstraps the group is a "
+                "voter"
             )
         if self.on_state_loss not in ("block", "reset"):
-            raise ConfigError(f'on_state_loss is "block" or "reset", not {self.on_state_loss!r}')
+            raise ConfigError(
+                f'on_state_loss must be "block" or "reset", not {self.on_state_loss!r}'
+            )
 
     @classmethod
     def default(cls) -> Self:
-        """The configuration in which every setting has its default."""
+        """Return the configuration with every parameter at its default."""
         return cls()
 
     @staticmethod
     def builder() -> ConsensusConfigBuilder:
-        """A builder that starts from the defaults."""
+        """Return a builder that starts from the defaults."""
         return ConsensusConfigBuilder()
 
     @classmethod
     def from_mapping(cls, settings: Mapping[str, Any]) -> Self:
-        """The configuration that these settings name; the rest keeps its default.
+        """Build a configuration from a mapping, such as the ``[consensus]`` table of a file.
+
+        Args:
+            settings: Values by parameter name. Missing parameters keep their defaults.
+                ``leadership`` may also be ``"normal"``, ``"reluctant"`` or ``"observer"``.
 
         Raises:
-            ConfigError: a name is unknown (the nearest right one is named) or a value out of range.
+            ConfigError: A name is unknown, or a value is out of range.
         """
         known = [field.name for field in fields(cls)]
         for name in settings:
             if name not in known:
                 hint = did_you_mean(name, known)
-                raise ConfigError(f"there is no consensus setting {name!r}; {hint}")
+                raise ConfigError(f"unknown consensus setting {name!r}; {hint}")
         leadership = settings.get("leadership")
         if isinstance(leadership, str):
             if leadership not in _PREFERENCES:
                 hint = did_you_mean(leadership, _PREFERENCES)
-                raise ConfigError(f"there is no leadership preference {leadership!r}; {hint}")
+                raise ConfigError(f"unknown leadership preference {leadership!r}; {hint}")
             settings = {**settings, "leadership": _PREFERENCES[leadership]}
         return cls(**settings)
 
     def with_leadership(self, preference: LeadershipPreference) -> Self:
-        """This configuration with another preference; the group's id stays the same."""
+        """Return a copy with another leadership preference. The group id does not change."""
         settings: dict[str, Any] = {f.name: getattr(self, f.name) for f in fields(self)}
         settings["leadership"] = preference
         return type(self)(**settings)
 
     def deprioritize_leadership(self) -> Self:
-        """This configuration for a node that would rather not lead.
+        """Return a copy for a node that should lead only if no other node can.
 
-        Its election timeout and its bootstrap delay are three times as long. The group id stays the same.
+        The node's election timeout and bootstrap delay become three times as long. The group id
+        does not change.
         """
         return self.with_leadership(Reluctant())
 
     def deprioritize_leadership_by(self, factor: int) -> Self:
-        """The same with timers ``factor`` times as long.
+        """Return a copy whose election timeout and bootstrap delay are ``factor`` times as long.
+
+        The group id does not change.
 
         Raises:
-            ConfigError: the factor is not a whole number of at least 1.
+            ConfigError: ``factor`` is not an integer from 1 to 1000.
         """
         return self.with_leadership(Reluctant(factor))
 
@@ -272,7 +295,12 @@ class ConsensusConfig:
         return {name: _format_component(getattr(self, name)) for name in _IN_GROUP_ID}
 
     def parameters(self, group: bytes, *, volatile: bool) -> Parameters:
-        """What the consensus core is told."""
+        """Return these settings in the form that the consensus core takes.
+
+        Args:
+            group: The group id.
+            volatile: True if this node's store loses its data when the process dies.
+        """
         preference = self.leadership
         return Parameters(
             group=group,
@@ -287,17 +315,17 @@ class ConsensusConfig:
             observer=isinstance(preference, Observer),
             volatile=volatile,
             reset_on_state_loss=self.on_state_loss == "reset",
-            # A follower verifies a message at once: this much takes it one or two milliseconds.
+            # A follower verifies a message in one step. This size takes one or two milliseconds.
             message_bytes=32 * 1024,
         )
 
 
 @dataclass(frozen=True, slots=True)
 class ConsensusConfigBuilder:
-    """Builds a `ConsensusConfig` one setting at a time. Get one from `ConsensusConfig.builder`.
+    """A builder for `ConsensusConfig`. Get one from `ConsensusConfig.builder`.
 
-    A builder is immutable: each setter returns a new builder. Durations are seconds or a ``timedelta``.
-    Values are checked by `build`, so the order of the setters does not matter.
+    The builder is immutable: each setter returns a new builder. Durations are seconds or a
+    ``timedelta``. `build` checks the values, so the order of the setters does not matter.
     """
 
     _settings: tuple[tuple[str, object], ...] = ()
@@ -306,88 +334,90 @@ class ConsensusConfigBuilder:
         return type(self)(tuple(sorted({**dict(self._settings), name: value}.items())))
 
     def with_heartbeat_interval(self, value: Seconds) -> Self:
-        """Sets the interval between heartbeats. Default: 0.5 s."""
+        """Set the interval between heartbeats. Default: 0.5 s."""
         return self._with("heartbeat_interval", value)
 
     def with_heartbeat_jitter(self, value: Seconds) -> Self:
-        """Sets the most that is taken off a bond's heartbeat interval at random. Default: 0.15 s."""
+        """Set the largest random reduction of a bond's heartbeat interval. Default: 0.15 s."""
         return self._with("heartbeat_jitter", value)
 
     def with_max_missed_heartbeats(self, value: int) -> Self:
-        """Sets the number of silent intervals that end a bond. Default: 10."""
+        """Set the number of consecutive silent intervals that ends a bond. Default: 10."""
         return self._with("max_missed_heartbeats", value)
 
     def with_election_timeout(self, value: Seconds) -> Self:
-        """Sets the silence after which a voter campaigns. Default: 2 s."""
+        """Set the minimum time without a leader before a voter campaigns. Default: 2 s."""
         return self._with("election_timeout", value)
 
     def with_election_timeout_jitter(self, value: Seconds) -> Self:
-        """Sets the most that is added to the election timeout at random. Default: 0.5 s."""
+        """Set the largest random addition to the election timeout. Default: 0.5 s."""
         return self._with("election_timeout_jitter", value)
 
     def with_bootstrap_delay(self, value: Seconds) -> Self:
-        """Sets how long a node without a log looks for peers before it bootstraps. Default: 3 s."""
+        """Set how long a node without a log looks for peers before it bootstraps. Default: 3 s."""
         return self._with("bootstrap_delay", value)
 
     def with_forward_timeout(self, value: Seconds) -> Self:
-        """Sets how long a command waits for a silent leader. Default: 2 s."""
+        """Set how long a command waits for a leader to accept it. Default: 2 s."""
         return self._with("forward_timeout", value)
 
     def with_query_timeout(self, value: Seconds) -> Self:
-        """Sets how long a strong query may take. Default: 2 s."""
+        """Set how long a strong query may take. Default: 2 s."""
         return self._with("query_timeout", value)
 
     def with_bootstrap_expect(self, value: int) -> Self:
-        """Sets the number of nodes that must meet before the group bootstraps."""
+        """Set the number of nodes that must meet before the group bootstraps."""
         return self._with("bootstrap_expect", value)
 
     def with_max_voters(self, value: int) -> Self:
-        """Sets the largest number of voters. Default: 5."""
+        """Set the largest number of voters. Default: 5."""
         return self._with("max_voters", value)
 
     def with_dead_voter_timeout(self, value: Seconds) -> Self:
-        """Sets the silence after which a learner replaces a voter. Default: 60 s."""
+        """Set how long a voter may be silent before a learner replaces it. Default: 60 s."""
         return self._with("dead_voter_timeout", value)
 
     def with_on_state_loss(self, value: Literal["block", "reset"]) -> Self:
-        """Sets what a volatile group does when a majority lost its state. Default: ``"block"``."""
+        """Set what a volatile group does when a majority has lost the log. Default: ``"block"``."""
         return self._with("on_state_loss", value)
 
     def build(self) -> ConsensusConfig:
-        """The configuration with these settings, and defaults for the others.
+        """Return the configuration with these settings, and defaults for the others.
 
         Raises:
-            ConfigError: a value is out of range, or two values contradict each other.
+            ConfigError: A value is out of range, or two values contradict each other.
         """
         return ConsensusConfig.from_mapping(dict(self._settings))
 
 
 def _require_digest(what: str, value: object) -> None:
     if not isinstance(value, Digest):
-        raise ConfigError(f"{what} has to be a Digest, such as Digest('orders 1'), not {value!r}")
+        raise ConfigError(f"{what} must be a Digest, such as Digest('orders 1'), not {value!r}")
 
 
 class GroupConfig:
-    """A group's identity: its id and the named parts that the id is made of.
+    """The identity of a group: its id and the components that the id is derived from.
 
-    The id begins with the first 24 bytes of ``BLAKE3(tag, fingerprint of the key, then for each part: its
-    name and its value, each preceded by its length as four big-endian bytes)``. The parts are, in this
-    order: the first eight parameters of `ConsensusConfig` (durations in seconds, rounded to microseconds),
-    ``machine``, and ``ticket.0``, ``ticket.1``, … for the validators in the order of `require_ticket`.
+    The id begins with the first 24 bytes of ``BLAKE3(tag, key fingerprint, components)``. Each
+    component contributes its name and its value, each prefixed with its length as four big-endian
+    bytes. The components are, in order: the first eight parameters of `ConsensusConfig` (durations
+    in seconds, rounded to microseconds), ``machine``, and ``ticket.0``, ``ticket.1``, … for the
+    validators in the order of `require_ticket`.
 
-    The id ends with the *family*: the first 8 bytes of ``BLAKE3(tag, fingerprint of the key, machine)``. By
-    it a node finds the peers that run its machine under its key with other parameters or validators.
+    The id ends with the *family*: the first 8 bytes of ``BLAKE3(tag, key fingerprint, machine)``.
+    The family lets a node detect misconfigured peers, which run the same machine under the same key
+    with other parameters or validators.
 
     Attributes:
-        group_id: the id.
-        family: the last 8 bytes of the id.
-        key: the group key.
-        consensus: the parameters.
-        auth: the ticket validators, in order.
-        parts: what the id is made of besides the key.
+        group_id: The 32-byte group id.
+        family: The last 8 bytes of the id.
+        key: The group key.
+        consensus: The consensus parameters.
+        auth: The ticket validators, in order.
+        components: The inputs of the id other than the key, as text, by name.
 
     Raises:
-        ConfigError: the machine's signature, or a validator's, is no `Digest`.
+        ConfigError: The signature of the machine or of a validator is not a `Digest`.
     """
 
     __slots__ = ("auth", "components", "consensus", "family", "group_id", "key")
@@ -417,14 +447,18 @@ class GroupConfig:
         self.group_id = Digest.from_bytes(whole[:-_FAMILY_SIZE] + self.family)
 
     def authorize_peer(self, entry: PeerEntry, now: float) -> Expiration:
-        """Until when a peer's entry carries, for each validator, a ticket that it accepts.
+        """Check that a peer holds an accepted ticket for every validator.
 
         Args:
-            now: the node's wall clock, in seconds since 1970.
+            entry: The peer's entry, which carries its tickets.
+            now: The wall-clock time, in seconds since the Unix epoch.
+
+        Returns:
+            When the authorization expires.
 
         Raises:
-            InvalidTicket: it does not; ``retry_at`` says when that may change without a change of the
-                entry.
+            InvalidTicket: A validator accepts none of the tickets. ``retry_at`` tells when the same
+                entry may become acceptable.
         """
         return valid_until(self.auth, entry, now)
 

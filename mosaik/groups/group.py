@@ -1,4 +1,4 @@
-"""A handle to a group that runs on this node."""
+"""`Group`, the application's handle to a group that runs on this node."""
 
 from __future__ import annotations
 
@@ -41,16 +41,25 @@ class _SessionProposer(NamedTuple):
 
 
 class Group(Generic[C, Q, R]):
-    """One handle of a group. Several handles may share one running group; the last one closes it.
+    """A handle to a Raft group that runs on this node. The builder's ``join()`` returns it.
 
-    Handles of the same running group are equal. A handle that is garbage collected counts as closed.
+    A command or query starts when its method is called, not when the result is awaited. Commands
+    submitted through one handle are applied in the order of the calls. Commands and queries work on
+    every member: a follower forwards commands to the leader.
 
-    What it is asked to do begins when a method is called, not when its answer is awaited, and calls on
-    one handle keep their order. Everything raises `GroupTerminated`, with the reason as its cause,
-    once the group has ended.
+    A command has one of three outcomes:
 
-    An outcome is one of three: the call returns (done); `Offline` (certainly not done; the commands
-    come back in ``error.commands``); `OutcomeUnknown` (done or not done, nobody here can tell).
+    * The call returns: the command was applied.
+    * `Offline`: the command was not applied and never will be. Retrying is safe.
+    * `OutcomeUnknown`: the command may have been applied. Use a `session` to retry safely.
+
+    Both errors carry the commands in ``error.commands``. After the group has ended on this node,
+    operations raise `GroupTerminated`, whose ``__cause__`` is the error that ended it, if any.
+
+    Several handles may share one running group, and they compare equal. Closing the last one stops
+    the group on this node. A handle that is garbage collected counts as closed and emits a
+    `ResourceWarning`. Handles are not thread-safe; use them on the event loop that joined the
+    group.
     """
 
     def __init__(self, running: RunningGroup) -> None:
@@ -62,40 +71,44 @@ class Group(Generic[C, Q, R]):
         self._open = True
         running.handles += 1
 
-    # -- what it is ---------------------------------------------------------------------------------
+    # -- state
+    # --------------------------------------------------------------------------------------
 
     @property
     def id(self) -> Digest:
-        """The group's id: equal on every node that may bond with it."""
+        """The group id. It is the same on every member."""
         return self._running.config.group_id
 
     @property
     def config(self) -> GroupConfig:
-        """Its key, its parameters, and what its id is made of."""
+        """The group's key, parameters and validators, and the components of its id."""
         return self._running.config
 
     @property
     def leader(self) -> PeerId | None:
-        """Who leads, as far as this node knows."""
+        """The current leader as this node knows it, or None if it knows of none."""
         return self._running.state.leader.value
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads."""
+        """True if this node believes that it is the leader.
+
+        A leader that is cut off learns of its successor only later, so do not use this as a lock.
+        """
         return self.leader == self._running.node.peer
 
     def bonds(self) -> Bonds:
-        """This node's bonds with other members; the view follows them."""
+        """Return a live view of this node's bonds, its connections to the other members."""
         return self._running.bonds
 
     @property
     def term(self) -> int:
-        """This node's current Raft term; 0 before the store is open."""
+        """This node's current Raft term. It is 0 until the store is open."""
         return self._running.state.term
 
     @property
     def commit_index(self) -> Index:
-        """The highest index that this node knows to be committed; never below `applied`."""
+        """The highest index that this node knows to be committed. It is never below `applied`."""
         return Index(self._running.state.commit_index)
 
     @property
@@ -105,67 +118,106 @@ class Group(Generic[C, Q, R]):
 
     @property
     def committed(self) -> Index:
-        """Another name for `applied`. The commit index is `commit_index`."""
+        """An alias of `applied`: the index of the last committed entry that this node has applied.
+
+        It is not Raft's commit index, which may be higher. That is `commit_index`.
+        """
         return self.applied
 
     @property
     def log_position(self) -> Cursor:
-        """The last entry of this node's log, committed or not."""
+        """The term and index of the last entry in this node's log, committed or not."""
         return self._running.state.log.value
 
     def when(self) -> When:
-        """Waits for the group to become something."""
+        """Return the conditions that can be awaited, as in ``await group.when().online()``."""
         return When(self._running.state, self._running.node.peer)
 
     # -- commands and queries -----------------------------------------------------------------------
 
     def execute(self, command: C) -> Pending[Applied[R]]:
-        """Replicates a command; resolves when this node's machine has applied it.
+        """Replicate a command and wait until this node's state machine has applied it.
 
-        While no leader accepts it, as during a leadership transfer, the command is held for up to
-        ``forward_timeout`` and sent again.
+        While no leader accepts the command, for example during a leadership transfer, this node
+        holds it for up to ``forward_timeout`` and retries. Cancelling the wait does not withdraw
+        the command.
+
+        Args:
+            command: A value of the state machine's command type.
 
         Returns:
-            The command's index, carrying the machine's answer as ``.result``.
+            The command's log index, with the state machine's result as ``.result``.
 
         Raises:
-            CodecError: the command is not one that the machine knows, or it is too long or too deep.
-            Offline: certainly not done. OutcomeUnknown: done or not done.
-            ClusterLost: the group forgot what it had acknowledged and refuses writes, or this node's store
-                was rolled back.
+            CodecError: The command is not of the machine's command type, is too large, or is nested
+                too deeply.
+            Offline: The command was not applied. Retrying is safe.
+            OutcomeUnknown: The command may have been applied.
+            ClusterLost: A majority of a volatile group lost the log, or this node's store was
+                rolled back.
+            GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         return self._propose([command], many=False, feed=False)
 
     def execute_many(self, commands: Sequence[C]) -> Pending[AppliedRange[R]]:
-        """Replicates commands in order, with no others between them (up to 512 of them, and 512 KiB).
+        """Replicate commands in order and wait until this node has applied all of them.
+
+        A batch of up to 512 commands and 512 KiB occupies consecutive indices. A batch is not a
+        transaction: if the leader changes, only a prefix may be applied, and the call raises
+        `OutcomeUnknown`.
+
+        Args:
+            commands: One or more values of the state machine's command type.
 
         Returns:
-            The range of their indices, carrying the machine's answers as ``.results``.
+            The range of the commands' log indices, with the state machine's results as
+            ``.results``.
 
         Raises:
-            NoCommands: there are none. Otherwise as `execute`.
+            NoCommands: ``commands`` is empty. The other errors are those of `execute`.
         """
         return self._propose(commands, many=True, feed=False)
 
     def feed(self, command: C) -> Pending[Index]:
-        """Hands a command to the leader; resolves when the leader has appended it, before it is
-        committed. Raises as `execute`."""
+        """Submit a command and wait only until the leader has appended it to its log.
+
+        The command is not committed at that point and is lost if the leader fails first. Use
+        `execute` when you need to know that it was applied.
+
+        Args:
+            command: A value of the state machine's command type.
+
+        Returns:
+            The index at which the leader appended the command.
+
+        Raises:
+            Offline: The command was not appended. The other errors are those of `execute`.
+        """
         return self._propose([command], many=False, feed=True)
 
     def feed_many(self, commands: Sequence[C]) -> Pending[IndexRange]:
-        """Hands commands to the leader; resolves when the leader has appended them. Raises as
-        `execute_many`."""
+        """Submit commands in order and wait only until the leader has appended them; see `feed`.
+
+        Args:
+            commands: One or more values of the state machine's command type.
+
+        Returns:
+            The range of indices at which the leader appended the commands.
+
+        Raises:
+            NoCommands: ``commands`` is empty. The other errors are those of `execute`.
+        """
         return self._propose(commands, many=True, feed=True)
 
     def _propose(self, commands: Sequence[C], *, many: bool, feed: bool) -> Pending[Any]:
         self._require_writable()
         commands = list(commands)
         if not commands:
-            raise NoCommands("an empty batch of commands")
+            raise NoCommands("the batch is empty; pass at least one command")
         return self._enqueue(commands, self._encode(commands), many=many, feed=feed)
 
     def _encode(self, commands: Sequence[C]) -> list[bytes]:
-        """The commands' bytes; as many as there is time for are proven, see `WriteRequest`."""
+        """Encode the commands and validate the first ones. `WriteRequest` validates the rest later."""
         payloads = self._codec.encode(commands)
         self._codec.validate(commands[:VALIDATED_PER_TURN], payloads[:VALIDATED_PER_TURN])
         return payloads
@@ -175,13 +227,14 @@ class Group(Generic[C, Q, R]):
         view = self._driver.view
         if view is not None and view.lost:
             raise ClusterLost(
-                "a majority of this group's volatile stores forgot its history, so it takes no more "
-                "commands; restart the node to forget it too"
+                "writes are disabled: a majority of the in-memory voters restarted and "
+                "lost the log. Restart this node to discard its copy"
             )
         if view is not None and view.quarantined:
             raise ClusterLost(
-                "this node's store was rolled back, as by a restored backup, so it takes no part in the "
-                "group any more; close the group and start over with a new store (`mosaik log reset`)"
+                "writes are disabled: this node's store was rolled back, for example "
+                "from a backup, so the node takes no part in the group. Close the group "
+                "and run `mosaik log reset` to rejoin as a new member"
             )
 
     def _require_open(self) -> None:
@@ -191,8 +244,8 @@ class Group(Generic[C, Q, R]):
             raise GroupTerminated(f"the group {self.id.short} is being closed on this node")
         if not self._open:
             raise GroupTerminated(
-                f"this handle of the group {self._running.config.group_id.short} was closed; the group runs "
-                "on by another one"
+                f"this handle of the group {self.id.short} is closed; use a handle that "
+                "is still open, or join again"
             )
 
     def _enqueue(
@@ -208,20 +261,27 @@ class Group(Generic[C, Q, R]):
     async def session(
         self, id: int | None = None, *, next_sequence: int | None = None
     ) -> Session[C, Q, R]:
-        """Opens a session, whose commands are applied once however often they have to be given.
+        """Open a session for exactly-once commands, or resume one after a restart.
+
+        Opening a session writes an entry to the log and retries until that succeeds. Resuming
+        returns at once.
 
         Args:
-            id, next: of one that is open, to go on with it after a restart: what `Session.id` and
-                `Session.next_sequence` said. They go together.
+            id: The saved `Session.id` of the session to resume.
+            next_sequence: Its saved `Session.next_sequence`. Pass both arguments or neither.
+
+        Returns:
+            The session. Close it with `Session.close`, or use it in ``async with``.
 
         Raises:
-            ConfigError: there is one of the two without the other.
-            ClusterLost: the group forgot what it had acknowledged and refuses writes, or this node's store
-                was rolled back.
+            ConfigError: Only one of the two arguments was passed.
+            ClusterLost: A majority of a volatile group lost the log, or this node's store was
+                rolled back.
+            GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         if (id is None) != (next_sequence is None):
             raise ConfigError(
-                "a session goes on from its id and its next number: keep both, and give both"
+                "resuming a session needs both id and next_sequence; save both and pass both"
             )
         proposer = _SessionProposer(self._encode_canonical, self._propose_payload, self.when)
         if id is None or next_sequence is None:
@@ -229,36 +289,43 @@ class Group(Generic[C, Q, R]):
         return Session(proposer, id, next_sequence=skip_ahead(next_sequence))
 
     def _propose_payload(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
-        """Replicates a payload as it is, for a `Session`; outcomes as `execute` tells them."""
+        """Replicate an encoded payload unchanged, with the outcomes of `execute`."""
         self._require_writable()
         return self._enqueue([command], [payload], many=False, feed=False)
 
     def _encode_canonical(self, command: C) -> bytes:
-        """A command's bytes, proven to be one that the machine can read, for a `Session`: whoever gives it
-        again after a restart has to come to the same.
+        """Validate a command and return an encoding that is equal in every process.
 
-        Raises:
-            CodecError: it is not one, or it is too long or too deep.
+        A session recognizes a retry by its bytes, and the retry may come from a restarted process.
         """
         _ = self._encode([command])
         return self._codec.encode_canonical(command)
 
     def query(self, query: Q, consistency: Consistency = Consistency.STRONG) -> Pending[R]:
-        """Asks the state machine.
+        """Run a read-only query on this node's state machine.
+
+        An exception from the machine's ``query()`` is raised where the result is awaited. It does
+        not affect the group.
 
         Args:
-            query: the question.
-            consistency: what the answer may miss, see `Consistency`.
+            query: A value of the state machine's query type.
+            consistency: ``STRONG`` for a linearizable read (thesis §6.4), or ``WEAK`` for an
+                immediate read of this node's state, which may be stale.
+
+        Returns:
+            The state machine's result.
 
         Raises:
-            QueryOffline: a strong answer could not be had in time.
-            ConfigError: there is no such consistency.
+            QueryOffline: A strong query did not complete within ``query_timeout``. Retrying is
+                safe.
+            ConfigError: ``consistency`` is not a `Consistency` value.
+            GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         try:
             wanted = Consistency(consistency)
         except ValueError as error:
             raise ConfigError(
-                f"there is no consistency {consistency!r}; say Consistency.STRONG or Consistency.WEAK"
+                f"unknown consistency {consistency!r}; use Consistency.STRONG or Consistency.WEAK"
             ) from error
         self._require_open()
         pending: Pending[R] = Pending(loop=self._loop)
@@ -269,88 +336,118 @@ class Group(Generic[C, Q, R]):
             run_query(self._running.machine.query, query, pending)
         return pending
 
-    # -- for whoever looks after it -----------------------------------------------------------------
+    # -- inspection and backup
+    # ----------------------------------------------------------------------
 
     async def inspect(self) -> GroupReport:
-        """Where the group stands on this node: who leads, who counts, the log and its store.
+        """Return a report of this node's view of the group: leader, members, log and store.
 
         Raises:
-            StorageUnavailable: its store is not open.
+            StorageUnavailable: The store is not open.
         """
         return await report_on(self._running)
 
     def stream_backup(self) -> AsyncGenerator[bytes, None]:
-        """A backup of what is committed, a piece at a time; see `backup`."""
+        """Return the bytes of a backup as a stream of chunks. See `backup` for content and errors."""
         return stream_group(self._running)
 
     async def backup(self, path: str | os.PathLike[str]) -> int:
-        """Writes all that is committed into a new file, while the group goes on.
+        """Write the committed log to a new file while the group keeps running.
 
-        `mosaik log restore` makes a store of it. Whoever can read the file can read every command.
+        The backup holds every command that was acknowledged before the call. If a volatile group
+        has lost its majority, it holds this node's whole log. Restore it with ``mosaik log
+        restore``. The file is not encrypted.
+
+        Args:
+            path: The file to create.
 
         Returns:
-            The file's size in bytes.
+            The size of the file in bytes.
 
         Raises:
-            StorageUnavailable: there is such a file, it cannot be written, or the store is not open.
-            StorageFull: there is no room for it. CorruptEntry: an entry is damaged.
+            StorageUnavailable: The file exists or cannot be written, the store is not open, or this
+                node could not catch up with the leader in time.
+            StorageFull: The disk is full.
+            CorruptEntry: An entry of the log is corrupt.
         """
         return await write_backup(Path(path), self.stream_backup())
 
     # -- membership ---------------------------------------------------------------------------------
 
     async def transfer_leadership(self, peer: PeerId | None = None) -> None:
-        """Hands leadership to ``peer``, or to the voter that has most of the log.
+        """Transfer leadership to another voter (thesis §3.10). Call this on the leader.
+
+        Commands and queries that are submitted meanwhile are held and go to the new leader.
+
+        Args:
+            peer: The transfer target. By default, the leader picks the most suitable voter.
 
         Raises:
-            GroupError: this node does not lead, or the other did not take over.
+            GroupError: This node is not the leader, or the target did not take over.
+            OutcomeUnknown: The request timed out. The transfer may still happen.
         """
         self._require_open()
         await self._running.transfer(peer)
 
     async def remove(self, peer: PeerId) -> None:
-        """Removes a peer's replica from the group, as one that will not come back.
+        """Remove another member from the group permanently. Any member may call this.
 
-        Stop the peer first: one that still runs here and has the key asks to be taken in again.
+        Stop the peer first. A peer that is still running and has the group key joins again.
+
+        Args:
+            peer: The member to remove.
 
         Raises:
-            GroupError: it is no member, or it is this node's own.
-            OutcomeUnknown: no leader answered; it may still happen.
+            GroupError: ``peer`` is not a member, or is this node. Use `leave` for this node.
+            OutcomeUnknown: No leader replied in time. The removal may still happen.
         """
         self._require_open()
         await self._running.remove(peer)
 
     async def leave(self, *, end_cluster: bool = False) -> None:
-        """Leaves the group for good: this node's replica is removed and its log forgotten.
+        """Leave the group permanently: remove this node from the membership and delete its log.
+
+        Pending commands and queries first get up to ``forward_timeout`` to finish. To stop the node
+        temporarily, use `close` instead.
 
         Args:
-            end_cluster: leave even as the only voter, and with it end the history and all it holds.
+            end_cluster: Leave even if this node is the only voter. That ends the cluster and
+                discards its data.
 
         Raises:
-            LastVoter: this is the only voter; the group goes on here. OutcomeUnknown: no leader answered; the
-                group goes on here, and ends if the replica is removed after all. (If its store failed,
-                the wish is forgotten, and it joins again.)
-            StorageUnavailable: the replica was removed, and its store failed before the log was forgotten.
+            LastVoter: This node is the only voter and ``end_cluster`` is false. The group keeps
+                running.
+            OutcomeUnknown: No leader replied in time. The group keeps running, and ends on this
+                node if the removal still happens. If the store failed meanwhile, the request is
+                dropped and a removed node joins again.
+            StorageUnavailable: The node was removed, but its log could not be deleted.
         """
         self._require_open()
         await self._running.leave(end_cluster=end_cluster)
         self._open = False
         self._running.handles -= 1
 
-    # -- the end ------------------------------------------------------------------------------------
+    # -- closing
+    # ------------------------------------------------------------------------------------
 
     async def close(self) -> None:
-        """Closes this handle. With the last one the group pauses on this node.
+        """Close this handle. Closing the last handle stops the group on this node.
 
-        Commands and queries that are still open get up to ``forward_timeout`` to finish.
-        A pause changes nothing for the others but that this replica is silent: it hands leadership
-        over first and keeps its vote, unless the leader replaces it with a learner or removes it from an even
-        number of voters. A replica on memory storage leaves instead, unless it is the last voter.
-        A voter without which a learner could not be promoted first waits up to 12 heartbeats for that.
-        Closing once more only waits until the first has come to its end.
+        The node stops gracefully:
+
+        1. If the other voters need this one for the quorum that promotes a learner, it waits up to
+           12 heartbeat intervals for the promotion.
+        2. Pending commands and queries get up to ``forward_timeout`` to finish.
+        3. A leader transfers leadership.
+
+        A durable replica stays a member and can join again with its log. It keeps its vote, unless
+        the leader replaces it with a learner or removes it from an even number of voters. A
+        volatile replica leaves the group, unless it is the last voter.
+
+        Calling `close` again waits for the first call to finish.
         """
         if self._pid != os.getpid():
-            return  # a forked child's copy; the replica is the parent's
+            return  # In a forked child, the replica still belongs to the parent.
         if not self._open:
             if self._running.handles == 0:
                 await self._running.wait_ended()
@@ -382,7 +479,7 @@ class Group(Generic[C, Q, R]):
     def __del__(self) -> None:
         if getattr(self, "_open", False) and self._pid == os.getpid():
             has_ended = self._running.has_ended
-            self._running.handle_dropped()  # first: a warning filter may raise
+            self._running.handle_dropped()  # Before warning, because a warning filter may raise.
             if not has_ended:
                 warnings.warn(
                     f"{self!r} was never closed", ResourceWarning, stacklevel=2, source=self

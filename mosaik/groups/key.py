@@ -1,4 +1,4 @@
-"""The group key: the one secret that members share, and how its possession is proven."""
+"""The group key: the secret that members share, and the proof that a peer knows it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ __all__ = ["GroupKey", "HasSignature"]
 _FINGERPRINT: Final = b"mosaik group key fingerprint 1"
 _PROOF: Final = b"mosaik group key proof 1"
 _SALT: Final = b"mosaik group key passphrase 1\0"
-#: scrypt's cost: 32 MiB and about a tenth of a second for each guess (RFC 7914 §2).
+#: The scrypt cost: 32 MiB and about 0.1 s per guess (RFC 7914 §2).
 _SCRYPT_N: Final = 2**15
 _SCRYPT_MEMORY: Final = 64 * 1024 * 1024
 _MAX_FILE: Final = 4096
@@ -28,66 +28,79 @@ _WRITTEN: Final = re.compile(rb"[0-9a-fA-F]{64}")
 
 @runtime_checkable
 class HasSignature(Protocol):
-    """Anything with a signature that two nodes agree on, as a ticket validator has."""
+    """An object with a signature that is equal on every node, such as a ticket validator."""
 
     @property
     def signature(self) -> bytes | Callable[[], bytes]:
-        """Names its kind and all that changes its meaning. An attribute or a method."""
+        """A digest of the object's kind and settings. It may be an attribute or a method."""
         ...
 
 
 class GroupKey:
-    """A 32-byte secret. Whoever knows it may bond with the group's members.
+    """The 32-byte secret that a node must know to join a group.
 
-    ``repr`` and ``str`` never show the secret. `reveal` returns it, and `from_secret` takes that text. A
-    pickle contains the secret, so that a key can be passed to a worker process; protect it like the key.
+    ``repr`` and ``str`` never show the secret. `reveal` returns it as text, which `from_secret`
+    accepts. A pickle contains the secret, so that a key can be passed to a worker process. Protect
+    the pickle like the key.
+
+    Args:
+        secret: The 32 bytes of the key. Most callers use `generate` or a ``from_`` method instead.
+
+    Raises:
+        ConfigError: ``secret`` is not 32 bytes long, or is all zeros.
     """
 
     __slots__ = ("_secret", "fingerprint")
 
     def __init__(self, secret: bytes) -> None:
         if len(secret) != DIGEST_SIZE:
-            raise ConfigError(f"a group key has {DIGEST_SIZE} bytes, not {len(secret)}")
+            raise ConfigError(f"a group key must have {DIGEST_SIZE} bytes, not {len(secret)}")
         if not any(secret):
-            raise ConfigError("a group key of 32 zero bytes is no secret; use GroupKey.generate()")
+            raise ConfigError("a group key must not be all zero bytes; use GroupKey.generate()")
         self._secret = bytes(secret)
         self.fingerprint: Final = Digest.hash(_FINGERPRINT, self._secret)
-        """Names the key without giving it away; goes into the group's id."""
+        """A public hash that identifies the key. It is an input of the group id."""
 
     @classmethod
     def generate(cls) -> Self:
-        """A new random key. Hand `reveal`'s text to the other members over a channel you trust."""
+        """Return a new random key. Share it with the other members over a trusted channel."""
         return cls(os.urandom(DIGEST_SIZE))
 
     @classmethod
     def from_secret(cls, secret: str | bytes) -> Self:
-        """The key that `reveal` showed, or a key from any other secret that nobody can guess.
+        """Return the key for the output of `reveal`, or for another high-entropy secret.
 
-        64 hex digits are taken as they are; anything else is hashed once. A word that a person could
-        think of belongs into `from_passphrase`: a group's id is public, and guessing is fast here.
+        Use `from_passphrase` for anything that a person made up. The group id is public, so a weak
+        secret can be guessed offline, and this method does not slow guessing down.
+
+        Args:
+            secret: 64 hex digits, which are used as they are. Any other value is hashed once.
 
         Raises:
-            ConfigError: it is empty.
+            ConfigError: ``secret`` is empty.
         """
         if not secret:
-            raise ConfigError("a group key needs a secret; GroupKey.generate() makes one")
+            raise ConfigError(
+                "the secret of a group key must not be empty; use GroupKey.generate()"
+            )
         return cls(Digest(secret))
 
     @classmethod
     def from_passphrase(cls, passphrase: str, *, salt: str = "") -> Self:
-        """A key from words that a person remembers, made slow to guess with scrypt.
+        """Derive a key from a passphrase with scrypt (RFC 7914).
 
-        It takes about a tenth of a second and blocks: call it before the event loop has work to do.
+        The call blocks for about 0.1 s, so make it before the event loop has other work.
 
         Args:
-            passphrase: the words; equal words and salt make equal keys.
-            salt: anything that tells this group from others with the same words, such as its name.
+            passphrase: The passphrase. The same passphrase and salt always give the same key.
+            salt: Text that distinguishes this group from others with the same passphrase, such as
+                its name.
 
         Raises:
-            ConfigError: the passphrase is empty.
+            ConfigError: ``passphrase`` is empty.
         """
         if not passphrase:
-            raise ConfigError("an empty passphrase is no secret")
+            raise ConfigError("the passphrase of a group key must not be empty")
         derived = hashlib.scrypt(
             passphrase.encode(),
             salt=_SALT + salt.encode(),
@@ -101,21 +114,23 @@ class GroupKey:
 
     @classmethod
     def from_validator(cls, validator: HasSignature) -> Self:
-        """A key that everybody derives who is configured with the same validator.
+        """Derive a key from a ticket validator. Nodes with the same validator get the same key.
 
-        It keeps groups with different validators apart, and no more: **it is no secret** unless the
-        validator was made from one.
+        The key separates groups that have different validators. **In general it is not secret**:
 
-        * With keys that only verify (`Es256`, `EdDsa`) and names of issuers, all that it is made of is
-          public, so anybody can compute it. Who may bond is then decided by tickets alone.
-        * With a key that signs, too (`Hs256`), it is as secret as that key; but whoever holds the validator
-          can make himself any ticket, so the tickets add nothing to it.
-        * With a key set, the keys do not enter: the key stays when they are exchanged.
-        * A validator's signature is kept beside the log, and commands for operators show it. Whoever has
-          seen it can compute the key.
+        * If the validator has only public keys (`Es256`, `EdDsa`), anyone can compute the key.
+          Tickets alone then decide who may join.
+        * If it has a symmetric key (`Hs256`), the group key is as secret as that key. But a holder
+          of that key can also issue any ticket, so tickets add no protection.
+        * The keys of a key set are not an input, so rotating them does not change the group key.
+        * The validator's signature is stored with the log and shown by operator commands. Anyone
+          who sees it can compute the key.
 
-        So always call `require_ticket` with the same validator, and where a stranger must not even get as
-        far as showing a ticket, use a key of `generate` instead.
+        Always call `require_ticket` with the same validator. Use `generate` instead if unauthorized
+        peers must not get as far as presenting a ticket.
+
+        Args:
+            validator: The validator whose signature the key is derived from.
         """
         member = validator.signature
         signature = member() if callable(member) else member
@@ -123,39 +138,41 @@ class GroupKey:
 
     @classmethod
     def from_file(cls, path: str | Path, *, allow_group_access: bool | None = None) -> Self:
-        """The key in a file that `write_file` or ``mosaik key generate`` made: 64 hex digits.
+        """Read a key from a file that `write_file` or ``mosaik key generate`` created.
 
-        White space around them is ignored. Anything else is refused: what was cut short would be another key,
-        and easier to guess.
+        The file must hold exactly 64 hex digits, apart from surrounding white space. A truncated
+        file is refused, because it would give another, weaker key.
 
         Args:
-            path: the file.
-            allow_group_access: accept a file that its group can access. None takes the value from
-                ``MOSAIK_NETWORK__ALLOW_GROUP_ACCESS``.
+            path: The key file.
+            allow_group_access: Accept a file that its Unix group can access. None takes the value
+                from ``MOSAIK_NETWORK__ALLOW_GROUP_ACCESS``.
 
         Raises:
-            ConfigError: it cannot be read, is another user's, holds no key, or others may read it.
+            ConfigError: The file cannot be read, belongs to another user, is accessible to other
+                users, or does not hold a key.
         """
         text = read_secret_file(
             path, "group key", limit=_MAX_FILE, allow_group_access=allow_group_access
         ).strip()
         if _WRITTEN.fullmatch(text) is None:
             raise ConfigError(
-                f"the group key file {path} does not hold {2 * DIGEST_SIZE} hexadecimal digits; copy it from "
-                "another member again, or write a key of your own with GroupKey.write_file"
+                f"the group key file {path} does not hold {2 * DIGEST_SIZE} hexadecimal "
+                "digits; copy it again from another member, or create one with "
+                "GroupKey.write_file"
             )
         return cls.from_secret(text)
 
     def write_file(self, path: str | Path) -> None:
-        """Writes the secret to a new file that `from_file` reads, readable by its owner alone.
+        """Write the secret to a new file that only its owner can read. `from_file` reads it back.
 
         Raises:
-            ConfigError: the file exists, or cannot be made.
+            ConfigError: The file exists or cannot be created.
         """
         write_new_file(path, "group key", f"{self.reveal()}\n".encode())
 
     def reveal(self) -> str:
-        """The secret as 64 hex digits, to store it or hand it to another member."""
+        """Return the secret as 64 hex digits, to store it or to share it with another member."""
         return self._secret.hex()
 
     def proof(
@@ -168,14 +185,24 @@ class GroupKey:
         network: bytes,
         group: bytes,
     ) -> bytes:
-        """What only a holder of this key can say, and only on this link.
+        """Compute the proof that one end of a link knows this key. The bond handshake uses it.
 
-        An HMAC-SHA256 over fields of fixed width, so no two sets of them read alike. ``binding`` is
-        fresh for each link, and the role keeps a proof from being sent back to who made it.
+        The proof is an HMAC-SHA256 (RFC 2104) over fixed-width fields, so its input is unambiguous.
+
+        Args:
+            binding: The link's channel binding. It is unique per link, which prevents replay.
+            initiator: The peer that dialled.
+            acceptor: The peer that was dialled.
+            by_initiator: True for the initiator's proof. Including the role prevents reflection.
+            network: The network id.
+            group: The group id.
+
+        Raises:
+            ConfigError: A field is not 32 bytes long.
         """
         fields = (binding, initiator, acceptor, network, group)
         if any(len(field) != DIGEST_SIZE for field in fields):
-            raise ConfigError("every field of a group key proof has 32 bytes")
+            raise ConfigError("every field of a group key proof must have 32 bytes")
         role = b"\1" if by_initiator else b"\2"
         return hmac.digest(self._secret, b"".join((_PROOF, role, *fields)), "sha256")
 

@@ -1,4 +1,4 @@
-"""The groups of one node."""
+"""`Groups`, the registry of the groups that run on one node."""
 
 from __future__ import annotations
 
@@ -31,18 +31,19 @@ Q = TypeVar("Q")
 R = TypeVar("R")
 
 
-#: Which replica's state a machine is, by its identity; whoever runs holds on to it.
+#: The running group that uses each machine instance, by the instance's ``id()``. The group keeps
+#: the instance alive, so the id is not reused while the item exists.
 _machines: Final[WeakValueDictionary[int, RunningGroup]] = WeakValueDictionary()
 
 
 class Groups:
-    """Joins groups on a node, and gives each accepted link to the group that it names.
+    """The groups of one node, and the entry point for joining one.
 
-    Get it from ``network.groups()``.
+    Get it from ``network.groups()``, and start with `with_key`.
 
     Args:
-        node: where they run.
-        auth: judge the tickets that the configuration asks for, in every group.
+        node: The node that hosts the groups.
+        auth: The ticket validators of the node's configuration. They apply to every group.
     """
 
     def __init__(self, node: HostNode, auth: Sequence[TicketValidator] = ()) -> None:
@@ -55,15 +56,22 @@ class Groups:
         node.accept(PROTOCOL, self._acceptor.accept)
 
     def with_key(self, key: GroupKey) -> KeyStage:
-        """Begins to describe a group; see `mosaik.groups.builder`.
+        """Start building a group; see `mosaik.groups.builder`.
+
+        Args:
+            key: The secret that all members of the group share.
+
+        Returns:
+            The first builder stage. It starts from the consensus parameters and ticket validators
+            of the node's configuration.
 
         Raises:
-            ConfigError: it is not a `GroupKey`, or the configured parameters contradict each other.
+            ConfigError: ``key`` is not a `GroupKey`, or the configured parameters are invalid.
         """
         if not isinstance(key, GroupKey):  # pyright: ignore[reportUnnecessaryIsInstance]  # for the untyped
             raise ConfigError(
-                "with_key takes a GroupKey: GroupKey.generate(), from_secret(), from_passphrase() or "
-                f"from_file(), not {type(key).__name__}"
+                f"with_key takes a GroupKey, not {type(key).__name__}; use "
+                "GroupKey.generate(), from_secret(), from_passphrase() or from_file()"
             )
         configured = ConsensusConfig.from_mapping(self._node.consensus)
         return KeyStage(self, key, configured, self._auth)
@@ -71,12 +79,15 @@ class Groups:
     def join(
         self, config: GroupConfig, machine: StateMachine[C, Q, R], storage: StorageChoice
     ) -> Group[C, Q, R]:
-        """A handle to a group, which begins to run here if it does not yet. Use the builder.
+        """Return a handle to a group, and start the group if it is not running.
+
+        The builder calls this method. Applications use `with_key`.
 
         Raises:
-            ConfigError: the store is durable and the node's identity is not, or the node is closed.
-            JoinConflict: the group runs here with another machine, another storage, or other keys of a
-                ticket's issuer; or the machine is another group's, or another node's.
+            ConfigError: The store is durable but the node's identity is not, or the network is
+                closed.
+            JoinConflict: The group is running on this node with another machine class, storage or
+                set of issuer keys, or another replica is using this machine instance.
         """
         if self._closed:
             raise ConfigError("the network is closed; join groups while it is open")
@@ -103,7 +114,7 @@ class Groups:
         return Group(running)
 
     def validators(self) -> list[TicketValidator]:
-        """Returns the ticket validators of all groups that run on this node."""
+        """Return the ticket validators of all groups that run on this node."""
         return [each for running in self._active.values() for each in running.config.auth]
 
     def _on_ended(self, running: RunningGroup) -> None:
@@ -111,7 +122,7 @@ class Groups:
             del self._active[running.config.group_id]
 
     def _on_poisoned(self, reporter: RunningGroup, error: StoragePoisoned) -> None:
-        """All groups of a poisoned store let go of it, or none could open it again."""
+        """Make every group release a poisoned store. It cannot be reopened while one holds it."""
         store = reporter.store
         for running in list(self._active.values()):
             if running is not reporter and running.store is store:
@@ -127,7 +138,7 @@ class Groups:
             running.bonds.refused[code.name] += 1
 
     async def close(self) -> None:
-        """Closes every group."""
+        """Close all groups gracefully, as `Group.close` does. `Network` calls this when it closes."""
         self._closed = True
         self._acceptor.close()
         await asyncio.gather(*(running.close() for running in list(self._active.values())))
@@ -135,19 +146,16 @@ class Groups:
 
 
 def _require_unused(machine: StateMachine[Any, Any, Any], previous: RunningGroup | None) -> None:
-    """A machine holds the state of one replica: two would each apply their commands to it.
+    """Raise `JoinConflict` if another replica in this process uses the machine instance.
 
-    Args:
-        before: an earlier run of the same group, which ends before the next one begins.
-
-    Raises:
-        JoinConflict: it belongs to another replica that runs in this process.
+    Both replicas would apply their logs to it. ``previous``, the earlier run of the same group, is
+    exempt because it ends before the new run starts.
     """
     user = _machines.get(id(machine))
     if user is not None and user is not previous and not user.task.done():
         raise JoinConflict(
-            f"this {type(machine).__name__} object is the state of a replica in {user.config} already; give "
-            "each replica one of its own"
+            f"this {type(machine).__name__} instance is already the state of a replica in "
+            f"{user.config}; create one instance per replica"
         )
 
 
@@ -160,17 +168,20 @@ def _require_same(
     group = running.config.group_id.short
     if type(machine) is not type(running.machine):
         raise JoinConflict(
-            f"the group {group} runs here with a {type(running.machine).__name__} and cannot be joined "
-            f"with a {type(machine).__name__}, although both have one signature()"
+            f"the group {group} is running on this node with a "
+            f"{type(running.machine).__name__} and cannot be joined with a "
+            f"{type(machine).__name__}, although their signatures are equal; use the same "
+            "class, or close the group first"
         )
     if not storage.same_as(running.storage):
         raise JoinConflict(
-            f"the group {group} runs here on the storage {running.storage} and cannot be joined with "
-            f"{storage}; close it first"
+            f"the group {group} is running on this node with the storage "
+            f"{running.storage} and cannot be joined with {storage}; close it first"
         )
-    # A key set enters the group's id by its name, so its keys may be others.
+    # Only the name of a key set is part of the group id, so the keys may differ.
     if not all(map(has_same_keys, running.config.auth, config.auth)):
         raise JoinConflict(
-            f"the group {group} runs here with other keys for its tickets than it is joined with; exchange "
-            "them with replace_keys() at the validator that it runs with, or close the group first"
+            f"the group {group} is running on this node with other ticket issuer keys; "
+            "call replace_keys() on the running group's validator, or close the group "
+            "first"
         )

@@ -1,4 +1,4 @@
-"""What a caller waits for."""
+"""The types in which commands and queries return their results."""
 
 from __future__ import annotations
 
@@ -17,10 +17,13 @@ T = TypeVar("T")
 
 
 class Consistency(StrEnum):
-    """What a query's answer may miss.
+    """The consistency level of a query.
 
-    ``WEAK`` answers from this node's state at once, even while it is cut off. ``STRONG`` answers from
-    a state that holds every command that was acknowledged anywhere before the query began.
+    Attributes:
+        WEAK: Read this node's state at once. The result may be stale, but the read works without a
+            leader.
+        STRONG: Read linearizably (thesis §6.4). The result reflects every command that was
+            acknowledged on any node before the query began.
     """
 
     WEAK = "weak"
@@ -49,29 +52,32 @@ class AppliedRange(IndexRange, Generic[R]):
 
 
 class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
-    """An answer on its way.
+    """The awaitable result of an operation that has already started.
 
-    The work has begun when this is made: awaiting it only waits, and dropping or cancelling it takes
-    nothing back. It is a future that may also be given to ``asyncio.create_task`` or a ``TaskGroup``,
-    which take coroutines only; ``asyncio.wait`` refuses it as it does every coroutine.
+    Awaiting it only waits. Dropping or cancelling it does not stop the operation.
+
+    It is both a future and a coroutine, so ``asyncio.create_task`` and ``TaskGroup.create_task``
+    accept it. ``asyncio.wait`` rejects it, as it rejects every coroutine; wrap it in a task first.
     """
 
     __slots__ = ("_steps",)
     _steps: Generator[Any, None, T]
 
     def set_exception(self, exception: type[BaseException] | BaseException, /) -> None:
-        """Ends with an error, whatever it is. A `StopIteration`, which no future may end with, becomes a
-        `RuntimeError` as in a generator (PEP 479). So does a `CancelledError`: whoever awaits this would seem
-        to be cancelled himself."""
+        """Fail the future with any exception.
+
+        Two exceptions are wrapped in a `RuntimeError`. Futures reject `StopIteration` (PEP 479),
+        and `CancelledError` would make the awaiting task appear to be cancelled.
+        """
         if isinstance(exception, StopIteration | asyncio.CancelledError):
             name = type(exception).__name__
-            substitute = RuntimeError(f"{name} was raised where an answer was due")
+            substitute = RuntimeError(f"the operation raised {name}")
             substitute.__cause__ = exception
             exception = substitute
         super().set_exception(exception)
 
     def send(self, value: Any, /) -> Any:
-        """One step of the task that drives this as its coroutine."""
+        """Advance one step when a task runs this object as its coroutine."""
         try:
             steps = self._steps
         except AttributeError:
@@ -85,10 +91,10 @@ class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
         tb: TracebackType | None = None,
         /,
     ) -> Any:
-        """The task that drives this was cancelled; what this waits for goes on."""
+        """Raise an exception in the task that runs this object. The operation continues."""
         if isinstance(typ, BaseException):
             raise typ
         raise val if isinstance(val, BaseException) else typ()
 
     def close(self) -> None:
-        """Nothing to release."""
+        """Do nothing. The coroutine protocol requires this method."""

@@ -1,4 +1,7 @@
-"""A client's side of a session: commands that are applied once, however often they have to be given."""
+"""The client side of sessions, which make commands exactly-once (thesis §6.3).
+
+The replicated side is `mosaik.groups.runtime.session_table`.
+"""
 
 from __future__ import annotations
 
@@ -36,13 +39,14 @@ C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
 
-#: Commands of one session that may be under way. Half of what replicas remember, so that stragglers fit.
+#: The limit on concurrent commands in a session. It is half of the results that replicas cache,
+#: which leaves room for commands that finish late.
 _MAX_CONCURRENT: Final = MAX_RESULTS // 2
-#: Bytes of the random number by which a session leaps over numbers that other processes may have used.
+#: The size in bytes of the random offset that `skip_ahead` adds.
 _SKIP_BYTES: Final = 5
-#: How long a client waits, at most, before it tries again after nobody took its command. Seconds.
+#: The longest pause before a command is retried, in seconds.
 _RETRY_DELAY: Final = 0.1
-#: How long it waits for a leader before it asks again whether there can be one. Seconds.
+#: Seconds to wait for the group to come online before retrying anyway.
 _ONLINE_TIMEOUT: Final = 2.0
 
 
@@ -63,50 +67,63 @@ class Proposer(Protocol):
 
 
 class Session(Generic[C, Q, R]):
-    """Commands that are applied once (thesis §6.3). `Group.session` opens one.
+    """A client session, in which each command is applied exactly once (thesis §6.3).
 
-    Where `Group.execute` raises `OutcomeUnknown`, a session gives the command again under the same number,
-    until it knows. Commands that are given before the first was answered may be applied in any order: await
-    one before the next where it matters.
+    `Group.session` opens one. Each command gets a sequence number. Where `Group.execute` would
+    raise `Offline` or `OutcomeUnknown`, the session retries under the same sequence number.
+    Replicas recognize a duplicate and return its original result.
+
+    Concurrent commands of a session may be applied in any order. If the order matters, await each
+    command before submitting the next.
+
+    To survive a crash of the client, save `id` and a number from `reserve` before executing a
+    command. After the restart, resume the session and execute the same command with that number.
 
     Attributes:
-        id: names it: a number that was drawn when it was opened.
+        id: The session's id, a random 63-bit integer.
     """
 
     def __init__(self, proposer: Proposer, id: int, *, next_sequence: int = 1) -> None:
         self._proposer = proposer
         self.id: Final = id
         self._next_sequence = next_sequence
-        #: Numbers that were reserved and not given yet. Of all dicts this one finds its first key at once.
+        #: Sequence numbers that are reserved but not yet submitted. Unlike a dict, an OrderedDict
+        #: finds its first key in constant time after many deletions.
         self._reserved: OrderedDict[int, None] = OrderedDict()
-        #: The highest number that was given here.
+        #: The highest sequence number that this object has submitted.
         self._highest = 0
-        #: Given numbers without an answer: replicas keep what they answer to these, and to those after them.
+        #: Submitted sequence numbers without a result. Replicas keep the results from the lowest of
+        #: these.
         self._unanswered: set[int] = set()
-        #: Those of them that somebody waits for. The others were given up, and may be asked for later.
+        #: The unanswered numbers that a caller is awaiting. The others timed out and may be
+        #: retried.
         self._awaited: set[int] = set()
         self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
-        #: Whether a command was given here under a new number. Before that, whoever went on with the session
-        #: may ask for any answer that is still kept, in any order.
+        #: True once this object has submitted a new sequence number. Until then, the caller of a
+        #: resumed session may ask for any cached result in any order, so none may be discarded.
         self._has_submitted = False
         self._closed = False
 
     @property
     def next_sequence(self) -> int:
-        """The lowest number that is free. Whoever keeps it, with `id`, can go on after a restart.
+        """The lowest unused sequence number. Save it with `id` to resume the session later.
 
-        It leaps there: new commands then have numbers that no process before can have used.
+        A resumed session skips far ahead of the saved value, so that new commands do not reuse
+        numbers of the previous process.
         """
         return self._next_sequence
 
     def reserve(self) -> int:
-        """Takes a number for one command, which is then given by ``execute(command, sequence=sequence)``.
+        """Reserve a sequence number for a later ``execute(command, sequence=...)``.
 
-        Whoever may die in between keeps it, with `id`, before he gives the command: the next process gives it
-        again under the same number.
+        Save the number and `id` before executing the command. After a crash, the next process can
+        then retry the command under the same number.
 
-        Give them in about this order: no command can be given that is 1,024 numbers ahead of the lowest one
-        that was reserved and has not been given yet (`SessionFull`).
+        Use reserved numbers roughly in order. `execute` raises `SessionFull` for a number that is
+        1,024 or more ahead of the lowest reserved number that is still unused.
+
+        Returns:
+            The sequence number.
         """
         sequence, self._next_sequence = self._next_sequence, self._next_sequence + 1
         self._reserved[sequence] = None
@@ -115,32 +132,40 @@ class Session(Generic[C, Q, R]):
     async def execute(
         self, command: C, *, sequence: int | None = None, timeout: float | None = None
     ) -> Applied[R]:
-        """Replicates a command, and gives it again until it is applied.
+        """Replicate a command exactly once, retrying until its result is known.
 
         Args:
-            number: one that was reserved for it, here or by a process that is gone; the next free one when
-                not given.
-            timeout: give up after so many seconds; without, it takes as long as it takes.
+            command: A value of the state machine's command type.
+            sequence: A number from `reserve`, possibly of an earlier process. By default, the
+                command gets the next unused number.
+            timeout: Seconds after which to give up. By default, there is no limit.
 
         Returns:
-            Where the command was applied, the first time, and what the machine answered.
+            The log index at which the command was applied, with the state machine's result as
+            ``.result``. A retry returns the original index and result.
 
         Raises:
-            SessionExpired: replicas have forgotten the session.
-            SessionFull: certainly not done; a number that was reserved long before has to be given first.
-            Offline: the time passed before there was room among the commands under way: certainly not done.
-            SequenceConflict: another command was given under this number before; this one was not applied.
-            OutcomeUnknown: the time passed, and the command may be given again under its number; or it has
-                a number that the session had an answer for.
-            CodecError: the command is not one that the machine knows, or it is too long.
-            ConfigError: no session has such a number.
-            ClusterLost: this node takes no more commands. GroupTerminated: the group ended on it.
+            OutcomeUnknown: The timeout expired; retry with the same ``sequence`` to learn the
+                outcome. Or the result for ``sequence`` is no longer cached.
+            Offline: The timeout expired while 512 other commands were in progress. The command was
+                not submitted. With an explicit ``sequence``, this case raises `OutcomeUnknown`.
+            SequenceConflict: ``sequence`` was used for another command. This command was not
+                applied.
+            SessionExpired: The session is closed, or the replicas have discarded it.
+            SessionFull: A much lower reserved number is still unused. The command was not
+                submitted.
+            CodecError: The command is not of the machine's command type, or is too large.
+            ConfigError: ``sequence`` is out of range.
+            ClusterLost: This node accepts no more commands.
+            GroupTerminated: The group has ended on this node.
         """
         if self._closed:
-            raise SessionExpired(f"session {self.id} was closed")
+            raise SessionExpired(
+                f"session {self.id} was closed; open a new one with Group.session()"
+            )
         if sequence is not None and not 0 < sequence < MAX_COUNT:
             raise ConfigError(
-                f"a command's number is from 1 to {MAX_COUNT - 1}, and not {sequence}"
+                f"a sequence number must be from 1 to {MAX_COUNT - 1}, not {sequence}"
             )
         payload = self._proposer.encode(command)
         deadline = None if timeout is None else asyncio.get_running_loop().time() + timeout
@@ -148,11 +173,11 @@ class Session(Generic[C, Q, R]):
             async with asyncio.timeout_at(deadline):
                 await self._slots.acquire()
         except TimeoutError as error:
-            # One with a number may have been given before, by a process that is gone.
+            # An earlier process may have submitted a command that has an explicit sequence number.
             error_type = Offline if sequence is None else OutcomeUnknown
             raise error_type(
-                f"{_MAX_CONCURRENT} commands of session {self.id} have had no answer for {timeout} s, so this "
-                "one was not given",
+                f"the command was not submitted: {_MAX_CONCURRENT} other commands of "
+                f"session {self.id} were still in progress after {timeout} s",
                 [command],
             ) from error
         try:
@@ -167,7 +192,7 @@ class Session(Generic[C, Q, R]):
                         command, payload, self.reserve(), deadline, is_new=True
                     )
                 except SequenceConflict:
-                    continue  # another process has gone on with the session
+                    continue  # Another process has resumed the session; take the next number.
         finally:
             self._slots.release()
 
@@ -175,9 +200,9 @@ class Session(Generic[C, Q, R]):
         first = next(iter(self._reserved), sequence)
         if sequence - first >= MAX_RESULTS:
             raise SessionFull(
-                f"command {sequence} of session {self.id} was not given: number {first} was reserved before, "
-                f"has not been given yet, and replicas keep no more than {MAX_RESULTS} answers. Give that "
-                "one first, or go on in a new session"
+                f"command {sequence} of session {self.id} was not submitted: sequence "
+                f"number {first} is reserved but unused, and replicas cache at most "
+                f"{MAX_RESULTS} results. Execute that command first, or open a new session"
             )
 
     async def _execute_sequence(
@@ -199,8 +224,8 @@ class Session(Generic[C, Q, R]):
                 applied = await self._retry_until_known(command, payload, sequence, is_new)
         except TimeoutError as error:
             raise OutcomeUnknown(
-                f"command {sequence} of session {self.id} has no answer in the given time; give it again "
-                "under its number to learn what became of it",
+                f"outcome unknown: command {sequence} of session {self.id} timed out. "
+                f"Retry with sequence={sequence} to learn its outcome",
                 [command],
             ) from error
         finally:
@@ -209,10 +234,10 @@ class Session(Generic[C, Q, R]):
         return applied
 
     def _first_unanswered(self, sequence: int) -> int:
-        """The lowest number whose answer replicas have to keep, when this one is given.
+        """Mark ``sequence`` as unanswered, and return the lowest number whose result is still needed.
 
-        They keep `MAX_RESULTS`. A number that was given up is let go when so many were given after it: its
-        caller was told that the outcome is unknown.
+        Replicas cache `MAX_RESULTS` results per session. A command that timed out is dropped once
+        that many later ones have been submitted. Its caller has already received `OutcomeUnknown`.
         """
         self._unanswered.add(sequence)
         if not self._has_submitted:
@@ -229,7 +254,7 @@ class Session(Generic[C, Q, R]):
     async def _retry_until_known(
         self, command: C, payload: bytes, sequence: int, is_new: bool
     ) -> Applied[R]:
-        """Gives a command until it is answered; ``is_new`` says that it was never given under its number."""
+        """Propose a command until it has a result. ``is_new`` means that no log can hold it yet."""
         while True:
             header = SessionHeader(
                 SessionOp.COMMAND, self.id, sequence, self._first_unanswered(sequence)
@@ -237,7 +262,7 @@ class Session(Generic[C, Q, R]):
             try:
                 applied = await self._proposer.propose(command, wrap(header, payload))
             except (Offline, OutcomeUnknown) as error:
-                is_new = is_new and isinstance(error, Offline)  # which is certainly not done
+                is_new = is_new and isinstance(error, Offline)  # Offline: still in no log.
                 await _wait_before_retry(self._proposer)
                 continue
             outcome = applied.result
@@ -247,35 +272,39 @@ class Session(Generic[C, Q, R]):
             if isinstance(outcome, ResultDiscarded):
                 if self._next_sequence <= outcome.first_unanswered:
                     self._next_sequence = skip_ahead(outcome.first_unanswered)
-                    self._reserved.clear()  # all of them are past
+                    self._reserved.clear()  # All reserved numbers are obsolete.
                 if is_new:
                     raise SequenceConflict(
-                        f"session {self.id} has gone past the number of a new command"
+                        f"session {self.id} has advanced past the sequence number of a new command"
                     )
                 raise OutcomeUnknown(
-                    f"session {self.id} has gone past command {sequence}, and its answer is not kept any more; "
-                    "after a restart, give what had no answer before anything new",
+                    f"outcome unknown: session {self.id} has advanced past command "
+                    f"{sequence}, whose result is no longer cached. After a restart, "
+                    "retry unanswered commands before submitting new ones",
                     [command],
                 )
             if isinstance(outcome, SequenceReused):
                 raise SequenceConflict(
-                    f"command {sequence} of session {self.id} was another one; this one was not applied"
+                    f"session {self.id} used sequence number {sequence} for another "
+                    "command; this command was not applied"
                 )
             assert isinstance(outcome, UnknownSession), outcome
             raise SessionExpired(
-                f"the replicas have forgotten session {self.id}: it was closed, was not used for a day of "
-                "the log's time, or there were too many. What its last commands came to is not known: "
-                "look before you repeat them in a new session"
+                f"session {self.id} has expired: it was closed, was idle for a day of log "
+                "time, or was evicted by newer sessions. Its last commands may have been "
+                "applied; check before retrying them in a new session"
             )
 
     async def close(self) -> None:
-        """Lets the replicas forget the session. One that is not closed is forgotten in time."""
+        """Close the session, so that the replicas can discard its cached results.
+
+        This is best effort and does not raise `GroupError`. A session that is not closed expires
+        after a day without use.
+        """
         if not self._closed:
             self._closed = True
             header = SessionHeader(SessionOp.CLOSE, self.id)
-            with suppress(
-                GroupError
-            ):  # whatever kept it from them: they forget the session in time
+            with suppress(GroupError):
                 await self._proposer.propose(None, wrap(header))
 
     async def __aenter__(self) -> Self:
@@ -291,17 +320,18 @@ class Session(Generic[C, Q, R]):
 
 
 def skip_ahead(sequence: int) -> int:
-    """A number for new commands of a session in which others may have used this one, and some after it.
+    """Return a sequence number far enough above ``sequence`` to be unused.
 
-    Who goes on with a session cannot know how many commands were given in it since its number was noted
-    down. Under a number of theirs, a new command that equals the old one would get the old one's answer.
+    A process that resumes a session cannot know how many commands followed the number that it
+    saved. If it reused such a number for an equal command, it would get the old result and the new
+    command would not be applied.
     """
     return sequence + 1 + int.from_bytes(os.urandom(_SKIP_BYTES))
 
 
 async def open_session(proposer: Proposer) -> Session[Any, Any, Any]:
-    """Opens one through the log."""
-    # Enough that no two are ever equal; a positive number, for whoever keeps it in a database.
+    """Register a new session in the log, retrying until that succeeds."""
+    # 63 random bits do not collide in practice, and fit a signed 64-bit database column.
     id_ = int.from_bytes(os.urandom(8)) >> 1
     payload = wrap(SessionHeader(SessionOp.OPEN, id_))
     while True:
@@ -314,13 +344,14 @@ async def open_session(proposer: Proposer) -> Session[Any, Any, Any]:
 
 
 async def _wait_before_retry(proposer: Proposer) -> None:
-    """Waits until a command is likely to be taken again."""
-    # Not for ever: a group that has lost its history is never online again, and says so to whoever gives one.
+    """Wait until a retry is likely to reach a leader."""
+    # Bound the wait: a lost cluster never comes online, and only the next attempt raises
+    # `ClusterLost`.
     with suppress(TimeoutError):
         async with asyncio.timeout(_ONLINE_TIMEOUT):
             await proposer.when().online()
-    # Online is what this node believes; a leader that has just died may still be believed in. So the next
-    # attempt comes with news of the log, or after a moment.
+    # This node may still consider a dead leader online. To avoid spinning, wait for the log to
+    # change or for a short delay.
     with suppress(TimeoutError):
         async with asyncio.timeout(_RETRY_DELAY):
             await proposer.when().log().changed()

@@ -1,8 +1,4 @@
-"""What a running group shows to its operator: where it stands, and its log as a backup.
-
-Both read through the store's own thread, between the node's writes. A backup holds the log up to what was
-committed when it began: that never changes, so the slices that it is read in make up one state.
-"""
+"""The reports that `Group.inspect` returns."""
 
 from __future__ import annotations
 
@@ -17,15 +13,17 @@ __all__ = ["GroupReport", "LogReport", "MemberReport", "report_on"]
 
 
 class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
-    """A member of the newest configuration.
+    """One member of the group's latest configuration.
 
     Attributes:
-        peer: its id, in hex.
-        store, life: which replica of that peer it is.
-        role: ``voter`` or ``learner``.
-        volatile: it loses its log when its process ends.
-        bonded: whether this node can speak to it; true for itself.
-        leads: whether it leads, as far as this node knows.
+        peer: The member's peer id, in hex.
+        store: The id of its store, in hex.
+        incarnation: Its incarnation number. Peer, store and incarnation together identify a
+            replica.
+        role: ``"voter"`` or ``"learner"``.
+        volatile: True if the member loses its log when its process ends.
+        bonded: True if the member is this node or is connected to it.
+        is_leader: True if this node considers the member the leader.
     """
 
     peer: str
@@ -38,14 +36,18 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LogReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The log of a group in its opened store.
+    """The group's log and the store that holds it.
 
     Attributes:
-        url, engine, sync: of the store.
-        capabilities: what it claims to survive.
-        settings: the engine's own, read back from it.
-        pruned, last: what was pruned last, and the last index.
-        suspect: first and last index of a damaged tail, if there is one.
+        url: The store's URL.
+        engine: The name of the storage engine.
+        sync: The store's sync mode.
+        capabilities: The store's capabilities, such as the failures that it survives.
+        settings: The engine's effective settings, as read back from it.
+        pruned_index: The index of the last pruned entry, or 0.
+        last_index: The index of the last entry.
+        suspect: The first and last index of the suspect tail, or None. These entries are unreadable
+            and may have been acknowledged.
     """
 
     url: str
@@ -59,22 +61,31 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
-    """Where a group stands on this node.
+    """This node's view of a group at one moment.
 
     Attributes:
-        group: its id, in hex.
-        parts: what the id is made of besides the key.
-        history: the history that it is in; empty before there is one.
-        founded, lost, quarantined: see `mosaik.consensus.View`.
-        online: a leader is known and this node has caught up; see `When.online`.
-        role: follower, pre-candidate, candidate or leader.
-        leader: the leader's id, if it is known.
-        term, committed, applied, last: where the log stands; ``last`` need not be committed.
-        kind: ``durable`` or ``volatile``, as chosen at bootstrap; None until this node has a configuration.
-        members: the newest configuration.
-        bonds: ids of the peers that this node can speak to.
-        refused: how many bonds this node refused or ended, by the close reason's name; see `Bonds.refused`.
-        log: the store; None while it is not open.
+        group: The group id, in hex.
+        components: The inputs of the group id other than the key; see `GroupConfig`.
+        cluster_id: The id of the cluster, which is one bootstrap of the group, in hex. Empty until
+            this node belongs to one.
+        bootstrapped: True once the cluster's bootstrap is complete, so that it accepts commands.
+        online: True if a leader is known and this node has caught up; see `When.online`.
+        cluster_lost: True if a majority of a volatile group lost the log. Writes are then refused.
+        quarantined: True if this node's store was rolled back. The node then takes no part in the
+            group.
+        role: ``"follower"``, ``"pre-candidate"``, ``"candidate"`` or ``"leader"``.
+        leader: The leader's peer id in hex, or None if no leader is known.
+        term: The current term.
+        commit_index: The highest index known to be committed.
+        applied: The index of the last applied entry.
+        last_index: The index of the last entry in the log, committed or not.
+        kind: ``"durable"`` or ``"volatile"``, as decided at bootstrap. None until this node has a
+            configuration.
+        members: The members of the latest configuration.
+        bonds: The ids of the connected peers, in hex.
+        refused: The number of bonds that this node refused or ended, by close reason; see
+            `Bonds.refused`.
+        log: The log and its store, or None while the store is not open.
     """
 
     group: str
@@ -98,11 +109,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def report_on(running: RunningGroup) -> GroupReport:
-    """Where the group stands.
-
-    Raises:
-        StorageUnavailable: its store is not open.
-    """
+    """Build the report of a running group. Raise `StorageUnavailable` if its store is not open."""
     log = await _log_report(running)
     view = running.driver.view
     if view is None:

@@ -1,9 +1,4 @@
-"""Values that change and can be waited for.
-
-Waiting for a group to become something.
-
-What a replica shows of itself to the application and to operators.
-"""
+"""Awaitable conditions on the state of a group; see `Group.when`."""
 
 from __future__ import annotations
 
@@ -22,7 +17,7 @@ P = TypeVar("P", Index, Cursor)
 
 
 class _Watcher(Generic[P]):
-    """Waits for a position to move. What counts as movement is measured from the moment of the call."""
+    """Conditions on a position. A change is measured against the position at the time of the call."""
 
     __slots__ = ("_watch",)
     _watch: Watch[P]
@@ -31,39 +26,58 @@ class _Watcher(Generic[P]):
         self._watch = watch
 
     def changed(self) -> Pending[P]:
-        """Resolves to the next position that differs from the present one."""
+        """Wait until the position changes, and return the new position."""
         before = self._watch.value
         return self._watch.until(lambda value: value != before)
 
     def advanced(self) -> Pending[P]:
-        """Resolves to the next position beyond the present one."""
+        """Wait until the position is above the current one, and return it."""
         before = self._watch.value
         return self._watch.until(lambda value: value > before)
 
     def reverted(self) -> Pending[P]:
-        """Resolves to the next position before the present one: a truncated log, a history left."""
+        """Wait until the position is below the current one, and return it.
+
+        The log position reverts when the log is truncated. The applied index reverts only when the
+        state machine is reset, for example because the node moves to another cluster.
+        """
         before = self._watch.value
         return self._watch.until(lambda value: value < before)
 
 
 class CommittedWatcher(_Watcher[Index]):
-    """Waits for commands to be applied on this node."""
+    """Conditions on this node's applied index. `When.committed` returns it."""
 
     __slots__ = ()
 
     def reaches(self, position: int | IndexRange) -> Pending[Index]:
-        """Resolves once this node has applied ``position``, or the end of the range."""
+        """Wait until this node has applied an index.
+
+        Args:
+            position: An index, or a range whose last index is meant.
+
+        Returns:
+            The applied index, which may be higher than ``position``.
+        """
         wanted = position.end if isinstance(position, IndexRange) else position
         return self._watch.until(lambda index: index >= wanted)
 
 
 class LogWatcher(_Watcher[Cursor]):
-    """Waits for this node's log to grow or shrink."""
+    """Conditions on the end of this node's log, committed or not. `When.log` returns it."""
 
     __slots__ = ()
 
     def reaches(self, position: int | IndexRange | Cursor) -> Pending[Cursor]:
-        """Resolves once the log ends at ``position`` or beyond: an index, a range's end, or a cursor."""
+        """Wait until this node's log reaches a position.
+
+        Args:
+            position: An index, a range whose last index is meant, or a cursor. Cursors are compared
+                by term first.
+
+        Returns:
+            The position of the last entry, which may be beyond ``position``.
+        """
         if isinstance(position, Cursor):
             return self._watch.until(lambda last: last >= position)
         wanted = position.end if isinstance(position, IndexRange) else position
@@ -71,9 +85,19 @@ class LogWatcher(_Watcher[Cursor]):
 
 
 class When:
-    """What a group can be awaited for. Each call begins to watch at once and resolves once.
+    """The conditions of a group that can be awaited. `Group.when` returns it.
 
-    All of them raise `GroupTerminated`, with the reason as its cause, when the group ends first.
+    Each method starts watching when it is called, and its result resolves once. A condition that
+    already holds resolves at once. To avoid missing a change, call the method first and await it
+    later:
+
+    ```python
+    changed = group.when().leader_changed()
+    await group.transfer_leadership()
+    new_leader = await changed
+    ```
+
+    If the group ends first, the result raises `GroupTerminated`.
     """
 
     __slots__ = ("_me", "_state")
@@ -83,59 +107,65 @@ class When:
         self._me = me
 
     def leader_elected(self) -> Pending[PeerId]:
-        """Resolves to the leader once one is known."""
+        """Wait until a leader is known, and return its id."""
         return _not_none(self._state.leader.until(lambda leader: leader is not None))
 
     def leader_changed(self) -> Pending[PeerId]:
-        """Resolves to the next leader that is not the one at the time of the call."""
+        """Wait for a leader other than the one at the time of the call, and return its id."""
         before = self._state.leader.value
         return _not_none(self._state.leader.until(lambda now: now is not None and now != before))
 
     def leader_is(self, peer: PeerId) -> Pending[PeerId]:
-        """Resolves once ``peer`` leads."""
+        """Wait until ``peer`` is the leader, and return its id."""
         return _not_none(self._state.leader.until(lambda leader: leader == peer))
 
     def is_leader(self) -> Pending[PeerId]:
-        """Resolves once this node leads."""
+        """Wait until this node is the leader, and return its id."""
         return self.leader_is(self._me)
 
     def is_follower(self) -> Pending[PeerId | None]:
-        """Resolves once this node does not lead, also when nobody does."""
+        """Wait until this node is not the leader. Return the leader's id, or None if none is known."""
         return self._state.leader.until(lambda leader: leader != self._me)
 
     def online(self) -> Pending[bool]:
-        """Resolves once a leader is known and this node has applied what was committed when they met.
+        """Wait until a leader is known and this node has caught up with it.
 
-        After a restart that includes the replay of the log; for a new member, fetching it. Commands that are
-        committed meanwhile do not delay it.
+        The node has caught up when it has applied everything that was committed when it first heard
+        from that leader. After a restart, that includes replaying the log. For a new member, it
+        includes fetching the log. Commands that are committed meanwhile do not extend the wait.
         """
         return self._state.online.until(bool)
 
     def offline(self) -> Pending[bool]:
-        """Resolves once this node is not online, which includes the moment of a leader change."""
+        """Wait until this node is not online. That happens briefly at every leader change."""
         return self._state.online.until(lambda online: not online)
 
     def voter(self) -> Pending[bool]:
-        """Resolves once this node is a voter of the committed configuration. An observer never is."""
+        """Wait until this node is a voter in the committed configuration. An observer never is."""
         return self._state.voter.until(bool)
 
     def quorum_lost(self) -> Pending[bool]:
-        """Resolves once too few voters can be reached for anything to be decided."""
+        """Wait until this node cannot reach a quorum of voters."""
         return self._state.quorum_lost.until(bool)
 
     def quorum_restored(self) -> Pending[bool]:
-        """Resolves once enough voters can be reached, at once if they never were lost."""
+        """Wait until this node can reach a quorum. Resolves at once if the quorum is not lost."""
         return self._state.quorum_lost.until(lambda lost: not lost)
 
     def committed(self) -> CommittedWatcher:
-        """Watches what this node has applied."""
+        """Return conditions on the committed entries that this node has applied.
+
+        They watch `Group.applied`, not the commit index. After ``await
+        when().committed().reaches(index)``, a weak query on this node reflects the entry at
+        ``index``.
+        """
         return CommittedWatcher(self._state.applied)
 
     def log(self) -> LogWatcher:
-        """Watches this node's log."""
+        """Return conditions on the end of this node's log, committed or not."""
         return LogWatcher(self._state.log)
 
 
 def _not_none(pending: Pending[PeerId | None]) -> Pending[PeerId]:
-    # Every caller waits for a value that is not None, which a predicate cannot tell the type checker.
+    # The callers' predicates exclude None, which the type checker cannot infer.
     return cast("Pending[PeerId]", pending)

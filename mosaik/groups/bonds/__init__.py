@@ -1,3 +1,14 @@
-"""bonds."""
+"""Bonds: the authenticated connections between the members of a group.
+
+A bond is a transport link on which both ends have proved that they know the group key and, if the
+group requires tickets, hold valid ones. Each pair of members has one bond per group.
+
+* `mesh` decides which peers to dial and keeps one bond per peer. Start reading there.
+* `dialer` limits concurrent dials, and schedules those to unverified peers.
+* `acceptor` routes an incoming link to the mesh of its group.
+* `handshake` proves the group key, and `admission` checks tickets.
+* `comparison` detects peers whose settings differ from this node's.
+* `bond` is an established bond with its heartbeat, and `wire` defines the messages.
+"""
 
 __all__: list[str] = []

@@ -1,14 +1,15 @@
-"""Who may bond, by the tickets in his entry, and when that has to be looked at again.
+"""Admission control: which peers may bond, according to the tickets in their entries.
 
 Theory of operation
 -------------------
-A judgement holds for one version of a peer's entry, under the validators' present keys, until a time that it
-names: a ticket expires, or is not valid yet. So it is kept, and made again when any of the three changes. To
-check a signature takes up to a millisecond, and there may be several tickets and keys: so whoever asks for a
-judgement asks for one in a turn of the loop, and strangers do not get to say how many there are.
+A verdict is cached. It holds for one version of a peer's entry, under the validators' current keys,
+until a ticket expires or becomes valid. It is recomputed when any of these three changes.
 
-What a peer is refused for goes into the log of this node and into a count. The peer is told that it may not
-bond, and nothing else: a reason would teach a stranger what to try next.
+Verifying a signature takes up to a millisecond, and an entry may need several. So callers compute
+at most one verdict per turn of the event loop, however many peers are waiting.
+
+The reason for a refusal is logged and counted on this node. The peer learns only that it was
+refused, because the reason would help an attacker.
 """
 
 from __future__ import annotations
@@ -29,16 +30,12 @@ __all__ = ["NO_TICKET", "Admission"]
 
 log = logging.getLogger("mosaik.groups")
 
-#: All that a refused peer hears.
-NO_TICKET: Final = "no ticket that this group asks for"
+#: The only reason that a refused peer receives.
+NO_TICKET: Final = "no valid ticket for this group"
 
 
 class _Verdict(NamedTuple):
-    """Of one version of an entry.
-
-    Attributes:
-        until: the wall clock's seconds since 1970 up to which it holds.
-    """
+    """The verdict on one version of an entry. It holds until the Unix time ``until``."""
 
     entry: SignedPeerEntry
     allowed: bool
@@ -46,11 +43,12 @@ class _Verdict(NamedTuple):
 
 
 class Admission:
-    """Judges entries for one group.
+    """The ticket check of one group, with a cache of its verdicts.
 
     Args:
-        config: the group, with its validators.
-        changed: called when the validators' keys have changed, so that everybody has to be judged anew.
+        config: The group, with its validators.
+        on_keys_changed: Called when a validator's keys have changed, which invalidates all
+            verdicts.
     """
 
     def __init__(self, config: GroupConfig, on_keys_changed: Callable[[], None]) -> None:
@@ -61,7 +59,7 @@ class Admission:
         self._unwatch = watch(config.auth, self._on_keys_rotated)
 
     def allows(self, entry: SignedPeerEntry) -> bool:
-        """Whether this entry lets its peer bond now."""
+        """Return True if the peer may bond now. Verify its tickets unless a verdict is cached."""
         allowed = self.cached_verdict(entry)
         if allowed is None:
             verdict = self._verdicts[entry.entry.peer] = self._evaluate(entry, time.time())
@@ -69,7 +67,7 @@ class Admission:
         return allowed
 
     def cached_verdict(self, entry: SignedPeerEntry) -> bool | None:
-        """What `allows` has said of this entry, if that still holds. Costs next to nothing."""
+        """Return the cached verdict on this entry, or None if there is no valid one. This is cheap."""
         if not self._config.auth:
             return True
         known = self._verdicts.get(entry.entry.peer)
@@ -89,18 +87,18 @@ class Admission:
 
     @property
     def next_expiry(self) -> float:
-        """Seconds from now until some judgement ends; infinite when none does."""
+        """Seconds until the next verdict expires, or infinity."""
         ends = min((each.until for each in self._verdicts.values()), default=float("inf"))
         return max(0.0, ends - time.time())
 
     def drop_expired(self) -> None:
-        """Forgets what does not hold any more."""
+        """Remove the expired verdicts."""
         now = time.time()
         for peer in [peer for peer, each in self._verdicts.items() if now >= each.until]:
             del self._verdicts[peer]
 
     def retain(self, peers: Iterable[PeerId]) -> None:
-        """Forgets whoever is not there any more."""
+        """Remove the verdicts of all peers except these."""
         kept = set(peers)
         for peer in [peer for peer in self._verdicts if peer not in kept]:
             del self._verdicts[peer]
@@ -110,5 +108,5 @@ class Admission:
         self._on_keys_changed()
 
     def end(self) -> None:
-        """Nobody is judged any more."""
+        """Stop watching the validators' keys."""
         self._unwatch()

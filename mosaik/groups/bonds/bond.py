@@ -1,7 +1,4 @@
-"""Finding out that the other end of a bond has gone without a word.
-
-A live, proven connection with another member of the group.
-"""
+"""An established bond, its heartbeat, and the table of a group's bonds."""
 
 from __future__ import annotations
 
@@ -32,17 +29,17 @@ __all__ = [
 
 
 class Heartbeat:
-    """Looks at a bond every interval, less a little at random.
+    """The failure detector of one bond. It ticks once per heartbeat interval, minus random jitter.
 
-    An interval in which nothing was heard is a miss, ``max_missed_heartbeats`` of them in a row end the
-    bond. An interval in which nothing was said is filled with a ping. Any message counts for both, so
-    a busy bond costs nothing but two assignments a message.
+    An interval in which nothing was received is a miss, and ``max_missed_heartbeats`` consecutive
+    misses end the bond. After an interval in which nothing was sent, it sends a ping. Every message
+    counts, so a busy bond needs no pings.
 
     Args:
-        config: interval, jitter and the number of misses.
-        look: is called first, to notice what else may have been heard.
-        ping: is called to say something.
-        dead: is called once, when the other end has been silent for too long.
+        config: The interval, the jitter and the number of misses.
+        on_tick: Called at the start of each tick, and may set `received`.
+        ping: Sends a ping.
+        on_timeout: Called once, when the peer has been silent for too long.
     """
 
     __slots__ = (
@@ -71,13 +68,13 @@ class Heartbeat:
         self._loop = asyncio.get_running_loop()
         self._missed = 0
         self.received = True
-        """Something was heard since the last look; set it with every message that arrives."""
+        """True if something was received since the last tick. The bond sets it."""
         self.sent = True
-        """Something was said since the last look; set it with every message that is sent."""
+        """True if something was sent since the last tick. The bond sets it."""
         self._timer = self._schedule()
 
     def _schedule(self) -> asyncio.TimerHandle:
-        # Chance spreads the pings of many bonds; it protects nothing.
+        # The jitter spreads the pings of many bonds. It is not a security measure.
         jitter = random.random() * self._config.heartbeat_jitter  # noqa: S311
         return self._loop.call_later(self._config.heartbeat_interval - jitter, self._tick)
 
@@ -93,15 +90,15 @@ class Heartbeat:
         self._timer = self._schedule()
 
     def stop(self) -> None:
-        """Looks no more."""
+        """Stop ticking."""
         self._timer.cancel()
 
 
 class PartialMessage(NamedTuple):
-    """A part of a long message has arrived: what a bond says to its owner, and no peer can say."""
+    """A local event, never sent on the wire: a part of a large message has arrived."""
 
 
-#: What is heard on a bond.
+#: What a bond delivers to its listener.
 BondEvent = BondMessage | PartialMessage
 
 
@@ -109,10 +106,11 @@ class BondTermination(NamedTuple):
     """How a bond ended.
 
     Attributes:
-        code: the close reason's number.
-        reason: in words.
-        died: the other side's socket closed, or it said that it goes: it will not speak again soon.
-        departed: its goodbye arrived, and so did everything that it sent before.
+        code: The close code, normally a `CloseReason`.
+        reason: A description for humans.
+        died: True if the peer's socket closed or the peer shut down, so it will not be back at
+            once.
+        departed: True if the peer's goodbye arrived, and therefore so did all its earlier messages.
     """
 
     code: int
@@ -122,12 +120,20 @@ class BondTermination(NamedTuple):
 
     @property
     def is_graceful(self) -> bool:
-        """Whether one side announced that it closes the group or shuts down."""
+        """True if either side announced that it is closing the group or shutting down."""
         return self.code == CloseReason.GRACEFUL_SHUTDOWN
 
 
 class Bond:
-    """One bond. `send` queues; what arrives goes to ``on_message``; ``on_end`` is called once."""
+    """An authenticated connection to another member of the group. Get one from `Group.bonds`.
+
+    The group creates and replaces bonds itself. Applications can inspect a bond, wait for its end,
+    or close it.
+
+    Attributes:
+        remote: The peer's id.
+        formed_at: The event loop's time at which the bond was established.
+    """
 
     __slots__ = (
         "__weakref__",
@@ -173,15 +179,15 @@ class Bond:
 
     @property
     def id(self) -> Digest:
-        """Names this bond; equal at both ends."""
+        """The bond's unique id. It is the same at both ends."""
         return Digest.hash(b"mosaik group bond id 1", self._link.binding)
 
     def peer(self) -> SignedPeerEntry:
-        """The newest signed entry of the peer at the other end."""
+        """Return the peer's newest signed entry, with its addresses, tags and tickets."""
         return self._entry
 
     def update(self, entry: SignedPeerEntry) -> bool:
-        """Takes a newer entry of the same peer; False when it is not one."""
+        """Replace the peer's entry. Return False unless ``entry`` is a newer one of the same peer."""
         if entry.entry.peer != self.remote or not entry.entry.is_newer_than(self._entry.entry):
             return False
         self._entry = entry
@@ -189,11 +195,11 @@ class Bond:
 
     @property
     def backlog(self) -> int:
-        """Bytes that were sent and have not reached the kernel yet."""
+        """The number of bytes that are queued but not yet passed to the kernel."""
         return self._link.backlog
 
     def send(self, message: BondMessage) -> None:
-        """Queues a message. Does nothing on a bond that has ended."""
+        """Queue a protocol message. Do nothing if the bond has ended."""
         self._heartbeat.sent = True
         self._link.send(bond_codec.encode(message))
 
@@ -213,8 +219,10 @@ class Bond:
             self._on_message(self, message)
 
     def _tick(self) -> None:
-        """Notices that a long frame is arriving. Both ends have to know: neither is silent, and whoever takes
-        the other for dead would have to hear, or to say, the whole of it again."""
+        """Count progress on a large frame as a sign of liveness, and report it to the sender.
+
+        If either end timed out instead, the whole frame would be sent again, possibly forever.
+        """
         before, self._awaited = self._awaited, self._link.missing_bytes
         if not self._heartbeat.received and self._awaited not in (0, before):
             self._heartbeat.received = True
@@ -225,15 +233,15 @@ class Bond:
         self.send(Ping())
 
     def _on_timeout(self) -> None:
-        self.end(CloseReason.TIMEOUT, "the peer fell silent")
+        self.end(CloseReason.TIMEOUT, "the peer missed too many heartbeats")
 
     @property
     def is_terminated(self) -> bool:
-        """Whether it has ended."""
+        """True once the bond has ended."""
         return self._termination is not None or self._link.closed
 
     def terminated(self) -> Pending[BondTermination]:
-        """Resolves to how it ended."""
+        """Wait until the bond has ended, and return how it ended."""
         pending: Pending[BondTermination] = Pending(loop=self._loop)
         if self._termination is not None:
             pending.set_result(self._termination)
@@ -242,17 +250,24 @@ class Bond:
         return pending
 
     def end(self, code: CloseReason, reason: str) -> None:
-        """Closes the link; the rest follows when it has closed."""
+        """Close the link with a close code. The link's callback then completes the termination."""
         self._heartbeat.stop()
         self._link.close(code, reason)
 
     def depart(self, reason: str) -> None:
-        """Says goodbye and closes."""
+        """Send a goodbye and close the link."""
         self.send(Goodbye(reason))
         self.end(CloseReason.GRACEFUL_SHUTDOWN, reason)
 
     def close(self, reason: str = "closed by the application") -> Pending[BondTermination]:
-        """Ends the bond; resolves when it has ended. The two may bond again."""
+        """End the bond. The two members normally bond again shortly afterwards.
+
+        Args:
+            reason: A description that is sent to the peer.
+
+        Returns:
+            How the bond ended, once it has.
+        """
         ended = self.terminated()
         self.end(CloseReason.SUCCESS, reason)
         return ended
@@ -273,7 +288,7 @@ class Bond:
 
 
 class Bonds:
-    """This node's own bonds in one group; changes while you look at it."""
+    """A live view of this node's bonds in one group. It supports ``len()`` and iteration."""
 
     __slots__ = ("_by_peer", "_count", "refused")
 
@@ -281,46 +296,55 @@ class Bonds:
         self._by_peer: dict[bytes, Bond] = {}
         self._count = Watch(0)
         self.refused: Counter[str] = Counter()
-        """How many bonds were refused, or ended, by this node since the group began, by the name of the close
-        reason: ``NOT_ALLOWED`` for want of a ticket, ``INVALID_PROOF`` for want of the key, and so on. A link
-        that ended before it named a group of this node counts in all of them: nobody can say whose it was."""
+        """The number of bonds that this node has refused or ended, by the name of the close reason.
+
+        For example, ``NOT_ALLOWED`` counts peers without a valid ticket, and ``INVALID_PROOF``
+        peers without the key. A link that fails before it names a group of this node counts in
+        every group.
+        """
 
     def __len__(self) -> int:
         return len(self._by_peer)
 
     @property
     def is_empty(self) -> bool:
+        """True if this node has no bond in the group."""
         return not self._by_peer
 
     def contains_peer(self, peer: bytes) -> bool:
+        """Return True if this node has a bond with ``peer``."""
         return peer in self._by_peer
 
     def get(self, peer: bytes) -> Bond | None:
-        """The bond with a peer, if there is one."""
+        """Return the bond with ``peer``, or None."""
         return self._by_peer.get(peer)
 
     def __iter__(self) -> Iterator[Bond]:
-        """The bonds of this moment, ordered by peer id."""
+        """Iterate over a snapshot of the bonds, ordered by peer id."""
         return iter([self._by_peer[peer] for peer in sorted(self._by_peer)])
 
     def changed(self) -> Pending[int]:
-        """Resolves to the number of bonds when it next changes."""
+        """Wait until the number of bonds changes, and return the new number.
+
+        Raises:
+            GroupTerminated: The group ended first.
+        """
         before = self._count.value
         return self._count.until(lambda count: count != before)
 
 
 class BondTable(Bonds):
-    """The same, for the one who keeps them."""
+    """The mutable form of `Bonds`, which the mesh maintains."""
 
     __slots__ = ()
 
     def add(self, bond: Bond) -> None:
-        """There is a bond with this peer now."""
+        """Add a bond, replacing any other with the same peer."""
         self._by_peer[bond.remote] = bond
         self._count.set(len(self._by_peer))
 
     def remove(self, bond: Bond) -> bool:
-        """This bond is gone; False when another one has taken its place."""
+        """Remove a bond. Return False if it was already removed or replaced."""
         if self._by_peer.get(bond.remote) is not bond:
             return False
         del self._by_peer[bond.remote]
@@ -328,5 +352,5 @@ class BondTable(Bonds):
         return True
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:
-        """There will be no more bonds."""
+        """Fail the waiters of `changed`, because the group has ended."""
         self._count.end(error)

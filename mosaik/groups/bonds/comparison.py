@@ -1,19 +1,20 @@
-"""Finds peers that run the same machine under the same key with other parameters or validators.
+"""Detection of peers that run the same machine under the same key with other settings.
 
 Theory of operation
 -------------------
-Such a peer has another group id and never bonds with this node. But its id ends with the same *family* (see
-`GroupConfig`), so its entry in the catalog gives it away. An entry proves nothing, so the mesh dials the peer
-as it dials any unverified peer, and the two compare the components of their ids:
+A peer with other parameters or validators has another group id and never bonds with this node. But
+its id ends with the same *family* (see `GroupConfig`), which is visible in its catalog entry. An
+entry proves nothing, so the mesh dials the peer like any unverified peer, and the two compare the
+components of their ids:
 
 1. The initiator sends a `HandshakeStart` that names both groups and proves the key.
-2. The acceptor sends a `Comparison`: its own proof, and its components if it accepts the initiator's tickets.
+2. The acceptor sends a `Comparison` with its own proof. It includes its components if it accepts
+   the initiator's tickets.
 3. The initiator sends its components in return. It dials only peers whose tickets it accepts.
 
-Each side therefore shows its components to, and believes, only a peer that has the key and the tickets that
-this side requires. An initiator without the acceptor's tickets still learns that a key holder runs the
-machine with another id, which is a mismatch without details. The proofs cover both ids, so none of them is
-valid for a bond.
+Each side therefore reveals its components to, and believes, only a peer that has the key and the
+tickets that this side requires. An initiator without the acceptor's tickets still learns of the
+mismatch, but not its details. The proofs cover both ids, so none of them is valid for a bond.
 """
 
 from __future__ import annotations
@@ -39,10 +40,10 @@ _NOT_SET: Final = "not set"
 
 
 class Comparisons:
-    """Compares one group with the other groups of its family.
+    """The comparisons of one group with other groups of its family, and their results.
 
     Args:
-        timeout: seconds to wait for each frame.
+        timeout: Seconds to wait for each frame.
     """
 
     def __init__(self, node: HostNode, config: GroupConfig, timeout: float) -> None:
@@ -55,7 +56,7 @@ class Comparisons:
         self._new_mismatches: list[GroupMismatch] = []
 
     def other_group(self, signed: SignedPeerEntry) -> Digest | None:
-        """The group of this family that a peer lists in place of ours, if any."""
+        """Return the group of this family that a peer lists instead of this one, if any."""
         family, groups = self._config.family, signed.entry.groups
         # Searching the encoded entry is much faster than going through up to 1024 ids.
         if self._config.group_id in groups or family not in signed.raw:
@@ -63,7 +64,7 @@ class Comparisons:
         return min((group for group in groups if group.endswith(family)), default=None)
 
     def pending(self) -> list[SignedPeerEntry]:
-        """The peers that list another group of this family and have not been compared."""
+        """Return the peers that list another group of this family and have not been compared."""
         listed = {
             (signed.entry.peer, group): signed
             for signed in self._node.peers()
@@ -73,24 +74,25 @@ class Comparisons:
         return [signed for key, signed in listed.items() if key not in self._results]
 
     def mismatch(self) -> GroupMismatch | None:
-        """A proven mismatch with a peer that still lists its group."""
+        """Return a verified mismatch with a peer that still lists its group, or None."""
         return next((mismatch for mismatch in self._results.values() if mismatch is not None), None)
 
     def take_new_mismatches(self) -> list[GroupMismatch]:
-        """The mismatches found since the last call; one for each differing group."""
+        """Return the mismatches detected since the last call, one per differing group."""
         mismatches, self._new_mismatches = self._new_mismatches, []
         return mismatches
 
     def handshake(self, other: Digest) -> Handshake:
-        """Makes and checks the proofs of a comparison with the group ``other``."""
+        """Return the handshake for a comparison with the group ``other``."""
         return Handshake(self._config, self._node.peer, self._node.network_id, other)
 
     async def initiate(self, link: Link, other: Digest) -> None:
-        """Compares with a dialled peer whose tickets this node accepts, and closes the link.
+        """Compare with a dialled peer whose tickets this node accepts, and close the link.
 
         Raises:
-            HandshakeFailed: the peer does not know the key, or sent an invalid frame.
-            LinkClosed: it closed the link. TimeoutError: it did not answer.
+            HandshakeFailed: The peer does not know the key, or sent an invalid frame.
+            LinkClosed: The peer closed the link.
+            TimeoutError: The peer did not reply.
         """
         handshake = self.handshake(other)
         link.limit_frames(MAX_HANDSHAKE)
@@ -99,17 +101,17 @@ class Comparisons:
         handshake.check(link, theirs.proof, by_initiator=False)
         if theirs.components is not None:
             link.send(comparison_codec.encode(Comparison(b"", dict(self._config.components))))
-            # The acceptor closes the link once it has read them. This node may stop right after the result.
+            # Wait until the acceptor has read the components and closed the link, because this node
+            # may stop as soon as it has the result.
             with suppress(LinkClosed, TimeoutError):
                 await link.receive(self._timeout)
         link.close(CloseReason.SUCCESS, "compared")
         self._record(link.remote, other, theirs.components)
 
     async def answer(self, link: Link, other: Digest, *, admitted: bool) -> None:
-        """Compares with an initiator that has proven the key, and closes the link.
+        """Compare with an initiator that has proved the key, and close the link.
 
-        Args:
-            admitted: this node accepts the initiator's tickets.
+        ``admitted`` is True if this node accepts the initiator's tickets.
         """
         proof = self.handshake(other).proof(link, by_initiator=False)
         ours = Comparison(proof, dict(self._config.components) if admitted else None)
@@ -147,9 +149,10 @@ def _mismatch(
     what = f"peer {peer.short} runs the same machine under the same key as group {other.short}"
     if theirs is None:
         return GroupMismatch(
-            f"{what}, with other parameters or ticket validators. It does not say which, because it requires "
-            "a ticket that this node does not have. Give this node a valid ticket, and the same validators "
-            "and parameters as that peer",
+            f"{what}, with other parameters or ticket validators. It withholds the "
+            "details because it requires a ticket that this node does not have. Give "
+            "this node a valid ticket, and the same validators and parameters as that "
+            "peer",
             peer=peer,
         )
     pairs = {

@@ -1,21 +1,21 @@
-"""How many links the groups of a node make at the same time.
-
-Each group bonds with each member by a link of its own. A node with hundreds of groups that starts, or meets
-another one that does, would make hundreds of links at once: each would take so long that the other side gives
-it up, or makes room for the next one, and they would all begin anew.
-
-Members among strangers: who says that he is in the group, and has not proven it yet.
+"""Limits on outgoing connections: per address, and for unverified peers.
 
 Theory of operation
 -------------------
-Anybody in the network can list any group in his entry, under any number of keys, with addresses where
-nobody answers for seconds. So strangers are dialled a few at a time, each once in his turn, and a turn is
-short: one address. Whose turn it is, chance decides, so that nobody can stand in front of the others. Every
-other turn belongs to a peer that discovery has a link with, if there is one: he is there, which an entry
-does not prove, and whoever joins has often come through a member.
+**Dial limits.** Each group has its own link to each member. A node with hundreds of groups would
+open hundreds of links to one peer at once. The handshakes would time out or evict each other, and
+all would start again. `DialLimits` therefore allows only a few concurrent dials per address, across
+all groups.
 
-To look through a catalog and to judge tickets takes a while, too, and strangers decide how many there are and
-how often they change. So what is done here for the next one takes a tenth of the event loop's time at most.
+**Peer search.** An *unverified* peer lists the group in its entry but has not proved the key. Any
+node in the network can create any number of such entries, with addresses that take seconds to time
+out. So `PeerSearch` dials only a few unverified peers at a time, and one address per attempt. It
+picks them at random, so that an attacker cannot get ahead in the queue. Half of the picks go to
+peers that discovery is connected to, if there are any: those certainly exist, and a new node has
+often entered the network through a member.
+
+An attacker also controls how much work it takes to scan the catalog and verify tickets. The search
+therefore uses at most a tenth of the event loop's time.
 """
 
 from __future__ import annotations
@@ -34,16 +34,16 @@ from mosaik.primitives.peer import SignedPeerEntry
 __all__ = ["FAILURE_DELAY", "IDLE_FACTOR", "MAX_ATTEMPTS", "DialLimit", "DialLimits", "PeerSearch"]
 
 
-#: Fewer than a node lets one peer leave half open (`mosaik.groups.manager`).
+#: This is below the number of half-open handshakes that `acceptor` allows per peer.
 _MAX_DIALS_PER_ADDRESS: Final = 4
 
 
 class DialLimit:
-    """The way to one address of a peer.
+    """The dial limit of one address of one peer.
 
     Attributes:
-        turns: is held while a link is made.
-        failed_at: when somebody last got no answer there; a time of the event loop.
+        slots: Held during a dial and its handshake.
+        failed_at: The event loop's time at which a dial to this address last failed.
     """
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class DialLimit:
 
 
 class DialLimits:
-    """The lanes of one node, shared by its groups; each lasts while somebody is on it."""
+    """The dial limits of one node, shared by its groups. Each exists only while it is in use."""
 
     def __init__(self) -> None:
         self._limits: Final[WeakValueDictionary[tuple[PeerId, str], DialLimit]] = (
@@ -60,37 +60,37 @@ class DialLimits:
         )
 
     def for_address(self, peer: PeerId, address: str) -> DialLimit:
-        """The one to this address."""
+        """Return the limit for this address of ``peer``."""
         return self._limits.setdefault((peer, address), DialLimit())
 
 
-#: Strangers who have their turn at the same time.
+#: The most concurrent attempts on unverified peers.
 MAX_ATTEMPTS: Final = 16
-#: Seconds after a turn in vain before somebody else has his: without them, quick refusals would be dialled
-#: as fast as the machine can.
+#: Seconds for which a failed attempt keeps its slot. Without this delay, addresses that refuse at
+#: once would be dialled in a busy loop.
 FAILURE_DELAY: Final = 0.2
-#: The pause before the same stranger's next turn doubles from the first to the last of these, in seconds.
+#: Seconds before the same peer is tried again. The delay doubles up to the maximum.
 _MIN_BACKOFF: Final = 0.05
 _MAX_BACKOFF: Final = 2.0
-#: After looking for so long, nobody looks for so many times as long.
+#: After each piece of work for unverified peers, pause for this multiple of its duration.
 IDLE_FACTOR: Final = 9
 
 
 class _RetryState(NamedTuple):
-    """What became of a stranger's turns: he had so many, and has no other before this time of the loop."""
+    """The number of attempts on a peer, and the event loop's time at which the next one is due."""
 
     attempts: int
     due: float
 
 
 class PeerSearch:
-    """Gives strangers their turns.
+    """The scheduler of dials to unverified peers.
 
     Args:
-        strangers: the entries of those who have not proven themselves; asked again before each turn.
-        neighbours: peers that are there for certain, whoever they are.
-        admits: judges somebody's tickets, which takes its time.
-        attempt: dials a peer at an address; whether there is a bond now.
+        candidates: Returns the entries of the unverified peers. It is called before each attempt.
+        neighbours: Returns the peers that discovery is connected to.
+        admits: Checks a peer's tickets, which may be slow.
+        attempt: Dials a peer at one address, and returns True if there is a bond afterwards.
     """
 
     def __init__(
@@ -110,17 +110,17 @@ class PeerSearch:
         self._loop = asyncio.get_running_loop()
 
     def wake(self) -> None:
-        """Something changed: look again."""
+        """Re-examine the candidates, because they may have changed."""
         self._awake.set()
 
     async def run(self) -> None:
-        """Searches until it is cancelled."""
+        """Search until cancelled."""
         try:
             while True:
                 self._awake.clear()
                 began = self._loop.time()
                 wait = self._start_next() if len(self._tasks) < MAX_ATTEMPTS else None
-                # The loop is for members first, however many strangers there are.
+                # Leave most of the loop's time to the members, however many candidates there are.
                 await asyncio.sleep(IDLE_FACTOR * (self._loop.time() - began))
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(wait):
@@ -132,7 +132,7 @@ class PeerSearch:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     def _start_next(self) -> float | None:
-        """Begins somebody's turn; returns after how many seconds to look for the next one."""
+        """Start an attempt if one is due. Return the seconds until the next, or None if there is none."""
         now = self._loop.time()
         waiting = [each for each in self._candidates() if each.entry.peer not in self._tasks]
         peers = (each.entry.peer for each in waiting)
@@ -142,7 +142,7 @@ class PeerSearch:
             return min((self._due(each) - now for each in waiting), default=None)
         neighbours = self._neighbours()
         connected = [each for each in due if each.entry.peer in neighbours]
-        # Chance spreads the turns; no secret depends on it.
+        # The choice only spreads the attempts; it needs no secure randomness.
         chosen = random.choice(random.choice((connected, due)) or due)  # noqa: S311
         if not self._admits(chosen):
             return 0.0
@@ -162,9 +162,7 @@ class PeerSearch:
         peer, addresses = candidate.entry.peer, candidate.entry.addresses
         try:
             if not addresses or not await self._attempt(peer, addresses[attempts % len(addresses)]):
-                await asyncio.sleep(
-                    FAILURE_DELAY
-                )  # or quick refusals would be dialled as fast as it goes
+                await asyncio.sleep(FAILURE_DELAY)  # Keep the slot, to avoid a busy loop.
         finally:
             pause = min(_MIN_BACKOFF * 2.0 ** min(attempts, 32), _MAX_BACKOFF)
             pause *= random.uniform(0.5, 1.5)  # noqa: S311  # no secret

@@ -1,14 +1,14 @@
-"""Both sides of a new link prove that they know the group key, the initiator first.
+"""The bond handshake, in which both ends of a new link prove that they know the group key.
 
 Theory of operation
 -------------------
-The transport has proven who is at the other end. What remains is whether that peer belongs to the
-group. Each side sends an HMAC, keyed with the group key, over the link's binding (fresh on every link,
-so nothing can be replayed), both peer ids in order, the role, the network and the group's id (see
-`GroupKey.proof`). The key never crosses the wire, and a proof is of no use on another link, to another
-peer, in the other role or in another group.
+The transport has already authenticated the peer's identity. The handshake establishes that the peer
+belongs to the group. Each side sends an HMAC, keyed with the group key, over the link's channel
+binding, both peer ids, its role, the network id and the group id (see `GroupKey.proof`). The key
+never crosses the wire. A proof is useless on another link, to another peer, in the other role or in
+another group.
 
-The initiator speaks first, so an acceptor never shows a proof to somebody who has not shown one.
+The initiator sends its proof first, so an acceptor never reveals a proof to a peer without the key.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ __all__ = ["Handshake", "HandshakeFailed", "read_start"]
 
 
 class HandshakeFailed(GroupError):
-    """The other side is not who may bond here.
+    """The peer may not bond with this node.
 
     Attributes:
-        code: what the link is closed with.
+        code: The reason with which to close the link.
     """
 
     def __init__(self, code: CloseReason, reason: str) -> None:
@@ -44,10 +44,10 @@ class HandshakeFailed(GroupError):
 
 
 class Handshake:
-    """What one node says and checks on links of one group.
+    """This node's side of the handshakes of one group.
 
     Args:
-        other: the peer's group, if the link is for a comparison and not for a bond.
+        other: The peer's group id, if the link is for a comparison and not for a bond.
     """
 
     __slots__ = ("_config", "_me", "_network", "_other")
@@ -61,7 +61,7 @@ class Handshake:
         self._network = network
 
     def proof(self, link: Link, *, by_initiator: bool) -> bytes:
-        """The proof of the key that one side of this link has to show."""
+        """Compute the proof that the initiator or the acceptor of this link must present."""
         group = self._config.group_id
         if self._other is not None:
             group = Digest.hash(b"mosaik comparison 1", *sorted((group, self._other)))
@@ -76,7 +76,7 @@ class Handshake:
         )
 
     def start(self, link: Link, entry: SignedPeerEntry) -> None:
-        """Sends the initiator's first frame."""
+        """Send the initiator's first frame."""
         own, proof = self._config.group_id, self.proof(link, by_initiator=True)
         if self._other is None:
             start = HandshakeStart(self._network, own, proof, entry.raw)
@@ -87,15 +87,16 @@ class Handshake:
     async def initiate(
         self, link: Link, entry: SignedPeerEntry, timeout: float
     ) -> tuple[SignedPeerEntry, tuple[bytes, ...]]:
-        """Proves ourselves to whoever was dialled and checks them.
+        """Send this node's proof to a dialled peer, and verify the reply.
 
         Returns:
-            The acceptor's entry, and those of peers that it is bonded with, as they came: to check so
-            many signatures takes long, and is best done a few at a time.
+            The acceptor's entry, and the raw entries of the peers that it is bonded with. The
+            caller verifies those a few at a time, because checking many signatures is slow.
 
         Raises:
-            HandshakeFailed: the acceptor does not know the key, or sent nonsense.
-            LinkClosed: it closed the link. TimeoutError: it stalls.
+            HandshakeFailed: The acceptor does not know the key, or sent an invalid frame.
+            LinkClosed: The acceptor closed the link.
+            TimeoutError: The acceptor did not reply.
         """
         link.limit_frames(MAX_HANDSHAKE, once=True)
         self.start(link, entry)
@@ -107,26 +108,27 @@ class Handshake:
         return self._entry_of(link, end.entry), end.bonds
 
     def verify(self, link: Link, start: HandshakeStart) -> SignedPeerEntry:
-        """Checks what an initiator said; returns its entry.
+        """Verify an initiator's first frame, and return its entry.
 
         Raises:
-            HandshakeFailed: it does not know the key, is elsewhere, or sent somebody else's entry.
+            HandshakeFailed: The initiator does not know the key, is in another network, or sent an
+                entry that is not its own.
         """
         if start.network != self._network:
-            raise HandshakeFailed(CloseReason.DIFFERENT_NETWORK, "this is another network")
+            raise HandshakeFailed(CloseReason.DIFFERENT_NETWORK, "the peer is in another network")
         self.check(link, start.proof, by_initiator=True)
         return self._entry_of(link, start.entry)
 
     def answer(self, link: Link, entry: SignedPeerEntry, bonds: list[SignedPeerEntry]) -> None:
-        """Proves ourselves to an initiator that `verify` has accepted.
+        """Send this node's proof to an initiator that `verify` has accepted.
 
-        It gets as many entries of our bonds as fit; of the others it hears from discovery.
+        The reply includes as many entries of bonded peers as fit. Discovery supplies the others.
         """
         proof = self.proof(link, by_initiator=False)
         link.send(end_codec.encode(HandshakeEnd(proof, entry.raw, _fitting(entry, bonds))))
 
     def check(self, link: Link, proof: bytes, *, by_initiator: bool) -> None:
-        """Before all else: nothing that costs more is done for somebody without the key."""
+        """Verify the peer's proof. Call this before any expensive work, such as checking a signature."""
         if not hmac.compare_digest(proof, self.proof(link, by_initiator=by_initiator)):
             raise HandshakeFailed(CloseReason.INVALID_PROOF, "the proof of the group key is wrong")
 
@@ -137,7 +139,8 @@ class Handshake:
             raise HandshakeFailed(CloseReason.INVALID_HANDSHAKE, str(error)) from error
         if theirs.entry.peer != link.remote or theirs.entry.network != self._network:
             raise HandshakeFailed(
-                CloseReason.INVALID_HANDSHAKE, "the entry is of another peer or another network"
+                CloseReason.INVALID_HANDSHAKE,
+                "the entry belongs to another peer or another network",
             )
         return theirs
 
@@ -154,10 +157,12 @@ def _fitting(entry: SignedPeerEntry, bonds: list[SignedPeerEntry]) -> tuple[byte
 
 
 async def read_start(link: Link, timeout: float) -> HandshakeStart:
-    """An initiator's first frame.
+    """Receive an initiator's first frame.
 
     Raises:
-        HandshakeFailed: it is not one. LinkClosed, TimeoutError: none came.
+        HandshakeFailed: The frame is invalid.
+        LinkClosed: The link closed first.
+        TimeoutError: No frame arrived within ``timeout`` seconds.
     """
     try:
         return start_codec.decode(await link.receive(timeout))

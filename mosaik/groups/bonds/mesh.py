@@ -1,32 +1,33 @@
-"""The full mesh: every member bonds with every other one that it hears of.
+"""The full mesh of a group: every member keeps one bond with every other member.
 
 Theory of operation
 -------------------
-Discovery says who lists the group in its entry, which anybody can do. *Known* is who was a member without
-doubt: the log names him, he had a bond with us, or somebody says so who has one. Every known peer that lists
-the group and has no bond is *pursued*: dialled, again after a growing pause, until there is a bond or the
-peer lists the group no more. The others are strangers, and are dialled a few at a time (see `search`); so
-their number does not keep members apart.
+Discovery reports which peers list the group in their entries, but any node can list any group. A
+peer is *known* if the log names it, if it has had a bond with this node, or if a bonded peer
+reports a bond with it. A known peer without a bond is redialled with exponential backoff for as
+long as it lists the group. All other peers are *unverified* and are dialled a few at a time (see
+`dialer`), so their number cannot keep members apart.
 
-A bond that ends is followed by such a pause, too, which goes on growing until some bond has lasted; else two
-peers that cannot bear each other would do nothing but shake hands. The peer pursues us at the same time, and
-one link of the two must stay:
+The backoff also applies after a bond ends, and it keeps growing until a bond has been stable.
+Otherwise two incompatible peers would handshake in a busy loop.
 
-* While we shake hands on a link that we dialled, the peer's own is refused if our id is the lower one;
-  if our id is the higher one, it is accepted and our attempt gives way. So the lower id's link stays.
-  As long as our dial is not answered there is no such link, and there may never be: the peer's is
-  accepted, and ours, should it come up after all, is closed before a word is said.
-* A link from a peer that we think we are bonded with means that the peer has lost its end. The new link
-  takes the place of a bond that is older than a handshake may take; before that it may be our own
-  attempt crossing the peer's, and is refused.
+Both peers dial each other, and exactly one link must survive:
 
-Pursuing goes on whatever happens, so a refused link costs a pause and nothing else.
+* While this node handshakes on a link that it dialled, the link dialled by the lower peer id wins.
+  If this node's dial has not connected yet, it may never connect, so the peer's link is accepted.
+  If the dial connects later, that link is closed before the handshake.
+* A new link from a peer that is already bonded means that the peer has lost its end of the bond. It
+  replaces a bond that is older than the handshake timeout. With a younger bond, the two dials may
+  simply have crossed, so the new link is refused.
 
-Where the group asks for tickets, both ends judge each other's newest entry (see `admission`), whichever way
-it came: when they bond, with every change of it, and when a judgement ends. A bond whose peer may not bond
-any more ends. Members are judged one in a turn of the loop; strangers when the search has come to them.
+Redialling never stops, so a wrongly refused link costs only one backoff.
 
-A peer that lists another group of this group's family has its turns in the search, too. It is dialled for a
+If the group requires tickets, each end checks the other's newest entry (see `admission`): when they
+bond, when the entry changes, and when a verdict expires. A bond ends when its peer is no longer
+admitted. Known peers are checked one per turn of the event loop, and unverified peers when the
+search picks them.
+
+The search also picks peers that list another group of the same family. They are dialled for a
 comparison instead of a bond (see `comparison`).
 """
 
@@ -60,12 +61,12 @@ _limited_log: Final = RateLimitedLog(log)
 #: Seconds that either side waits for the other's part of a handshake.
 HANDSHAKE_TIMEOUT: Final = 2.0
 _DIAL_TIMEOUT: Final = 5.0
-#: The pause after a failed attempt doubles from the first to the last of these, in seconds.
+#: Seconds before a failed dial is retried. The delay doubles up to the maximum.
 _MIN_BACKOFF: Final = 0.05
 _MAX_BACKOFF: Final = 2.0
-#: Seconds after which a bond has proven that bonding with its peer is worthwhile.
+#: Seconds after which a bond counts as stable, which resets the backoff.
 _STABLE_AGE: Final = 10.0
-#: A calendar may be set meanwhile, so nobody waits longer than so many seconds for a ticket to expire.
+#: The most seconds between two checks for expired tickets, because the wall clock may jump.
 _MAX_RECHECK_INTERVAL: Final = 30.0
 #: A peer that closes a link with one of these does not run the group that it lists.
 _NOT_A_MEMBER: Final = (
@@ -76,10 +77,10 @@ _NOT_A_MEMBER: Final = (
 
 
 class BondListener(Protocol):
-    """Whoever the bonds are for."""
+    """The consumer of a mesh's events: the group's driver."""
 
     def member_peers(self) -> Iterable[PeerId]:
-        """The peers that the log names as members."""
+        """Return the peers that the log names as members."""
         ...
 
     def on_bonded(self, bond: Bond) -> None: ...
@@ -90,7 +91,7 @@ class BondListener(Protocol):
 
 
 class Mesh:
-    """Keeps the bonds of one group."""
+    """The manager of one group's bonds: it dials, accepts and ends them."""
 
     def __init__(
         self,
@@ -106,41 +107,42 @@ class Mesh:
         self._listener = listener
         self._handshake = Handshake(config, node.peer, node.network_id)
         self.comparisons: Final = Comparisons(node, config, HANDSHAKE_TIMEOUT)
-        #: The entries whose peers answered and did not prove the key.
+        #: The entries whose peers answered but did not prove the key.
         self._disproved: dict[PeerId, SignedPeerEntry | None] = {}
         self._redials: dict[PeerId, asyncio.Task[None]] = {}
-        #: In the order in which they became known.
+        #: The known peers, as an ordered set.
         self._known: dict[PeerId, None] = {}
         self._search = PeerSearch(
             self._search_candidates, node.neighbours, self._admit_candidate, self._attempt
         )
         self._searching: asyncio.Task[None] | None = None
-        #: Who dials us is judged by one at a time, and not before this time of the loop.
+        #: The tickets of incoming peers are checked one at a time, and not before this loop time.
         self._admission_lock = asyncio.Lock()
         self._next_admission_at = 0.0
-        #: Peers that we dial or shake hands with at this moment.
+        #: The peers with an outgoing dial or handshake in progress.
         self._dialled: set[PeerId] = set()
-        #: Those of them that answered our dial.
+        #: The subset whose dial has connected.
         self._handshaking: set[PeerId] = set()
-        #: What to wait after the next end of a bond with a peer whose last one did not last.
+        #: The delay before redialling each peer if its next bond ends before it is stable.
         self._backoffs: dict[PeerId, float] = {}
         self._announced_version: PeerVersion | None = None
         self._admission = Admission(config, self._reconcile)
         self._timer: asyncio.TimerHandle | None = None
         self._has_unchecked = False
-        """Some members wait to be judged."""
+        """True if some known peers still wait for a ticket check."""
         self._stopped = False
         self._unwatch: Callable[[], None] | None = None
         self.bonds = bonds
 
     def start(self) -> None:
-        """Begins to pursue members and to accept links."""
+        """Start dialling peers and accepting links."""
         self._unwatch = self._node.watch(self._on_entries_changed)
         name = f"mosaik search {self._config.group_id.short}"
         self._searching = asyncio.get_running_loop().create_task(self._search.run(), name=name)
         self._on_entries_changed()
 
-    # -- who is to be bonded ------------------------------------------------------------------------
+    # -- outgoing links
+    # -----------------------------------------------------------------------------
 
     def _on_entries_changed(self) -> None:
         if self._stopped:
@@ -153,16 +155,16 @@ class Mesh:
                 bond.send(EntryUpdate(own.raw))
 
     def _reconcile(self) -> None:
-        """Bonds whose peer may not bond any more end, and known peers without a bond are pursued.
+        """End the bonds of peers that are no longer admitted, and redial known peers without a bond.
 
-        In each turn of the loop one of them is judged, if there are any to judge: after an exchange of keys
-        that is everybody.
+        Each call checks the tickets of at most one peer and schedules another call for the rest.
+        After a key rotation, every peer needs a check.
         """
         if self._stopped or self._unwatch is None:
             return
         self._admission.drop_expired()
         for bond in self.bonds:
-            # Also of one that does not say any more that it is in the group.
+            # Also for a peer whose entry no longer lists the group.
             newest = self._node.entry_of(bond.remote)
             if newest is not None:
                 bond.update(newest)
@@ -190,19 +192,19 @@ class Mesh:
             self._timer.cancel()
         self._timer = None
         if self._config.auth and not self._stopped:
-            # A little late: the clock of the loop and the calendar do not tick together.
+            # Add a margin, because the loop's clock and the wall clock drift apart.
             wait = min(self._admission.next_expiry, _MAX_RECHECK_INTERVAL) + 0.01
             wait = 0.0 if self._has_unchecked else wait
             self._timer = asyncio.get_running_loop().call_later(wait, self._reconcile)
 
     def _refuse(self, bond: Bond) -> None:
         if bond.is_terminated:
-            return  # its end is on its way
+            return  # The bond is already ending; do not count it twice.
         self.bonds.refused[CloseReason.NOT_ALLOWED.name] += 1
         bond.end(CloseReason.NOT_ALLOWED, NO_TICKET)
 
     def _newest(self, shown: SignedPeerEntry) -> SignedPeerEntry:
-        """What a peer shows may be older than what is known of it, and hold what it has given up."""
+        """Return the newer of a presented entry and the catalog's. An old one may hold a removed ticket."""
         known = self._node.entry_of(shown.entry.peer)
         newer = known is not None and known.entry.is_newer_than(shown.entry)
         return known if known is not None and newer else shown
@@ -213,11 +215,11 @@ class Mesh:
         return entry if listed else None
 
     def _missing(self, peer: PeerId) -> SignedPeerEntry | None:
-        """The entry of a peer that says that it is in the group, and has no bond."""
+        """Return the entry of a peer that lists the group but has no bond, or None."""
         return None if self.bonds.contains_peer(peer) else self._listed(peer)
 
     def _search_candidates(self) -> list[SignedPeerEntry]:
-        """Who may have a turn of the search: nobody who was refused, as long as that holds."""
+        """Return the unverified peers that the search may dial, and prune the state of vanished peers."""
         members = list(self._node.members(self._config.group_id))
         others = self.comparisons.pending()
         listed = {each.entry.peer for each in (*members, *others)}
@@ -227,7 +229,7 @@ class Mesh:
         return self._unverified([*unknown, *others])
 
     def _unverified(self, entries: Iterable[SignedPeerEntry]) -> list[SignedPeerEntry]:
-        """The entries whose peers have no bond and were not refused for their tickets."""
+        """Return the entries whose peers have no bond and were not refused for their tickets."""
         return [
             entry
             for entry in entries
@@ -236,7 +238,7 @@ class Mesh:
         ]
 
     def claimants(self) -> list[PeerId]:
-        """The peers that list this group or another of its family, with the claim still unchecked."""
+        """Return the peers that list this group or another of its family, and are still unchecked."""
         listed = [*self._node.members(self._config.group_id), *self.comparisons.pending()]
         return [
             entry.entry.peer
@@ -251,7 +253,7 @@ class Mesh:
 
     def _start_redial(self, peer: PeerId, wait: float, pause: float) -> None:
         running = self._redials.get(peer)
-        # One that has ended is forgotten in the loop's next turn, and a bond may have been lost in this one.
+        # A finished task is removed only in the next turn, and its bond may have ended in this one.
         is_running = running is not None and not running.done()
         if self._stopped or peer == self._node.peer or is_running:
             return
@@ -274,18 +276,18 @@ class Mesh:
             entry = self._listed(peer)
             if entry is None or not self._admission.allows(entry):
                 self._backoffs.pop(peer, None)
-                return  # the next change of its entry begins anew
+                return  # The next change of the peer's entry restarts the redial.
             for address in entry.entry.addresses:
                 if await self._attempt(peer, address):
                     return
-            # Chance keeps two peers that refuse each other's links from doing so for ever.
+            # The jitter keeps two peers from refusing each other's links in lockstep forever.
             await asyncio.sleep(pause * random.uniform(0.5, 1.5))  # noqa: S311
             pause = min(2 * pause, _MAX_BACKOFF)
 
     async def _attempt(self, peer: PeerId, address: str) -> bool:
-        """One dial and handshake; True when there is a bond afterwards, whoever made it."""
+        """Dial and handshake once. Return True if there is a bond afterwards, from either side's dial."""
         if peer in self._dialled:
-            return False  # a stranger had his turn when he became known
+            return False  # The search was already dialling this peer when it became known.
         self._dialled.add(peer)
         limit, queued_at = (
             self._dial_limits.for_address(peer, address),
@@ -294,7 +296,7 @@ class Mesh:
         try:
             async with limit.slots:
                 if limit.failed_at > queued_at:
-                    # Another group has just tried this address, and heard nothing.
+                    # Another group's dial to this address failed while this one was waiting.
                     return self.bonds.contains_peer(peer)
                 return self.bonds.contains_peer(peer) or await self._dial_and_handshake(
                     peer, address, limit
@@ -312,7 +314,7 @@ class Mesh:
                 await self._compare(link, listed, other)
                 return False
             if self.bonds.contains_peer(peer):
-                link.close(CloseReason.ALREADY_BONDED, "the other link stays")
+                link.close(CloseReason.ALREADY_BONDED, "another link is already bonded")
                 return True
             self._handshaking.add(peer)
             entry, others = await self._handshake.initiate(
@@ -329,7 +331,7 @@ class Mesh:
             if isinstance(error, LinkClosed) and error.code in _NOT_A_MEMBER:
                 self._disproved[peer] = listed
             if link is not None:
-                link.close(CloseReason.TIMEOUT, "the handshake took too long")
+                link.close(CloseReason.TIMEOUT, "the handshake timed out")
             else:
                 limit.failed_at = asyncio.get_running_loop().time()
         except Exception as error:  # noqa: BLE001 - the next address may be good
@@ -345,7 +347,7 @@ class Mesh:
         else:
             entry = self._newest(entry)
             if self.bonds.contains_peer(peer):
-                link.close(CloseReason.ALREADY_BONDED, "the other link stays")
+                link.close(CloseReason.ALREADY_BONDED, "another link is already bonded")
             elif not self._admission.allows(entry):
                 self.bonds.refused[CloseReason.NOT_ALLOWED.name] += 1
                 link.close(CloseReason.NOT_ALLOWED, NO_TICKET)
@@ -357,23 +359,24 @@ class Mesh:
         return self.bonds.contains_peer(peer)
 
     async def _compare(self, link: Link, entry: SignedPeerEntry, other: Digest) -> None:
-        # Judged again: a pursuit may have begun for an older entry, which listed this very group.
+        # Check again: the redial may have started for an older entry, which listed this group.
         if self._admission.allows(entry):
             await self.comparisons.initiate(link, other)
         else:
             link.close(CloseReason.NOT_ALLOWED, NO_TICKET)
 
-    # -- who wants to bond with us ------------------------------------------------------------------
+    # -- incoming links
+    # -----------------------------------------------------------------------------
 
     async def accept(self, link: Link, start: HandshakeStart) -> None:
-        """A peer dialled us and named this group."""
+        """Complete the handshake of an incoming link that names this group, or refuse it."""
         other = None if start.own_group is None else Digest.from_bytes(start.own_group)
         handshake = self._handshake if other is None else self.comparisons.handshake(other)
         try:
             entry = self._newest(handshake.verify(link, start))
             if self._admission.cached_verdict(entry) is None:
                 async with self._admission_lock:
-                    # Others have had nine tenths of the time by then.
+                    # Leave nine tenths of the loop's time to other work.
                     await asyncio.sleep(self._next_admission_at - asyncio.get_running_loop().time())
                     self._admit_initiator(self._newest(entry))
             if link.closed:
@@ -395,8 +398,11 @@ class Mesh:
         self._form_bond(link, entry)
 
     def _admit_initiator(self, entry: SignedPeerEntry) -> None:
-        """Whoever knows the key may come under many names with many tickets. So they are judged one after the
-        other, and for a tenth of the time, as those are that `PeerSearch` finds."""
+        """Check an incoming peer's tickets, and delay the next check in proportion to the time taken.
+
+        A holder of the key can connect under many identities with many tickets. So these checks get
+        a tenth of the loop's time, like those of `PeerSearch`.
+        """
         loop = asyncio.get_running_loop()
         began = loop.time()
         self._admission.allows(entry)
@@ -404,10 +410,10 @@ class Mesh:
         self._next_admission_at = ended + IDLE_FACTOR * (ended - began)
 
     def _resolve_duplicate(self, link: Link) -> None:
-        """Decides which link stays, see above.
+        """Decide between an incoming link and an existing link or bond; see the module docstring.
 
         Raises:
-            HandshakeFailed: not this one.
+            HandshakeFailed: The incoming link is refused.
         """
         peer = link.remote
         bond = self.bonds.get(peer)
@@ -415,18 +421,21 @@ class Mesh:
             raise HandshakeFailed(CloseReason.GROUP_NOT_FOUND, "this group is not running here")
         if bond is None:
             if peer in self._handshaking and self._node.peer < peer:
-                raise HandshakeFailed(CloseReason.ALREADY_BONDED, "our own link is on its way")
+                raise HandshakeFailed(
+                    CloseReason.ALREADY_BONDED, "a handshake in the other direction is in progress"
+                )
             return
         age = asyncio.get_running_loop().time() - bond.formed_at
         if age < HANDSHAKE_TIMEOUT and not bond.is_terminated:
-            raise HandshakeFailed(CloseReason.ALREADY_BONDED, "we are bonded")
-        bond.end(CloseReason.ALREADY_BONDED, "a newer link takes its place")
+            raise HandshakeFailed(CloseReason.ALREADY_BONDED, "another link is already bonded")
+        bond.end(CloseReason.ALREADY_BONDED, "replaced by a newer link")
         self._remove_bond(bond, BondTermination(CloseReason.ALREADY_BONDED, "replaced", died=False))
 
-    # -- the bonds ----------------------------------------------------------------------------------
+    # -- established bonds
+    # --------------------------------------------------------------------------
 
     def _form_bond(self, link: Link, entry: SignedPeerEntry) -> None:
-        if self._stopped:  # in the very turn in which the other side agreed
+        if self._stopped:  # The mesh stopped in the turn in which the handshake completed.
             link.close(CloseReason.CANCELLED, "the group was closed")
             return
         bond = Bond(link, entry, self._config.consensus, self._on_message, self._on_bond_ended)
@@ -462,7 +471,7 @@ class Mesh:
 
     def _on_message(self, bond: Bond, message: BondEvent) -> None:
         if self.bonds.get(bond.remote) is not bond:
-            return  # it was read together with what took its place
+            return  # The bond was replaced in the turn in which this message was read.
         if isinstance(message, EntryUpdate):
             self._on_entry_update(bond, message.entry)
         elif isinstance(message, BondFormed):
@@ -471,7 +480,7 @@ class Mesh:
             self._listener.on_message(bond, message)
 
     def _on_entry_update(self, bond: Bond, raw: bytes) -> None:
-        """The bonded peer's own entry changed. Somebody else's entry is not a change of its own."""
+        """Take a bonded peer's updated entry. Ignore an entry of any other peer."""
         peeked = SignedPeerEntry.peek(raw)
         if peeked.peer != bond.remote or not peeked.is_newer_than(bond.peer().entry):
             return
@@ -483,7 +492,7 @@ class Mesh:
             self._schedule_reconcile()
 
     def _learn_peer(self, raw: bytes) -> None:
-        """Who has a bond with us says that somebody has one with him."""
+        """Mark a peer as known, because a bonded peer has reported a bond with it."""
         peeked = SignedPeerEntry.peek(raw)
         known = self._listed(peeked.peer)
         if known is None or peeked.is_newer_than(known.entry):
@@ -495,16 +504,16 @@ class Mesh:
             self._start_redial(peeked.peer, 0.0, _MIN_BACKOFF)
 
     async def _learn_peers(self, link: Link, raws: Iterable[bytes]) -> None:
-        """One in each turn of the loop: checking a signature takes long, and heartbeats do not wait."""
+        """Process one entry per turn of the loop, so that signature checks do not delay heartbeats."""
         try:
             for raw in raws:
                 self._learn_peer(raw)
-                await asyncio.sleep(0)  # the turn
+                await asyncio.sleep(0)  # Yield to the event loop.
         except CodecError as error:
             link.close(CloseReason.PROTOCOL_VIOLATION, str(error)[:200])
 
     async def stop(self, reason: str, error: Callable[[], GroupTerminated]) -> None:
-        """Says goodbye on every bond and dials no more."""
+        """Stop dialling, and end every bond with a goodbye."""
         self._stopped = True
         self._admission.end()
         if self._timer is not None:

@@ -1,4 +1,4 @@
-"""What the two ends of a bond say to each other. Numbers and order are part of the protocol."""
+"""The messages of the bond protocol. Tags and field order are part of the wire format."""
 
 from __future__ import annotations
 
@@ -36,17 +36,17 @@ __all__ = [
     "start_codec",
 ]
 
-#: The name under which bonds are dialled.
+#: The protocol name with which bonds are dialled.
 PROTOCOL: Final = "mosaik/groups/1"
 
-#: Room for a consensus message of the largest size, and what is around it.
+#: Enough for the largest consensus message and its envelope.
 _MAX_MESSAGE: Final = 19 * 1024 * 1024
-#: The longest frame of a handshake, whose sender has proven nothing yet.
+#: The size limit of a handshake frame, whose sender has not proved the key yet.
 MAX_HANDSHAKE: Final = 1024 * 1024
 
 _Id = Annotated[bytes, Meta(min_length=32, max_length=32)]
 _Entry = Annotated[bytes, Meta(max_length=128 * 1024)]
-#: Ends up in log lines, so it is printable ASCII.
+#: Limited to printable ASCII, because it appears in log lines.
 _Text = Annotated[str, Meta(max_length=64, pattern=r"\A[ -~]*\Z")]
 _Entries = Annotated[tuple[_Entry, ...], Meta(max_length=256)]
 
@@ -55,10 +55,12 @@ class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
     """The initiator's first frame.
 
     Attributes:
-        network, group: what it wants to bond in.
-        proof: that it knows the group key, see `GroupKey.proof`.
-        entry: its own signed entry.
-        own_group: set if it runs another group of the family, and asks for a `Comparison` instead of a bond.
+        network: The network id.
+        group: The id of the group to bond in.
+        proof: The proof of the group key; see `GroupKey.proof`.
+        entry: The initiator's signed entry.
+        own_group: The initiator's group id, if it runs another group of the same family and
+            requests a `Comparison` instead of a bond.
     """
 
     network: _Id
@@ -69,7 +71,7 @@ class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HandshakeEnd(msgspec.Struct, frozen=True, array_like=True):
-    """The acceptor's answer, with its own proof and entry, and those of its other bonds that fit."""
+    """The acceptor's reply: its proof, its entry, and the entries of peers that it is bonded with."""
 
     proof: _Id
     entry: _Entry
@@ -77,10 +79,11 @@ class HandshakeEnd(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Comparison(msgspec.Struct, frozen=True, array_like=True):
-    """What the sender's group id is made of; see `mosaik.groups.bonds.comparison`.
+    """The components of the sender's group id; see `mosaik.groups.bonds.comparison`.
 
     Attributes:
-        proof: that the acceptor knows the group key; empty from the initiator, which has proven it before.
+        proof: The acceptor's proof of the group key. Empty from the initiator, which has sent its
+            proof.
         components: None if the receiver lacks a ticket that the sender requires.
     """
 
@@ -89,43 +92,43 @@ class Comparison(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Message(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
-    """The base of all that travels on a bond."""
+    """The base class of the messages on an established bond."""
 
 
 class Ping(_Message, frozen=True, tag=1):
-    """Are you there?"""
+    """A heartbeat on an idle bond."""
 
 
 class Pong(_Message, frozen=True, tag=2):
-    """Yes."""
+    """The reply to a `Ping`."""
 
 
 class Goodbye(_Message, frozen=True, tag=3):
-    """The sender ends the bond on purpose and will not come back at once."""
+    """The last message of a peer that is closing the group gracefully."""
 
     reason: str = ""
 
 
 class EntryUpdate(_Message, frozen=True, tag=4):
-    """The sender's own signed entry has changed."""
+    """The sender's signed entry, sent when it has changed."""
 
     entry: _Entry
 
 
 class BondFormed(_Message, frozen=True, tag=5):
-    """The sender has bonded with the peer whose signed entry this is."""
+    """The signed entry of a peer that the sender has just bonded with."""
 
     entry: _Entry
 
 
 class Raft(_Message, frozen=True, tag=6):
-    """A message of consensus."""
+    """A message of the consensus core."""
 
     envelope: Envelope
 
 
 class Forward(_Message, frozen=True, tag=7):
-    """Commands for the leader of ``term`` in ``cluster_id``, in order, as their node encoded them."""
+    """A batch of encoded commands for the leader of ``term`` in the cluster ``cluster_id``."""
 
     token: int
     cluster_id: _Id
@@ -134,7 +137,7 @@ class Forward(_Message, frozen=True, tag=7):
 
 
 class ForwardAccepted(_Message, frozen=True, tag=8):
-    """They were appended at ``first`` and after, in ``term``."""
+    """The reply that a `Forward` was appended in ``term``, starting at index ``first``."""
 
     token: int
     first: int
@@ -142,7 +145,7 @@ class ForwardAccepted(_Message, frozen=True, tag=8):
 
 
 class ForwardRefused(_Message, frozen=True, tag=9):
-    """They were not appended and will not be. With ``retry`` the reason is temporary."""
+    """The reply that a `Forward` was not appended and never will be. ``retry`` allows resending it."""
 
     token: int
     reason: str
@@ -150,21 +153,20 @@ class ForwardRefused(_Message, frozen=True, tag=9):
 
 
 class RepairRequest(_Message, frozen=True, tag=10):
-    """The sender cannot read the entry ``first`` of its log any more, and perhaps some after it."""
+    """A request for entries from index ``first`` on, which are corrupt in the sender's log."""
 
     first: Annotated[int, Meta(ge=1, le=MAX_COUNT)]
 
 
 class RepairResponse(_Message, frozen=True, tag=11):
-    """Sealed entries from ``first`` on, for one that lacks them; none from whoever only says that he takes
-    part, with a log of his own."""
+    """Encoded entries from index ``first`` on. Without entries, it says that the sender is participating."""
 
     first: Annotated[int, Meta(ge=1, le=MAX_COUNT)]
     entries: bytes
 
 
 class Receiving(_Message, frozen=True, tag=12):
-    """A part of a long message has arrived, and what waits behind it cannot be answered yet."""
+    """A keep-alive: the sender is receiving a large message, so its replies are delayed."""
 
 
 BondMessage = (

@@ -1,14 +1,16 @@
-"""Feeds committed entries to the state machine without ever holding up the event loop.
+"""The applier: it feeds committed entries to the state machine without stalling the event loop.
 
 Theory of operation
 -------------------
-A million entries may have to be replayed, and ten thousand commands may commit at once, while
-heartbeats have to go out every few milliseconds. So entries are applied in chunks, and after `SLICE`
-seconds the loop gets its turn, also in the middle of a chunk: what follows cheap commands may be expensive.
-A chunk grows while it is cheap and shrinks when it is not; one single slow `apply`, or `apply_batch`, is all
-that cannot be divided. Entries come from consensus' memory, or in reads of
-`READ_BYTES` from the store's thread. Nothing is read ahead: the thread verifies what it reads, and while
-it does so it keeps the interpreter from the event loop, which costs more than the overlap gains.
+A restart may replay a million entries, and ten thousand commands may commit at once, while
+heartbeats must still go out on time. So entries are applied in chunks, and the applier yields to
+the event loop after `SLICE` seconds. It yields even in the middle of a chunk, because expensive
+commands may follow cheap ones. The chunk size grows while chunks are fast and shrinks when they are
+slow. Only a single slow call of ``apply`` or ``apply_batch`` cannot be split.
+
+Entries come from the core's memory, or from the store in reads of `READ_BYTES`. There is no
+read-ahead. The store's thread holds the GIL while it verifies what it has read, and that costs the
+event loop more than the overlap would gain.
 """
 
 from __future__ import annotations
@@ -40,15 +42,17 @@ __all__ = ["Applier", "EntrySource"]
 
 AnyMachine = StateMachine[Any, Any, Any]
 
-#: Seconds of applying before the event loop gets a turn.
+#: Seconds of applying before the applier yields to the event loop.
 SLICE: Final = 0.001
-#: A chunk should take about so many seconds.
+#: The target duration of one chunk, in seconds.
 _CHUNK_SECONDS: Final = 0.0005
-#: Few enough that what a chunk allocates does not set off a garbage collection (700 objects).
+#: Small enough that a chunk's allocations stay below the garbage collector's threshold of 700
+#: objects.
 _MAX_CHUNK: Final = 128
-#: Sealed bytes in one read from the store: a millisecond's work for the thread that verifies them.
+#: Bytes per read from the store. Verifying them takes the store's thread about a millisecond.
 READ_BYTES: Final = 32 * 1024
-#: What a machine raises is its own, but for these: they are meant for the process.
+#: These exceptions are meant for the process. Anything else that a machine raises is an
+#: `ApplyError`.
 _INTERRUPTS: Final = (KeyboardInterrupt, SystemExit)
 
 
@@ -58,27 +62,27 @@ def _is_session_entry(entry: Entry[Any]) -> bool:
 
 
 class EntrySource(Protocol):
-    """Where entries come from."""
+    """The applier's access to the log."""
 
     def entries(self, first: int, last: int) -> list[Entry[Any]] | None:
-        """Entries from memory; None when not all of them are there."""
+        """Return entries from memory, or None if some of them are not in memory."""
         ...
 
     def fetch(
         self, first: int, last: int, limit: int, done: Callable[[list[Entry[Any]]], None]
     ) -> None:
-        """Reads entries from the store and calls ``done`` on the event loop."""
+        """Read up to ``limit`` bytes of entries from the store, and call ``done`` on the event loop."""
         ...
 
 
 class Applier:
-    """Keeps a state machine up to date.
+    """The component that applies committed entries to a state machine, in order.
 
     Args:
-        machine: what entries are applied to.
-        group: the group's id, for the machine's context.
-        landed: is called with each chunk of applied entries and the results beside them.
-        guard: runs each turn of applying, and hears of what it raises; nothing is applied after that.
+        machine: The state machine.
+        group: The group id, for the machine's `ApplyContext`.
+        on_applied: Called with each chunk of applied entries and their results.
+        guard: Runs each turn of applying and handles its exceptions. Nothing is applied after one.
     """
 
     def __init__(
@@ -94,7 +98,8 @@ class Applier:
         self._on_applied = on_applied
         self._guard = guard
         self._decode = Codec[Any](machine.command_type).decode
-        # The default loops over `apply`; doing it here names the very entry that raised.
+        # The default `apply_batch` loops over `apply`. Looping here identifies the entry that
+        # raises.
         self._one_by_one = type(machine).apply_batch is AnyMachine.apply_batch
         self._loop = asyncio.get_running_loop()
         self._source: EntrySource | None = None
@@ -106,17 +111,17 @@ class Applier:
         self._stopped = False
         self._chunk = 64
         self.applied = 0
-        """The last index that was applied."""
+        """The index of the last applied entry."""
         self.checksum = 0
-        """Its checksum, which vouches for all before it."""
+        """That entry's chained checksum, which also covers all earlier entries."""
 
     def attach(self, source: EntrySource) -> None:
-        """Entries come from here from now on."""
+        """Read entries from ``source`` from now on."""
         self._discard_reads()
         self._source = source
 
     def detach(self) -> None:
-        """There is no source; what was applied stays."""
+        """Stop reading from the source. The applied state is kept."""
         self._discard_reads()
         self._source = None
 
@@ -127,32 +132,30 @@ class Applier:
         self._target = 0
 
     def restart(self) -> None:
-        """Begins again with an empty machine.
-
-        Raises:
-            ApplyError: it could not be emptied.
-        """
+        """Reset the machine and the session table. Raise `ApplyError` if ``reset()`` raises."""
         self._discard_reads()
         self.applied = self.checksum = 0
         self._sessions.clear()
         try:
             self._machine.reset()
-        except Exception as error:  # it is the application's, and may raise anything
+        except Exception as error:  # Application code may raise anything.
             raise ApplyError(
                 f"{type(self._machine).__name__} raised {type(error).__name__} in reset(): {error}",
                 index=0,
             ) from error
 
     def stop(self) -> None:
-        """Applies nothing more."""
+        """Stop applying permanently."""
         self._stopped = True
         self.detach()
 
     def advance(self, target: int, began: float | None = None) -> None:
-        """Entries up to ``target`` may be applied.
+        """Apply entries up to ``target``, over several turns if necessary.
 
         Args:
-            began: when the event loop's present turn began, if something else was done in it.
+            target: The highest index that may be applied.
+            began: The ``perf_counter`` time at which this turn began, if it has already done other
+                work.
         """
         if target > self._target:
             self._target = target
@@ -164,7 +167,7 @@ class Applier:
         try:
             self._apply_some(time.perf_counter() if began is None else began)
         except BaseException:
-            # The machine may have applied a part of the chunk, and must not see it again.
+            # The machine may have applied a part of the chunk, which must not be applied twice.
             self.stop()
             raise
 
@@ -172,7 +175,7 @@ class Applier:
         while self.applied < self._target and not self._stopped:
             chunk = self._next_chunk()
             if not chunk:
-                return  # a read is under way
+                return  # A read is in progress.
             started = time.perf_counter()
             results = self._apply(chunk, max(began + SLICE, started))
             done = chunk[: len(results)]
@@ -220,11 +223,12 @@ class Applier:
         self._source.fetch(first, self._target, READ_BYTES, done)
 
     def _apply(self, entries: Sequence[Entry[Any]], until: float) -> Sequence[Any]:
-        """The results beside the entries, or beside the first of them when the time is over; None beside
-        those that are not commands.
+        """Apply entries until the time ``until``. Return one result per entry of the applied prefix.
+
+        The result of an entry that is not a command is None.
 
         Raises:
-            ApplyError: the machine raised, or an entry is not a command that it knows.
+            ApplyError: The machine raised, or a command cannot be decoded.
         """
         commands = [entry for entry in entries if entry.kind is EntryKind.COMMAND]
         if not commands:
@@ -247,12 +251,12 @@ class Applier:
         return [by_index.get(entry.index) for entry in entries if entry.index < first_unapplied]
 
     def _apply_run(self, entries: Sequence[Entry[Any]], until: float) -> list[Any]:
-        """The results of commands, or of the first of them."""
+        """Apply commands without a session, and return the results of the applied prefix."""
         payloads = [entry.sealed[HEADER_SIZE:] for entry in entries]
         return self._apply_payloads(entries, payloads, until)
 
     def _apply_in_sessions(self, entries: Sequence[Entry[Any]], until: float) -> list[Any]:
-        """The answers to commands of sessions, or to the first of them."""
+        """Apply session entries, and return the results of the applied prefix."""
         results: list[Any] = []
         for entry in entries:
             results.append(self._apply_session_entry(entry))
@@ -263,7 +267,7 @@ class Applier:
     def _apply_session_entry(
         self, entry: Entry[Any]
     ) -> CachedResult | ResultDiscarded | UnknownSession | SequenceReused | None:
-        """The answer to a session's command, which may have been applied before; see `SessionTable`."""
+        """Apply a session entry, unless the session table already has its outcome."""
         sessions, time_ms = self._sessions, entry.time_ms
         try:
             header, payload = unwrap(entry.payload)
@@ -299,13 +303,14 @@ class Applier:
     def _decode_all(self, entries: Sequence[Entry[Any]], payloads: Sequence[bytes]) -> list[Any]:
         commands: list[Any] = []
         try:
-            # Extended one by one, so that its length says which one failed.
+            # `extend` appends one by one, so after an error the length identifies the failed entry.
             commands.extend(map(self._decode, payloads))
         except CodecError as error:
             index = entries[len(commands)].index
             raise ApplyError(
-                f"entry {index} is not a command that {type(self._machine).__name__} knows: "
-                f"{error}. Its signature() has to change when its commands do.",
+                f"entry {index} is not a valid command of {type(self._machine).__name__}: "
+                f"{error}. A machine's signature() must change whenever its commands "
+                "change.",
                 index=index,
             ) from error
         return commands
@@ -320,7 +325,7 @@ class Applier:
                     break
         except _INTERRUPTS:
             raise
-        except BaseException as error:  # the application's may be anything, `pytest.fail` even
+        except BaseException as error:  # Application code may raise even `pytest.fail`.
             index = work[len(results)][1].cursor.index
             raise self._apply_error(index, index, error) from error
         return results
@@ -331,19 +336,20 @@ class Applier:
             results = self._machine.apply_batch(work)
             if len(results) != len(work):
                 raise ValueError(
-                    f"apply_batch gave {len(results)} results for {len(work)} commands"
+                    f"apply_batch returned {len(results)} results for {len(work)} commands"
                 )
         except _INTERRUPTS:
             raise
-        except BaseException as error:  # as above
+        except BaseException as error:  # As in `_apply_each`.
             raise self._apply_error(first, last, error) from error
         return results
 
     def _apply_error(self, first: int, last: int, error: BaseException) -> ApplyError:
         where = f"entry {first}" if first == last else f"one of the entries {first} to {last}"
         return ApplyError(
-            f"{type(self._machine).__name__} raised {type(error).__name__} while it applied {where}: "
-            f"{error}. A machine must answer every committed command, with an error value if need be: "
-            "correct its apply() at every node, and start them again; the log is kept.",
+            f"{type(self._machine).__name__} raised {type(error).__name__} while it "
+            f"applied {where}: {error}. A state machine must not raise for a committed "
+            "command; return an error value instead. Fix apply() on every node and "
+            "restart them. The log is intact.",
             index=first,
         )

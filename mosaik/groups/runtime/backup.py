@@ -26,33 +26,32 @@ async def _wait_for_catch_up(running: RunningGroup) -> None:
     except TimeoutError:
         volatile = running.opened is not None and running.opened.volatile
         remedy = (
-            "do not stop it: what it holds is in memory only"
+            "do not stop the node, because its log exists only in memory"
             if volatile
-            else "once the node is stopped, `mosaik log backup` keeps all that it has"
+            else "to save this node's log as it is, stop the node and run `mosaik log backup`"
         )
         raise StorageUnavailable(
-            f"this node could not learn within {running.leader_timeout:g} s what the group has committed, or lacks "
-            f"some of it; {remedy}"
+            "cannot back up: this node did not catch up with the commit index within "
+            f"{running.leader_timeout:g} s; {remedy}"
         ) from None
 
 
 async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
-    """The bytes of a backup of what is committed; where a majority forgot its history, of all that is here.
+    """Yield the bytes of a backup of the committed log, or of the whole log if the cluster is lost.
 
     Raises:
-        StorageUnavailable: the store is not open, or was closed meanwhile; or this node cannot learn, or does
-            not have, all that is committed.
-        CorruptEntry: an entry is damaged, or the log's end is suspect.
+        StorageUnavailable: The store is not open or closes meanwhile, or this node cannot catch up.
+        CorruptEntry: An entry is corrupt, or the log has a suspect tail.
     """
     if running.store is None:
         raise running.store_unavailable()
     lost = running.driver.view is not None and running.driver.view.lost
-    if not lost:  # nobody can tell any more: then all that is here is kept
+    if not lost:  # A lost cluster has no leader to confirm the commit index.
         await _wait_for_catch_up(running)
     opened, view = running.opened, running.driver.view
     if opened is None or view is None:
         raise running.store_unavailable()
-    # Since the store was opened again the core may know of fewer commits than were applied before.
+    # After the store was reopened, the core's commit index may lag behind the applied index.
     committed = (
         view.last_index if lost else max(view.applicable_index, running.driver.applier.applied)
     )

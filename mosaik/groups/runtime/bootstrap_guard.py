@@ -1,23 +1,26 @@
-"""Keeps a node without a log from bootstrapping a second group beside the one that it should join.
+"""The guard that keeps a node without a log from bootstrapping a second cluster.
 
 Theory of operation
 -------------------
-The consensus core sees bonded peers only. Before each step of a replica without a log, the guard sums up
-what else the node knows in a `BootstrapGate`:
+The consensus core sees only bonded peers. Before each step of a replica without a log, the guard
+summarizes what else the node knows in a gate:
 
-* *Isolated*: the node was given bootstrap addresses of other nodes, none has answered, and
-  ``bootstrap_expect`` was not set. The node does not bootstrap alone.
-* *Closed*: a peer may run the group and has not been asked yet. Either the first dial of a bootstrap address
-  is still under way, or the peer's entry lists the group or another one of its family (see `comparison`).
-  Any node can list any group, and entries outlive their nodes, so this closes the gate only during the first
-  `CLAIM_TIMEOUT` seconds. There are two exceptions. The operator named the nodes at the bootstrap addresses,
-  so the gate stays closed while one is connected and has not failed to prove the key. And a node that lacks
-  the group's tickets is refused by every member, so it waits for all such peers until it has them.
-* *Closed for good*: a peer proved that it runs the same machine under the same key with other parameters or
-  validators. The node may still join its own group. If no peer offers that, it fails with `GroupMismatch`.
+* *Isolated*: the node has bootstrap addresses of other nodes, none has answered, and
+  ``bootstrap_expect`` is not set. The node does not bootstrap alone.
+* *Closed*: a peer may be running the group and has not been verified yet. Either the first dial of
+  a bootstrap address is in progress, or the peer is a *claimant*: its entry lists this group or
+  another of its family (see `comparison`). Any node can list any group, and entries outlive their
+  nodes, so this closes the gate only for the first `CLAIM_TIMEOUT` seconds. There are two
+  exceptions. The operator chose the nodes at the bootstrap addresses, so the gate stays closed
+  while such a claimant is connected and has not failed the key proof. And every member refuses a
+  node that lacks the group's tickets, so that node waits for all claimants until it has the
+  tickets.
+* *Closed permanently*: a peer has proved that it runs the same machine under the same key with
+  other parameters or validators. The node may still join its own group. If no peer offers that, the
+  group ends with `GroupMismatch`.
 
-A node with a log is never stopped. It logs each mismatch once, and each setting in which it differs from
-its log.
+The guard never stops a node that has a log. For such a node it logs each mismatch once, and each
+setting that differs from the one recorded in the log.
 """
 
 from __future__ import annotations
@@ -47,7 +50,7 @@ _DELAYS_BEFORE_WARNING: Final = 3.0
 
 
 class BootstrapGuard:
-    """Decides whether one group may bootstrap on this node, and logs what it waits for."""
+    """The decision whether one group may bootstrap on this node. It logs what the node waits for."""
 
     def __init__(self, node: HostNode, config: GroupConfig, mesh: Mesh) -> None:
         self._node = node
@@ -55,7 +58,7 @@ class BootstrapGuard:
         self._mesh = mesh
         self._loop = asyncio.get_running_loop()
         self._started_at = self._loop.time()
-        #: When the node was first connected to its network; the catalog says nothing before that.
+        #: When the node first connected to its network. The catalog is empty before that.
         self._connected_at: float | None = None
         self._mismatch: GroupMismatch | None = None
         self._gate = BootstrapGate()
@@ -65,7 +68,7 @@ class BootstrapGuard:
         self._settings: GroupSettings | None = None
 
     def begin(self, *, volatile: bool) -> None:
-        """Notes that the store was opened and holds no log."""
+        """Record that the store was opened and holds no log."""
         self._started_at = self._loop.time()
         expect = self._config.consensus.bootstrap_expect
         if volatile or (expect or 1) > 1:
@@ -79,7 +82,7 @@ class BootstrapGuard:
             )
 
     def gate(self) -> BootstrapGate:
-        """The gate for the next step of a replica without a log."""
+        """Compute the gate for the next step of a replica without a log."""
         now, status = self._loop.time(), self._node.bootstrap_status()
         unreached = bool(status.addresses) and not status.is_reached
         if self._connected_at is None and not unreached:
@@ -108,10 +111,11 @@ class BootstrapGuard:
         return True
 
     def after_step(self, view: View) -> None:
-        """Looks at the replica after a step.
+        """Log what the replica waits for, and how its settings differ from its peers'.
 
         Raises:
-            GroupMismatch: the replica has no log and no group to join, and a peer's group differs.
+            GroupMismatch: The replica has no log and no cluster to join, and a peer's settings
+                differ.
         """
         mismatches = self._mesh.comparisons.take_new_mismatches()
         if view.bootstrap_progress is not None:
@@ -124,7 +128,7 @@ class BootstrapGuard:
             self._had_no_log = False
             self._report_ignored_claims(view)
         for mismatch in mismatches:
-            log.warning("%s: %s. This node has a log and goes on", self._config, mismatch)
+            log.warning("%s: %s. This node has a log and keeps running", self._config, mismatch)
         settings = view.configuration.settings
         if settings is not None and settings != self._settings:
             self._settings = settings
@@ -159,13 +163,16 @@ class BootstrapGuard:
             )
 
     def _report_ignored_claims(self, view: View) -> None:
-        """Warns if the replica has just become an initial voter although unverified peers list the group."""
+        """Warn if the replica has just become an initial voter although unverified peers list the group."""
         bootstraps = any(voter.peer == self._node.peer for voter in view.configuration.voters)
         if bootstraps and (claimants := self._mesh.claimants()):
             self._warn_once(
                 "ignored",
-                f"bootstrapping after no handshake with {_format_peers(claimants)}, which may run this group. If "
-                "so, there are two groups now; check that the announced addresses are reachable",
+                (
+                    f"bootstrapping after no handshake with {_format_peers(claimants)}, which "
+                    "may run this group. If so, there are now two clusters; check that the "
+                    "announced addresses are reachable"
+                ),
             )
 
     def _compare_settings(self, settings: GroupSettings) -> None:

@@ -1,4 +1,4 @@
-"""The encoding of a machine's commands, and what may enter a log."""
+"""Encoding of a state machine's commands, and their validation before they enter the log."""
 
 from __future__ import annotations
 
@@ -17,44 +17,46 @@ from mosaik.primitives.session_header import SESSION_OVERHEAD, SessionOp, unwrap
 __all__ = ["CommandCodec"]
 
 _MAX_COMMAND: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD
-#: Bytes of a command from which on it is quicker to encode it again than to look at each of its values.
+#: Above this many bytes, re-encoding a command is faster than scanning it for its nesting depth.
 _REENCODE_THRESHOLD: Final = 4096
-_TOO_DEEP: Final = f"more than {MAX_NESTING} containers stand in one another"
+_TOO_DEEP: Final = f"it is nested more than {MAX_NESTING} levels deep"
 
 
 def _brief() -> reprlib.Repr:
-    """A repr that ends, of whatever cannot be encoded: too deep, too long, or in circles."""
+    """Return a bounded ``repr``, which is safe for values that are deep, large or cyclic."""
     brief = reprlib.Repr()
     brief.maxstring = brief.maxother = 200
     return brief
 
 
 class CommandCodec:
-    """The commands of one machine as bytes.
+    """The encoder and validator of one state machine's commands.
 
-    What no machine can read must not enter the log: every replica would end at it, at each start anew.
+    An undecodable command must never enter the log. It would stop every replica, again after each
+    restart.
     """
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
         self._machine = type(machine).__name__
         codec: Codec[Any] = Codec(machine.command_type, limit=_MAX_COMMAND)
         self._codec = codec
-        #: What the type limits need not be looked for, value by value.
+        #: True if the command type itself bounds the nesting depth.
         self._is_bounded = has_bounded_depth(machine.command_type)
 
     def encode(self, commands: Sequence[Any]) -> list[bytes]:
-        """The commands' bytes, of which nobody knows yet whether they can be read.
+        """Encode commands without checking that they can be decoded; see `validate`.
 
         Raises:
-            CodecError: one of them is no command of the machine. `FrameTooLarge`: it is too long.
+            CodecError: A command cannot be encoded.
+            FrameTooLarge: A command is too large.
         """
         try:
             return self._codec.encode_all(commands)
         except CodecError:
-            return [self._encode_one(command) for command in commands]  # one of which raises
+            return [self._encode_one(command) for command in commands]  # Raises for the culprit.
 
     def encode_canonical(self, command: Any) -> bytes:
-        """A command's bytes as every process has them; see `Codec.encode_canonical`."""
+        """Return an encoding of the command that is equal in every process."""
         return self._codec.encode_canonical(command)
 
     def _encode_one(self, command: Any) -> bytes:
@@ -68,15 +70,15 @@ class CommandCodec:
             raise self._invalid_command(command, str(error.__cause__)) from error
 
     def validate(self, commands: Sequence[Any], payloads: Sequence[bytes]) -> None:
-        """Makes sure that every node can decode what `encode` made of these commands, as what they are.
+        """Check that every node can decode these payloads into the same types of command.
 
         Raises:
-            CodecError: one of them is no command of the machine, or stands too deep in itself.
+            CodecError: A command is not of the machine's command type, or is nested too deeply.
         """
         try:
             self._codec.validate(commands, payloads)
         except CodecError:
-            for command, payload in zip(commands, payloads, strict=True):  # one of which raises
+            for command, payload in zip(commands, payloads, strict=True):  # Raises for the culprit.
                 self._validate_one(command, payload)
         if max(map(len, payloads)) > MAX_NESTING:
             for command, payload in zip(commands, payloads, strict=True):
@@ -84,8 +86,9 @@ class CommandCodec:
                     raise self._invalid_command(command, _TOO_DEEP)
 
     def _is_too_deep(self, payload: bytes) -> bool:
-        """Whether a command that can be decoded here stands too deep in itself for others."""
-        # Beyond what the type limits there can be only what it does not know, and passes over.
+        """Return True if a payload that decodes here may be nested too deeply for another node."""
+        # With a bounded type, only unknown fields can be too deep, and decoding drops those. So a
+        # payload that re-encodes to the same bytes needs no scan.
         all_known = (
             self._is_bounded
             and len(payload) > _REENCODE_THRESHOLD
@@ -104,11 +107,7 @@ class CommandCodec:
         return CodecError(f"{wrong} is not a command of {self._machine}: {reason}")
 
     def check(self, payload: bytes) -> None:
-        """Makes sure of what another node encoded.
-
-        Raises:
-            CodecError: it is no command of the machine, nor one of a session.
-        """
+        """Raise `CodecError` unless a forwarded payload is a valid command or session entry."""
         header, command = unwrap(payload)
         if header is not None and header.op is not SessionOp.COMMAND:
             return

@@ -1,19 +1,22 @@
-"""Runs consensus: collects what happened, steps once, and carries out what the step asks for.
+"""The driver of the consensus core: it collects inputs, steps the core and performs the effects.
 
 Theory of operation
 -------------------
-Everything that happens to a replica (a frame, a finished write, a call, a timer) becomes an input in
-one list. The first of them schedules one *turn* of the event loop's next round; the turn hands all that
-gathered until then to one `Consensus.step`. Commands that were given together therefore share one
-entry run, one message to each follower and one synced write, and no timer is needed for that.
+Every event (a message, a completed write, a request) becomes an input in one inbox. The first input
+schedules a *turn* for the next iteration of the event loop. The turn passes everything that has
+accumulated to one `Consensus.step`. Commands that are submitted together therefore share one
+message per follower and one synced write, without a batching timer.
 
-The step's effects are carried out in the order in which they may become visible: answers first, so
-that a flight's index is known before its entries can be applied; then messages (those that must wait
-for the write are held back inside the core); then the write; then whatever may be applied.
+The effects of a step are performed in a fixed order:
 
-The core may be taken away (`detach`, after a failed write) and a new one put in its place, rebuilt from
-the store. What callers wait for and what was applied stays: outcomes are read off the log, whoever
-brings it.
+1. Replies to proposals, so that a batch's index is known before its entries can be applied.
+2. Messages. The core itself holds back those that must wait for the write.
+3. The write.
+4. Applying committed entries.
+
+After a failed write, the core is detached and a new one, rebuilt from the store, is attached.
+Pending requests and the applied state survive that, because the outcome of a command is read from
+the log and not from the core.
 """
 
 from __future__ import annotations
@@ -90,22 +93,22 @@ log = logging.getLogger("mosaik.groups")
 
 _Reply = Accepted | Refused | ReadReady | Done
 
-#: Bytes of entries that are verified in one turn of the event loop: what the largest message carries.
+#: The bytes of entries to verify in one turn. This equals the size of the largest regular message.
 _STEP_BYTES: Final = 32 * 1024
 
 
 class Driver:
-    """One group's replica on this node, as the rest of `mosaik.groups` sees it.
+    """The driver of one group's replica on this node.
 
     Args:
-        peer: this node.
-        config: the group.
-        machine: what it replicates.
-        bonds: where messages go.
-        state: is kept up to date.
-        broken: is called when the store fails, with the error.
-        fatal: is called when the group cannot go on, with the error.
-        left: is called when this replica was removed at its own request.
+        peer: This node's id.
+        config: The group's identity and parameters.
+        machine: The state machine.
+        bonds: The connections to the other members.
+        state: The observable state, which the driver keeps current.
+        on_storage_error: Called when the store fails.
+        on_fatal: Called when the group cannot continue.
+        on_left: Called when this replica has been removed at its own request.
     """
 
     def __init__(
@@ -141,34 +144,37 @@ class Driver:
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = float("inf")
-        #: When the core has something to do, if nothing happens until then.
+        #: The time of the core's next timer.
         self._core_due = float("inf")
         self._reply_handlers: dict[int, Callable[[_Reply], None]] = {}
         self._next_token = 1
         self._forwarded = ForwardQueue(self.codec.check)
-        #: Requests whose outcome nobody can tell once the core is gone.
+        #: Pending transfers and removals. Their outcome is unknown if the core is detached.
         self._pending_changes: set[Pending[Done | Refused]] = set()
-        #: The one that the core before this one belonged to.
+        #: The cluster id of the core that was detached last.
         self._previous_cluster_id = b""
         self.guard: BootstrapGuard | None = None
         """Decides whether the replica may bootstrap while it has no log."""
         self._gate = BootstrapGate()
         self.view: View | None = None
-        """What consensus showed after the last step; None while there is none."""
+        """The core's state after its last step, or None while no core is attached."""
 
-    # -- the core comes and goes --------------------------------------------------------------------
+    # -- attaching and detaching the core
+    # -----------------------------------------------------------
 
     def attach(self, core: Consensus, disk: AsyncLog) -> None:
-        """Runs this core over this log from now on."""
+        """Start driving ``core`` over an open log."""
         if self._previous_cluster_id and (
             self._previous_cluster_id != core.view.cluster_id or not core.view.last_index
         ):
-            # Entries of another history have the same indices, and may have the same terms: none is told from
-            # another. And one without entries may be given up, whatever its leader has accepted of ours.
+            # Another cluster reuses indices and terms, so its entries cannot be told from this
+            # node's commands. A replica with an empty log may still abandon its cluster, even if
+            # the leader has accepted its commands. Either way, the log no longer decides their
+            # outcome.
             self.pipeline.mark_all_unknown(
-                "the store was opened again without the history it was given in"
+                "the store was reopened without the log that the command was proposed to"
             )
-            self.reads.reject_all("the store was opened again without its history")
+            self.reads.reject_all("the store was reopened without its log")
         self._core = core
         self._gate = BootstrapGate()
         self._log = LogIO(
@@ -181,12 +187,12 @@ class Driver:
         )
         self._inbox = [Bonded(bond.remote) for bond in self._bonds]
         self.view = core.view
-        self._core_due = float("-inf")  # its first step says when the next one is due
+        self._core_due = float("-inf")  # Step at once; the step returns the next deadline.
         self.applier.attach(self)
         self.wake()
 
     def detach(self) -> None:
-        """Stops leading, voting and acknowledging at once; nothing that is under way counts."""
+        """Drop the core, which stops leading, voting and acknowledging at once. Ignore its pending I/O."""
         if self._log is not None:
             self._log.detach()
         if self.view is not None:
@@ -199,16 +205,18 @@ class Driver:
         for pending in changes:
             if not pending.done():
                 pending.set_exception(
-                    OutcomeUnknown("the store failed before the answer came; it may still happen")
+                    OutcomeUnknown(
+                        "the store failed before the request completed; it may still happen"
+                    )
                 )
         handlers, self._reply_handlers = self._reply_handlers, {}
         for token, on_reply in handlers.items():
-            on_reply(Refused(token, None, "the store failed and is being opened again"))
+            on_reply(Refused(token, None, "the store failed and is being reopened"))
         self._publisher.on_detached()
         self.wake()
 
     def stop(self, error: Callable[[], GroupTerminated]) -> None:
-        """Ends for good; everybody who waits gets the error."""
+        """Stop permanently, and fail every pending request with ``error()``."""
         changes, self._pending_changes = self._pending_changes, set()
         for pending in changes:
             if not pending.done():
@@ -220,40 +228,43 @@ class Driver:
         self.pipeline.fail_all(error)
         self.reads.fail_all(error)
 
-    # -- what happens -------------------------------------------------------------------------------
+    # -- inputs
+    # -------------------------------------------------------------------------------------
 
     def _push(self, item: Input) -> None:
         self._inbox.append(item)
         self.wake()
 
     def wake(self) -> None:
-        """There is something to do in the next turn."""
+        """Schedule a turn, unless one is scheduled."""
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._turn)
 
     def member_peers(self) -> Iterable[PeerId]:
-        """The peers that the newest configuration names as members; none while the log is not open."""
+        """Return the members of the latest configuration, or nothing while the log is not open."""
         members = self.view.configuration.members if self.view is not None else ()
         return [PeerId.from_bytes(member.replica.peer) for member in members]
 
     def on_bonded(self, bond: Bond) -> None:
-        """A member can be spoken to."""
+        """Tell the core that a peer is connected."""
         self._push(Bonded(bond.remote))
 
     def on_unbonded(self, bond: Bond, termination: BondTermination) -> None:
-        """A member cannot be spoken to any more."""
+        """Tell the pipeline and the core that a peer is disconnected."""
         if termination.departed:
             self.pipeline.on_goodbye(bond.remote)
         self.pipeline.on_disconnected(bond.remote)
         self._push(Unbonded(bond.remote, termination.died, termination.is_graceful))
 
     def on_message(self, bond: Bond, message: BondEvent) -> None:
-        """A member said something."""
+        """Route a peer's message to the component that handles it."""
         if isinstance(message, Raft):
             envelope = message.envelope
             if envelope.sender.peer != bond.remote:
-                raise ProtocolViolation(f"{bond.remote.short} speaks for {envelope.sender}")
+                raise ProtocolViolation(
+                    f"{bond.remote.short} sent a message in the name of {envelope.sender}"
+                )
             if self._core is not None:
                 self._push(Received(envelope))
         elif isinstance(message, Forward):
@@ -275,7 +286,7 @@ class Driver:
     def request_change(
         self, request: Callable[[int], TransferLeadership | Leave]
     ) -> Pending[Done | Refused]:
-        """Asks the core for something that takes its time."""
+        """Submit a leadership transfer or a removal to the core, and return a future for its result."""
         pending: Pending[Done | Refused] = Pending(loop=self._loop)
 
         def on_reply(answer: _Reply) -> None:
@@ -291,7 +302,7 @@ class Driver:
         return pending
 
     def pending_results(self) -> list[Pending[Any]]:
-        """What the callers of this node's open commands and strong queries wait for."""
+        """Return the futures of this node's unfinished commands and strong queries."""
         waiting = [
             *(request.pending for request in self.pipeline.requests()),
             *self.reads.pending_results(),
@@ -308,23 +319,26 @@ class Driver:
 
     def _turn(self) -> None:
         self._scheduled = False
-        # If the loop was held up, it first has to read what arrived meanwhile; the timer comes after that.
+        # If the loop stalled past the timer, leave the step to the timer, which fires after the
+        # loop has read its sockets. Otherwise peers whose messages are waiting would appear silent.
         if self._loop.time() < self._timer_at:
             self._run_guarded(self._step)
 
     def _run_guarded(self, work: Callable[[], None]) -> None:
-        """Runs what belongs to this replica; an error of it ends the group, and not only this turn."""
+        """Run ``work``, and end the group if it raises."""
         try:
             work()
         except MosaikError as error:
             self._on_fatal(error)
-        except BaseException as error:  # Ctrl-C, too, may come at any place
-            # A core, or a driver, that stopped halfway must not go on: nobody knows what it would do.
-            self._reply_handlers = {}  # some of it may have been sent: nothing is certainly not done
+        except BaseException as error:  # KeyboardInterrupt can be raised anywhere too.
+            # A core or driver that was interrupted halfway is in an unknown state and must not
+            # continue.
+            # Proposals may have been sent, so do not report them as rejected.
+            self._reply_handlers = {}
             end = InternalError(f"interrupted, or a bug in mosaik: {error!r}")
             end.__cause__ = error
             self._on_fatal(end)
-            if not isinstance(error, Exception):  # Ctrl-C, which is for whoever runs the loop
+            if not isinstance(error, Exception):  # Pass KeyboardInterrupt on to the loop's owner.
                 raise
             log.exception("%s: ended by a bug in mosaik; please report it", self._name)
 
@@ -334,7 +348,7 @@ class Driver:
         leadership = self._leadership()
         self._collect_inputs(leadership, now)
         core, log_io = self._core, self._log
-        # A turn that only hands commands to another node has nothing to ask consensus.
+        # A turn that only forwards commands to another node does not need a step.
         if core is not None and log_io is not None and (self._inbox or now >= self._core_due):
             inputs = self._with_gate(self._take_inbox())
             effects = core.step(inputs, now, wall_ms)
@@ -364,14 +378,14 @@ class Driver:
         return LeaderTerm(view.leader.peer, view.term, view.cluster_id)
 
     def _with_gate(self, inputs: list[Input]) -> list[Input]:
-        """Puts a changed gate first, so that a replica without a log never acts on an old one."""
+        """Prepend the bootstrap gate if it changed, so that the core never acts on a stale one."""
         if self.guard is None or self.view is None or self.view.cluster_id:
             return inputs
         before, self._gate = self._gate, self.guard.gate()
         return inputs if self._gate == before else [self._gate, *inputs]
 
     def _take_inbox(self) -> list[Input]:
-        """What this turn handles: all that is there, unless it is so much that it would stall."""
+        """Take this turn's inputs. Leave the rest if verifying their entries would stall the loop."""
         inbox, size = self._inbox, 0
         for count, item in enumerate(inbox):
             if isinstance(item, Received) and isinstance(item.envelope.body, AppendEntries):
@@ -384,7 +398,7 @@ class Driver:
         return inbox
 
     def _collect_inputs(self, leadership: LeaderTerm | None, now: float) -> None:
-        """Turns calls and forwarded commands into inputs."""
+        """Turn forwarded commands, local commands and strong queries into inputs."""
         write_error = self._log.write_error if self._log is not None else ""
         if self._forwarded.has_queued:
             accepts = self.view is not None and self.view.is_leader and not write_error
@@ -410,7 +424,7 @@ class Driver:
         self._inbox.append(Submit(self._register(on_reply), forward.payloads))
 
     def dispatch(self, leadership: LeaderTerm, token: int, payloads: Sequence[bytes]) -> bool:
-        """Hands a flight of this node's own commands to the leader: this node, or another."""
+        """Send a batch to the leader, which may be this node. Return False if it is unreachable."""
         if leadership.peer != self.peer:
             bond = self._bonds.get(leadership.peer)
             if bond is None or bond.is_terminated:
@@ -430,7 +444,7 @@ class Driver:
 
     def _on_accepted(self, leader: PeerId, token: int, first: int, term: int) -> None:
         self.pipeline.on_accepted(leader, token, first, term, self.applier.applied)
-        self.wake()  # there may be room for the next flight
+        self.wake()  # The next batch may now fit the in-flight limits.
 
     def _on_read_reply(self, answer: _Reply) -> None:
         if isinstance(answer, ReadReady):
@@ -439,7 +453,8 @@ class Driver:
             self.reads.on_refused(answer.token, answer.reason)
 
     def _arm(self, deadline: float) -> None:
-        # A timer that fires early costs one idle step; one that is moved each turn costs every turn.
+        # Only ever move the timer earlier. An early timer costs one idle step, whereas rescheduling
+        # would cost time in every turn.
         if deadline >= self._timer_at:
             return
         if self._timer is not None:
@@ -452,7 +467,8 @@ class Driver:
         if not self._scheduled:
             self._turn()
 
-    # -- carrying out -------------------------------------------------------------------------------
+    # -- effects
+    # ------------------------------------------------------------------------------------
 
     def _perform_effects(self, core: Consensus, log_io: LogIO, effects: Effects) -> None:
         if effects.reset_machine:
@@ -461,7 +477,8 @@ class Driver:
             self._publisher.on_event(event)
             if event.kind is EventKind.LEFT:
                 self._on_left()
-        # Before anything is sent or written: `ProposalPipeline.on_goodbye` relies on that.
+        # Reply before anything is sent or written. `ProposalPipeline.on_goodbye` relies on this
+        # order.
         for answer in effects.results:
             on_reply = self._reply_handlers.pop(answer.token, None)
             if on_reply is not None:
@@ -469,8 +486,9 @@ class Driver:
         if effects.send:
             self._send(effects)
         if effects.write is not None:
-            # Links flush in the loop's next round. The thread would get the interpreter first, and the
-            # others their entries a good deal later.
+            # Defer the write until the links have flushed, in the next iteration of the loop.
+            # Otherwise the writer thread takes the GIL first and delays the messages to the
+            # followers.
             self._loop.call_soon(log_io.write, effects.write)
         for fetch in effects.fetch:
             self._fetch(log_io, fetch)
@@ -485,13 +503,14 @@ class Driver:
                 bond.send(Raft(outgoing.envelope))
 
     def _on_cluster_ended(self, events: Sequence[Event]) -> None:
-        """This replica's life in a history is over; it is empty again."""
-        self.reads.reject_all("the history ended")  # the next one counts its entries anew
+        """Fail pending requests and reset the machine, because the replica has discarded its log."""
+        self.reads.reject_all("the cluster ended")  # The next cluster reuses the indices.
         if any(event.kind is EventKind.CLUSTER_LOST for event in events):
-            self.pipeline.fail_all(lambda: ClusterLost("this node's history ended in flight"))
+            self.pipeline.fail_all(
+                lambda: ClusterLost("the cluster was lost while the command was in flight")
+            )
         else:
-            # It was given up or dissolved, which happens only to one that never held a command
-            # (docs/explanation/membership.md).
+            # The cluster was abandoned, which happens only to a cluster that never held a command.
             self.pipeline.reject_all(
                 "this node found no leader to join, or its newly bootstrapped cluster was abandoned; "
                 "it keeps looking for the group"
@@ -499,13 +518,13 @@ class Driver:
         self.reset_machine()
 
     def reset_machine(self) -> None:
-        """Empties the machine, to apply the log from its start."""
+        """Reset the state machine, so that the log is applied from its start."""
         self.reads.on_machine_reset()
         self.applier.restart()
         self._publisher.on_machine_reset()
 
     def on_applied(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
-        """The state machine has applied these entries."""
+        """Resolve the commands and queries that were waiting for these applied entries."""
         self.pipeline.on_applied(entries, results)
         index = entries[-1].index
         self.reads.on_applied(index)
@@ -513,12 +532,14 @@ class Driver:
         if self.pipeline.has_queued:
             self.wake()
 
-    # -- the disk -----------------------------------------------------------------------------------
+    # -- the log
+    # ------------------------------------------------------------------------------------
 
     def _on_write_blocked(self) -> None:
-        """The store takes no writes: tells callers, and lets somebody lead who has room.
+        """Go offline and transfer leadership, because the store accepts no writes.
 
-        Until there is room nothing is applied here either, so callers are told instead of kept waiting.
+        Nothing can be applied until writes succeed again, so the next turn fails new commands
+        instead of holding them.
         """
         self.wake()
         if self.view is not None:
@@ -533,20 +554,20 @@ class Driver:
         log_io.read(fetch.first, fetch.last, fetch.limit, on_entries)
 
     def entries(self, first: int, last: int) -> list[Entry[Any]] | None:
-        """Entries from the core's memory, for the applier."""
+        """Return entries from the core's memory; see `EntrySource`."""
         return self._core.entries(first, last) if self._core is not None else None
 
     def fetch(
         self, first: int, last: int, limit: int, done: Callable[[list[Entry[Any]]], None]
     ) -> None:
-        """Entries from the store, for the applier."""
+        """Read entries from the store; see `EntrySource`."""
 
         def on_entries(entries: list[Entry[Any]]) -> None:
             if entries:
                 done(entries)
             else:
                 self._on_storage_error(
-                    CorruptEntry(first, "it was committed and is not in the store")
+                    CorruptEntry(first, "the entry is committed but missing from the store")
                 )
 
         if self._log is not None:

@@ -1,4 +1,4 @@
-"""Commands that other members forwarded to this node, on their way into the leader's log."""
+"""The leader's queue of commands that other members have forwarded to it."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from mosaik.groups.runtime.proposals import LeaderTerm
 
 __all__ = ["ForwardQueue"]
 
-#: Commands that are sealed in one turn of the event loop, so that sealing does not stall it.
+#: Commands to append in one turn of the event loop, so that encoding the entries does not stall it.
 _COMMANDS_PER_TURN: Final = 512
-#: And bytes of them.
+#: The same limit in bytes.
 _BYTES_PER_TURN: Final = 1024 * 1024
-#: Commands that may wait here, and bytes. Members limit themselves far below; who does not is refused.
+#: Limits on the queue. Well-behaved members stay far below them; anything beyond is refused.
 _MAX_QUEUED_COMMANDS: Final = 256 * 1024
 _MAX_QUEUED_BYTES: Final = 256 * 1024 * 1024
 
@@ -30,10 +30,11 @@ class _Arrival(NamedTuple):
 
 
 class ForwardQueue:
-    """Forwarded commands, in the order of their arrival.
+    """Forwarded batches, in the order of their arrival.
 
     Args:
-        check: raises `CodecError` for what no machine can read: in the log it would end every replica.
+        check: Raises `CodecError` for an invalid payload, which would stop every replica if it were
+            committed.
     """
 
     def __init__(self, check: Callable[[bytes], None]) -> None:
@@ -44,23 +45,25 @@ class ForwardQueue:
 
     @property
     def has_queued(self) -> bool:
+        """True if batches are waiting."""
         return bool(self._queue)
 
     def add(self, bond: Bond, forward: Forward) -> None:
-        """Takes what a member forwarded."""
+        """Queue a forwarded batch, or refuse it if the queue is full."""
         size = sum(map(len, forward.payloads))
         commands = self._commands + len(forward.payloads)
         if commands > _MAX_QUEUED_COMMANDS or self._bytes + size > _MAX_QUEUED_BYTES:
-            bond.send(ForwardRefused(forward.token, "the leader has too much to do"))
+            bond.send(ForwardRefused(forward.token, "the leader is overloaded"))
             return
         self._queue.append(_Arrival(bond, forward, size))
         self._commands, self._bytes = commands, self._bytes + size
 
     def admit(self, leading: LeaderTerm | None) -> list[tuple[Bond, Forward]]:
-        """What this node may append in this turn; the rest of it is refused, or waits.
+        """Return the batches to append in this turn. Refuse invalid ones, and leave the excess queued.
 
         Args:
-            leading: what this node leads at this moment; None when it does not lead, or cannot write.
+            leading: This node's term as the leader, or None if it is not the leader or cannot
+                write.
         """
         admitted: list[tuple[Bond, Forward]] = []
         count = admitted_bytes = 0
@@ -76,11 +79,12 @@ class ForwardQueue:
             self._queue.popleft()
             self._commands -= len(forward.payloads)
             self._bytes -= size
-            # Who forwards names the term that it knows us to lead. Taking commands in another term
-            # could take a later batch where an earlier one was refused, and break the caller's order.
-            # In another history it would do what the caller was told is certainly not done.
+            # Accept a batch only in the cluster and term that its sender named. In another term, a
+            # later batch could be accepted after an earlier one was refused, which breaks the
+            # caller's order. In another cluster, a command that was reported as rejected could be
+            # applied.
             if (forward.cluster_id, forward.term) != current:
-                reason = "this node does not lead that term, or cannot write"
+                reason = "the receiver is not the leader of that term, or cannot write to its store"
                 bond.send(ForwardRefused(forward.token, reason, retry=True))
             elif not bond.is_terminated and self._validate(bond, forward):
                 admitted.append((bond, forward))
@@ -99,7 +103,7 @@ class ForwardQueue:
 
     @staticmethod
     def reply(bond: Bond, token: int, answer: Accepted | Refused) -> None:
-        """Tells the member what became of its commands."""
+        """Send the core's reply to the member that forwarded the batch."""
         if isinstance(answer, Accepted):
             bond.send(ForwardAccepted(token, answer.first, answer.term))
         else:

@@ -8,7 +8,7 @@ from mosaik.groups.runtime.request import WriteRequest
 
 __all__ = ["MAX_HELD", "MAX_HELD_BYTES", "Backoff", "Hold"]
 
-#: Commands, and bytes, that may be submitted while earlier ones are held. Further calls fail at once.
+#: Limits on what may be submitted while earlier commands are held. Further requests fail at once.
 MAX_HELD: Final = 128 * 1024
 MAX_HELD_BYTES: Final = 128 * 1024 * 1024
 #: Seconds between two attempts at the same leader, unless the timeout is very short.
@@ -16,12 +16,14 @@ _RETRY_INTERVAL: Final = 0.05
 
 
 class Backoff:
-    """When to repeat a refused request: at once for a new leader, after a pause for the same one.
+    """The retry schedule of a refused request: at once for a new leader, after a pause for the same
+    one.
 
-    The same leader has to be tried again because its transfer may fail, or its connection may come back.
+    The same leader is retried because its leadership transfer may fail or its connection may
+    return.
 
     Args:
-        timeout: seconds that the request may take in all.
+        timeout: The request's total timeout in seconds.
     """
 
     __slots__ = ("_interval", "_last_attempt", "_leadership")
@@ -32,11 +34,11 @@ class Backoff:
         self._last_attempt = float("-inf")
 
     def record_attempt(self, leadership: object, now: float) -> None:
-        """Records that a request is sent to this leader."""
+        """Record that a request is being sent to this leader."""
         self._leadership, self._last_attempt = leadership, now
 
     def due(self, leadership: object) -> float:
-        """The earliest time of the next attempt; infinity while no leader is known."""
+        """Return the earliest time of the next attempt, or infinity while no leader is known."""
         if leadership is None:
             return float("inf")
         return (
@@ -48,11 +50,11 @@ class Hold:
     """A period in which no leader accepts this node's commands.
 
     Args:
-        timeout: seconds after which the held commands fail.
+        timeout: Seconds after which the held commands fail.
 
     Attributes:
-        reason: why the last attempt failed; empty while nothing is held.
-        deadline: when the held commands fail, on the event loop's clock.
+        reason: Why the last attempt failed. Empty while nothing is held.
+        deadline: The event loop's time at which the held commands fail.
     """
 
     __slots__ = ("_bytes", "_commands", "_timeout", "deadline", "reason")
@@ -64,19 +66,20 @@ class Hold:
         self._commands = self._bytes = 0
 
     def start_timer(self, now: float) -> None:
-        """Sets the deadline, unless this period has one."""
+        """Set the deadline, unless this period already has one."""
         self.deadline = min(self.deadline, now + self._timeout)
 
     def end(self) -> None:
-        """A leader accepted commands, or none are left."""
+        """End the period, because a leader accepted commands or none are left."""
         self.reason = ""
         self.deadline = float("inf")
         self._commands = self._bytes = 0
 
     def admit(self, request: WriteRequest) -> bool:
-        """Counts a new call; False if the limit has been reached.
+        """Count a new request against the limits. Return False if they were already reached.
 
-        The call's own size does not decide, or a small call could overtake a large one that was rejected.
+        The request's own size is not considered. Otherwise a small request could overtake a large
+        one that was rejected.
         """
         if not self.reason:
             return True

@@ -1,21 +1,24 @@
-"""One group running on this node: from the opening of its store to its end.
+"""The lifecycle of a group on this node, from opening its store to shutting down.
 
 Theory of operation
 -------------------
-One task owns the life of a group: open the store, rebuild consensus from it, serve until the store
-fails or somebody stops, and either open again or end. Nothing else opens or closes anything.
+One task owns the group. It opens the store, builds a consensus core from it, and serves until the
+store fails or a stop is requested. Then it reopens the store or ends. No other code opens or closes
+the store.
 
-An entry that was acknowledged and turns out to be damaged is asked of peers, and put back where it stood,
-before the replica goes on. If nobody has it the log is opened without it and all that follows it, and the
-replica neither leads nor counts until a leader has supplied that. Where nobody else votes the group ends.
+A failed write poisons the open store, because the contents of the disk are then unknown. The
+replica stops leading, voting and acknowledging at once. After the store is reopened, a new core is
+built from what the store holds, never from memory. The state machine keeps its state only if the
+store still holds the last applied entry, as identified by its chained checksum. Otherwise the
+machine is reset and the log is replayed. Bonds stay up throughout.
 
-A failed write poisons the opening of the store. What the disk holds is unknown then, so the replica
-stops leading, voting and acknowledging at once, and a new one is built from what the store shows after
-it was opened again; never from memory. The state machine goes on only if the store still holds the very
-entry that was applied last, by its chained checksum; otherwise it is reset and replayed. Bonds stay.
-After `MAX_FAILURES` in a row, or at once when opening again cannot help, the group ends. A store that cannot
-be reached, such as a database server that restarts, or that has no room to be opened, is no failure: it is
-tried for as long as it takes.
+If an acknowledged entry is corrupt, the node first tries to repair it from its peers. If that
+fails, the log is opened without that entry and all later ones. The replica then neither leads nor
+counts towards a quorum until a leader has resent them. If there is no other voter, the group ends.
+
+The group also ends after `MAX_FAILURES` consecutive failures, or at once on an error that reopening
+cannot fix. Transient errors, such as a restarting database server or a full disk, do not count and
+are retried without limit.
 """
 
 from __future__ import annotations
@@ -70,40 +73,41 @@ __all__ = ["ENDED", "MAX_FAILURES", "RunningGroup"]
 
 log = logging.getLogger("mosaik.groups")
 
-#: The log message of a group that ends with an error. Its handles raise that error too.
+#: The log format for a group that ends with an error. Its handles raise that error too.
 ENDED: Final = "%s: ended: %s"
 
-#: A store that has failed so often in a row ends the group.
+#: The number of consecutive store failures that ends the group.
 MAX_FAILURES: Final = 3
-#: A store that has served for so many seconds has its earlier failures forgiven.
+#: Seconds of service after which the failure count is reset.
 _FAILURE_RESET_AFTER: Final = 60.0
-#: Seconds before a failed store is opened again; doubles with each attempt, up to the longest.
+#: Seconds before a failed store is reopened. The delay doubles with each attempt, up to the
+#: maximum.
 _MIN_BACKOFF: Final = 0.1
 _MAX_BACKOFF: Final = 10.0
 _MAX_DOUBLINGS: Final = 8
-#: Seconds between two looks at whether a store on a server is still this node's.
+#: Seconds between checks that a remote store still belongs to this node.
 _OWNERSHIP_CHECK_INTERVAL: Final = 1.0
-#: Heartbeats for which a closing voter waits for a promotion. A replacement takes about five.
+#: Heartbeat intervals that a closing voter waits for a promotion. A replacement takes about five.
 _PROMOTION_HEARTBEATS: Final = 12
-#: Opening again would find the same.
+#: Errors that reopening the store would only repeat.
 _PERMANENT_ERRORS: Final = (StorageMismatch, StorageFormatTooNew, InvalidBatch)
-#: Nothing is wrong with what the store holds: a server is away, or its connection was lost; another process
-#: still has the files; there is no room to open it.
+#: Errors that do not question the stored data: the server is unreachable, the connection was lost,
+#: another process still holds the files, or the disk is full.
 _TRANSIENT_ERRORS: Final = (StorageUnavailable, StorageLost, StorageLocked, StorageFull)
 
 
 class RunningGroup:
-    """A group on this node, shared by all handles of it.
+    """One run of a group on this node, shared by all its handles.
 
     Args:
-        node: where it runs.
-        config: which group.
-        machine: what it replicates.
-        storage: where its log is kept.
-        lanes: for the links that all groups of the node make.
-        after: an earlier run of the same group that has to end before the store is opened.
-        on_ended: is called when this run is over.
-        poisoned: is called when the store was poisoned, which concerns all groups in it.
+        node: The node that hosts the group.
+        config: The group's identity and parameters.
+        machine: The state machine.
+        storage: Where the log is stored.
+        dial_limits: The dial limits that all groups of the node share.
+        after: The task of an earlier run of this group, which must end before the store is opened.
+        on_ended: Called when this run has ended.
+        on_poisoned: Called when the store is poisoned, which affects all groups that share it.
     """
 
     def __init__(
@@ -122,7 +126,8 @@ class RunningGroup:
         self.machine = machine
         self.storage = storage
         self.handles = 0
-        #: One item for each handle that was garbage collected and is still counted. Any thread appends.
+        #: One item per handle that was garbage collected but is still counted. Any thread may
+        #: append.
         self._dropped: deque[None] = deque()
         #: Closes the group after its last handle was dropped. The event loop holds tasks only weakly.
         self._closer: asyncio.Task[None] | None = None
@@ -132,19 +137,20 @@ class RunningGroup:
         self._on_poisoned = on_poisoned
         self._cause: BaseException | None = None
         self.has_ended = False
-        """The group has ended, or is about to."""
+        """True once the group has ended or is about to."""
         self.closing = False
-        """Its last handle is being closed; whoever joins now starts the next run."""
+        """True once the last handle is being closed. A join now starts a new run."""
         self._delete_log = self._log_deleted = False
         self._volatile = True
         self._served = self._announced = False
-        #: What was found damaged, and nobody could give back; and the entries that somebody did.
+        #: The corruption that could not be repaired, and the indices that were.
         self._corruption: CorruptEntry | None = None
         self._repaired: set[int] = set()
         self.opened: OpenedLog | None = None
-        """The log, while it is open."""
+        """The log, or None while it is not open."""
         self._stop = asyncio.Event()
-        #: Ends a serving: with the store's error, with None to stop, or raising what ends the group.
+        #: Interrupts `_serve_once`: with a store error to reopen, with None to stop, or by raising
+        #: the error that ends the group.
         self._interrupt: asyncio.Future[StorageError | None] = self._loop.create_future()
         self.bonds = BondTable()
         self.driver = Driver(
@@ -162,22 +168,24 @@ class RunningGroup:
         name = f"mosaik group {config.group_id.short}"
         self.task = self._loop.create_task(self._run(after), name=name)
 
-    # -- opening, serving, opening again ------------------------------------------------------------
+    # -- opening, serving and reopening
+    # -------------------------------------------------------------
 
     async def _run(self, after: asyncio.Task[None] | None) -> None:
         if after is not None:
             await asyncio.wait([after])
         try:
-            # Nobody knows what the machine holds: the same one may have run before, or was filled by hand.
+            # The machine may hold state from an earlier run, or state that the application put
+            # there.
             self.driver.reset_machine()
             self._announce()
             await self._serve()
         except MosaikError as error:
-            # Where in the application's own code it began is for who reads the log.
+            # Log the traceback only if the application's own code raised.
             began = error.__cause__ if isinstance(error, ApplyError) else None
             log.error(ENDED, self.config, error, exc_info=began)  # noqa: TRY400 - the caller gets it
             self._cause = error
-        except Exception as error:  # whoever has a handle is told; nobody awaits this task
+        except Exception as error:  # Report it through the handles; this task is never awaited.
             log.exception("%s: ended by a bug in mosaik; please report it", self.config)
             self._cause = error
         finally:
@@ -191,7 +199,8 @@ class RunningGroup:
                 await self._serve_once()
             except StorageError as error:
                 if self.has_ended and self._cause is not None:
-                    # The group ended before its store failed, too; its cause has one of its own.
+                    # The group had already ended for another reason. Keep that reason and its
+                    # cause.
                     raise self._cause from self._cause.__cause__
                 corruption = error if isinstance(error, CorruptEntry) else None
                 permanent = isinstance(error, _PERMANENT_ERRORS) or error is self._corruption
@@ -204,7 +213,7 @@ class RunningGroup:
                 if self._loop.time() - began > _FAILURE_RESET_AFTER:
                     failures = attempts = 0
                 attempts += 1
-                count = "out of reach"
+                count = "transient"
                 if not isinstance(error, _TRANSIENT_ERRORS):
                     failures += 1
                     count = f"{failures} of {MAX_FAILURES}"
@@ -214,15 +223,15 @@ class RunningGroup:
                 await self._back_off(pause, error, count)
 
     async def _back_off(self, seconds: float, error: StorageError, count: str) -> None:
-        what = "%s: the store failed (%s): %s; opening it again in %.1f s"
+        what = "%s: the store failed (%s): %s; reopening it in %.1f s"
         log.error(what, self.config, count, error, seconds)
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._stop.wait(), seconds)
 
     async def _try_repair(self, index: int) -> bool:
-        """Whether somebody gave a damaged entry back; that of one index is asked for once."""
+        """Try to repair a corrupt entry from the peers, once per index. Return True on success."""
         if not index or index in self._repaired:
-            return False  # it is no entry; or the disk does not keep what is written to it
+            return False  # Index 0 is metadata. A repeat means that the disk loses writes.
         open_store = partial(open_corrupt_log, self.storage, self.config, self.node)
         fetcher = self.driver.repair_fetcher
         if not await repair(str(self.config), index, open_store, fetcher, self._stop):
@@ -231,17 +240,21 @@ class RunningGroup:
         return True
 
     def _announce(self) -> None:
-        """Announces the group and begins to bond. This comes before the store is opened, which can take
-        long: a new peer must not conclude meanwhile that the group does not exist."""
+        """Announce the group and start bonding.
+
+        This precedes opening the store, which can be slow. A new peer must not conclude meanwhile
+        that the group does not exist.
+        """
         self._announced = True
         self.node.add_group(self.config.group_id)
         self.mesh.start()
 
     async def _serve_once(self) -> None:
-        """Returns when the group is to stop.
+        """Open the log and serve until the group is asked to stop.
 
         Raises:
-            StorageError: the store failed. MosaikError: the group cannot go on.
+            StorageError: The store failed.
+            MosaikError: The group cannot continue.
         """
         config = self.config
         opened = await open_log(
@@ -275,7 +288,7 @@ class RunningGroup:
             if error is not None:
                 raise error
             if self._delete_log:
-                # Or it would go on writing to a log that is gone.
+                # Stop first, or the driver would write to the deleted log.
                 self.driver.stop(self.terminated)
                 await opened.retire()
                 self._log_deleted = True
@@ -289,7 +302,7 @@ class RunningGroup:
 
     @property
     def store(self) -> object | None:
-        """The opened store, which other groups may share; None while it is not open."""
+        """The open store, which other groups may share, or None while it is not open."""
         return self.opened.store if self.opened is not None else None
 
     async def _wait_for_interrupt(self, opened: OpenedLog) -> StorageError | None:
@@ -303,13 +316,16 @@ class RunningGroup:
             await asyncio.gather(watcher, return_exceptions=True)
 
     async def _watch_ownership(self, opened: OpenedLog) -> None:
-        """Asks a server now and then whether it still keeps the store for this node: an idle one, which
-        writes nothing, would go on answering strong queries beside another process that has it."""
+        """Check periodically that a remote store still belongs to this node.
+
+        An idle node writes nothing. Without this check it would keep serving strong queries after
+        another process has taken over the store.
+        """
         try:
             while True:
                 await asyncio.sleep(
                     _OWNERSHIP_CHECK_INTERVAL
-                )  # a server tells nobody that a session ended
+                )  # The server does not announce a lost session.
                 await opened.check()
         except StorageError as error:
             self._on_storage_error(error)
@@ -319,7 +335,7 @@ class RunningGroup:
             self._on_poisoned(self, error)
 
     def release_store(self, error: StorageError) -> bool:
-        """The store failed, for this group or another one in it; whether that is news."""
+        """Stop using the store, which failed in this or another group. Return False if already stopped."""
         self.driver.detach()
         if self._interrupt.done():
             return False
@@ -327,7 +343,7 @@ class RunningGroup:
         return True
 
     def _on_fatal(self, error: MosaikError) -> None:
-        # At once, and not when the store has closed: callers would be told meanwhile to try again.
+        # Fail callers now, not after the store has closed. They would be told to retry meanwhile.
         self._cause = error
         self.has_ended = True
         self._stop.set()
@@ -336,8 +352,8 @@ class RunningGroup:
             self._interrupt.set_exception(error)
 
     def _on_left(self) -> None:
-        """This replica belongs to the group no more, as it asked; whoever asked may have given up since."""
-        if not self.closing:  # a store in memory is left whenever it closes
+        """Handle the removal that this replica requested. The caller of ``leave()`` may have timed out."""
+        if not self.closing:  # A volatile replica also leaves on every close.
             self._delete_log = True
             self._request_stop()
 
@@ -356,11 +372,12 @@ class RunningGroup:
         self.state.end(self.terminated)
         self._on_ended(self)
 
-    # -- what handles ask for -----------------------------------------------------------------------
+    # -- operations of the handles
+    # ------------------------------------------------------------------
 
     def terminated(self) -> GroupTerminated:
-        """The error that tells of the end, with its cause."""
-        detail = ": it was left, as leave() asked" if self._delete_log else ""
+        """Return a new `GroupTerminated` error whose cause is the error that ended the group, if any."""
+        detail = ": the node left it by leave()" if self._delete_log else ""
         if self._cause is not None:
             detail = f": {self._cause}"
         error = GroupTerminated(
@@ -378,13 +395,13 @@ class RunningGroup:
 
     @property
     def leader_timeout(self) -> float:
-        """Seconds in which a group that lives has elected a leader and heard from him."""
+        """Seconds within which a healthy group elects a leader and that leader replies."""
         consensus = self.config.consensus
         return consensus.forward_timeout + 4 * consensus.election_timeout
 
     async def close(self) -> None:
-        """Pauses this replica: finishes open calls, hands leadership over, says goodbye, closes the store."""
-        if not self.closing:  # a second transfer would cut the first one short
+        """Stop gracefully: drain requests, transfer leadership, end the bonds and close the store."""
+        if not self.closing:  # A second transfer would abort the first.
             self.closing = True
             await self._close_gracefully()
         await self.wait_ended()
@@ -400,18 +417,19 @@ class RunningGroup:
             self._request_stop()
 
     async def _await_promotion(self) -> None:
-        """Waits a limited time while stopping would cost the quorum that a learner's promotion needs.
+        """Wait, for a limited time, while a learner's promotion needs this voter for its quorum.
 
-        In a rolling replacement the next voter may be stopped as soon as the last successor is online, which
-        is a few heartbeats before it votes. The group would then never elect a leader again.
+        In a rolling replacement, the next voter may be stopped as soon as the previous successor is
+        online, which is a few heartbeats before that successor is promoted. The group would then
+        lose its quorum permanently.
         """
         interval = self.config.consensus.heartbeat_interval
         deadline = self._loop.time() + _PROMOTION_HEARTBEATS * interval
         while not self.has_ended and self._promotion_needs_this_voter():
             if self._loop.time() >= deadline:
-                log.warning("%s: closes although the other voters have no quorum", self.config)
+                log.warning("%s: closing although the other voters have no quorum", self.config)
                 return
-            await asyncio.sleep(interval / 4)  # no one event covers both the log and the bonds
+            await asyncio.sleep(interval / 4)  # No single event covers the log and the bonds.
 
     def _promotion_needs_this_voter(self) -> bool:
         view = self.driver.view
@@ -420,11 +438,11 @@ class RunningGroup:
         configuration = view.configuration
         voters = [voter.peer for voter in configuration.voters]
         others = sum(map(self.bonds.contains_peer, voters))
-        # With this voter there is a quorum, and without it there is none.
+        # This voter is needed only if there is a quorum with it and none without it.
         if self.node.peer not in voters or not others or others != len(voters) // 2:
             return False
         if configuration.settings is not None and configuration.settings.max_voters < 3:
-            return False  # no promotion lets the others go on without it
+            return False  # With at most two voters, no promotion gives the others a quorum.
         return any(
             member.role is Role.LEARNER
             and not (member.observer or (member.volatile and configuration.durable))
@@ -433,14 +451,14 @@ class RunningGroup:
         )
 
     async def _drain_requests(self) -> None:
-        """Gives the commands and queries that are open now up to ``forward_timeout`` to finish."""
+        """Wait up to ``forward_timeout`` for the pending commands and queries to finish."""
         view, waiting = self.driver.view, self.driver.pending_results()
         if view is None or (self.bonds.is_empty and len(view.configuration.voters) != 1):
-            return  # they cannot finish
+            return  # They cannot finish without a quorum.
         finished = asyncio.Event()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self.config.consensus.forward_timeout):
-                # Awaiting the calls themselves would cancel them at the timeout.
+                # Awaiting the futures themselves would cancel them at the timeout.
                 for pending in reversed(waiting):
                     if not pending.done():
                         finished.clear()
@@ -448,7 +466,7 @@ class RunningGroup:
                         await finished.wait()
 
     async def wait_ended(self) -> None:
-        """Waits until it has let go of everything."""
+        """Wait until the group has ended and released all its resources."""
         if not self.task.done():
             await asyncio.wait([self.task])
 
@@ -458,8 +476,8 @@ class RunningGroup:
             return
         others = len(view.configuration.voters) > 1
         if self._volatile:
-            # What a store in memory knew is gone with it, so its vote is given back.
-            # An only voter decides alone, at once or when the disk that is to take over has started again.
+            # A volatile replica loses its log when it closes, so it gives up its membership. A sole
+            # voter needs no bond for that, but may wait for a restarting durable successor.
             await self._try_change(Leave, alone=view.is_leader and not others)
         elif view.is_leader and others:
             await self._try_change(TransferLeadership, alone=False)
@@ -467,10 +485,11 @@ class RunningGroup:
     async def _try_change(
         self, request: Callable[[int], Leave | TransferLeadership], *, alone: bool
     ) -> None:
-        """Asks for something that closing goes on without: in time, or when nobody is left to grant it.
+        """Request a change on a best-effort basis. Give up on a timeout or when the last bond ends.
 
         Args:
-            alone: nobody else has to.
+            request: Builds the core's input from a token.
+            alone: The change needs no other member, so keep waiting even without bonds.
         """
         change = self._loop.create_task(self.driver.request_change(request))
         waiting: list[asyncio.Task[Any]] = [change]
@@ -483,7 +502,7 @@ class RunningGroup:
                 return_when=asyncio.FIRST_COMPLETED,
             )
             if not change.done():
-                log.info("%s: closes without an answer from the others", self.config)
+                log.info("%s: closing without a reply from the other members", self.config)
         finally:
             for task in waiting:
                 task.cancel()
@@ -495,15 +514,13 @@ class RunningGroup:
             await self.bonds.changed()
 
     def handle_dropped(self) -> None:
-        """A handle was garbage collected without being closed. Safe in any thread, at any point."""
+        """Record that a handle was garbage collected without being closed. Safe in any thread."""
         self._dropped.append(None)
-        with contextlib.suppress(
-            RuntimeError
-        ):  # the event loop is closed, and nothing runs any more
+        with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self.release_dropped)
 
     def release_dropped(self) -> None:
-        """Counts the dropped handles off. After the last one the group closes in the background."""
+        """Subtract the dropped handles. If none is left, close the group in the background."""
         while self._dropped:
             self._dropped.pop()
             self.handles -= 1
@@ -514,7 +531,7 @@ class RunningGroup:
             )
 
     async def leave(self, *, end_cluster: bool) -> None:
-        """Removes this replica from the group for good and forgets its log."""
+        """Remove this replica from the group permanently and delete its log."""
         await self._drain_requests()
         await self._request_change(lambda token: Leave(token, None, end_cluster), "leave")
         self._delete_log = True
@@ -522,25 +539,25 @@ class RunningGroup:
         await self.wait_ended()
         if not self._log_deleted:
             raise StorageUnavailable(
-                f"this replica was removed from the group, but its log could not be forgotten; do so with "
-                f"`mosaik log reset {self.storage}`"
+                "this replica was removed from the group, but its log could not be "
+                f"deleted; run `mosaik log reset {self.storage}`"
             ) from self._cause
 
     async def remove(self, peer: bytes) -> None:
-        """Removes another peer's replica for good."""
+        """Remove another peer's replica permanently."""
         if peer == self.node.peer:
-            raise GroupError("remove() takes another peer; this node leaves the group by leave()")
-        # By an old configuration it would ask for a replica that the peer has not had for long.
+            raise GroupError("remove() cannot remove this node itself; use leave()")
+        # Catch up first: a stale configuration may name an earlier replica of that peer, or none.
         await self._request_change(lambda token: Leave(token, peer), "remove", after=self.caught_up)
 
     async def transfer(self, peer: bytes | None) -> None:
-        """Hands leadership over."""
+        """Transfer leadership to ``peer``, or to a voter of the core's choice."""
         await self._request_change(
             lambda token: TransferLeadership(token, peer), "transfer_leadership"
         )
 
     async def caught_up(self) -> None:
-        """Waits until this replica has applied all that was committed before this was called."""
+        """Wait until this replica has applied everything that was committed before the call."""
         while not self.has_ended:
             barrier: Pending[None] = Pending(loop=self._loop)
             self.driver.reads.catch_up(barrier)
@@ -548,7 +565,7 @@ class RunningGroup:
             try:
                 return await barrier
             except QueryOffline:
-                # Nobody says when a leader would answer: the one that this node believes in may be dead.
+                # Poll: the leader that this node knows may be dead, and no event announces that.
                 await asyncio.sleep(self.config.consensus.heartbeat_interval)
         raise self.terminated()
 
@@ -566,34 +583,36 @@ class RunningGroup:
             await other()
             return await self.driver.request_change(request)
 
-        # What need not wait is asked in this very turn: what comes after it finds it asked.
+        # Without ``after``, submit in this turn of the loop, so that later calls are ordered behind
+        # it.
         reply = self.driver.request_change(request) if after is None else request_after(after)
         try:
             answer = await asyncio.wait_for(reply, self.leader_timeout)
         except TimeoutError:
             raise OutcomeUnknown(
-                f"{what}: no answer within {self.leader_timeout:g} s; it may still happen"
+                f"{what}: no reply within {self.leader_timeout:g} s; it may still happen"
             ) from None
         if isinstance(answer, Refused):
             if answer.reason == LAST_VOTER:
                 raise LastVoter(
-                    "the only voter cannot leave: that would end the history and all it holds; "
-                    "leave(end_cluster=True) does so"
+                    "the only voter cannot leave, because that would end the cluster and "
+                    "discard its data; call leave(end_cluster=True) if that is intended"
                 )
             raise GroupError(f"{what}: {answer.reason}")
 
 
 def _require_not_durable_member(core: Consensus) -> None:
-    """Raise `ConfigError` if the group counts on this replica as durable; its store is volatile now."""
+    """Raise `ConfigError` if this replica, whose store is volatile, is a durable member of the group."""
     member = core.view.configuration.find(core.replica)
     if member is not None and not member.volatile:
         raise ConfigError(
-            "this node joined as a durable replica, but its store no longer survives the process; restore "
-            "the store's durability settings, or give the log up with `mosaik log reset`"
+            "this node joined as a durable replica, but its store is now volatile; "
+            "restore the store's durability settings, or run `mosaik log reset` to "
+            "rejoin as a new member"
         )
 
 
 def _discard_result(answer: asyncio.Future[Any]) -> None:
-    """Whoever asked has given up waiting."""
+    """Retrieve a finished future's exception, so that asyncio does not log it."""
     if not answer.cancelled():
         answer.exception()

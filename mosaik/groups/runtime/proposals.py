@@ -1,43 +1,46 @@
-"""The order and the outcome of commands that were given on this node.
+"""The proposal pipeline: it orders this node's commands and determines their outcomes.
 
 Theory of operation
 -------------------
-Commands wait in one queue, in the order in which they were given. They leave it in *flights*: as many
-as one message holds, to the leader of one term, who is this node or another. A flight is
+Commands wait in one queue, in the order of submission. They leave it in *batches*. A batch is one
+message to the leader of one term, which may be this node. A batch is
 
-* *sent*, until the leader answers: refused (certainly not done), or accepted at ``first`` in ``term``;
-* *accepted*, until this node's machine has applied those indices.
+* *sent* until the leader replies that it refused the batch, or appended it at index ``first``;
+* then *accepted* until this node's state machine has applied those indices.
 
-What happened is then read off the log, never guessed. An applied entry of the flight's own term at the
-flight's index is the command itself (log matching, thesis §3.5). As terms only rise along a log, the
-first applied entry of a higher term proves that no entry of the flight's term follows it: whatever of
-the flight was not applied by then is certainly not done. To trust the index alone would report success
-for somebody else's command.
+**Outcomes are read from the log.** An applied entry with the batch's index and term is the command
+itself (Log Matching, thesis §3.5). The index alone is not enough: another leader's entry may have
+replaced the command. Terms never decrease along a log, so the first applied entry of a higher term
+proves that the unapplied rest of the batch will never be applied.
 
-Calls keep their order because flights in the air always belong to one leader of one term, a *stream*:
+**Order is preserved** because all batches in flight belong to one *stream*: one leader in one term.
 
-* within a stream, links and logs keep the order; and should a leader refuse once and then accept in the
-  same term, as after a hand-over that failed, what it accepts had been doomed with what it refused;
-* what a leader cannot read, or has no room for, it refuses at once, so a refusal may overtake the answers to
-  earlier flights: it says nothing of those;
-* a new stream begins only when every flight of the old one is decided;
-* when a flight fails, everything given after it and not applied yet fails with it. (A flight that is
-  still unanswered then is *doomed*: its answer only decides how it fails. So nothing is sent behind it.)
+* Within a stream, links and logs preserve order.
+* A new stream starts only when every batch of the old one has an outcome.
+* When a batch fails, all later commands that are not yet applied fail too. A later batch that is
+  still unanswered is marked ``must_fail``, and its reply decides only which error it gets. Nothing
+  is sent behind it. This covers a leader that refuses one batch and accepts the next, as after a
+  failed leadership transfer.
+* A leader refuses a batch at once if it is invalid or the leader is overloaded. Such a refusal may
+  overtake the replies to earlier batches and says nothing about them.
 
-Commands that no leader has appended are *held*: none is known, it cannot be reached, it refused them for the
-moment (as it does during a leadership transfer), or it shut down in order without answering. A refused flight
-is *returned*. It goes back to the front of the queue once every flight in the air has been answered, and is
-sent again. Only a flight that is in no log is returned, so no command is applied twice. If the leader accepts
-a later flight instead, the order cannot be kept, and both fail. To make that rare, one flight at a time is
-sent until one is accepted. Commands that have been held for ``timeout`` seconds fail as `Offline`.
+**Commands are held** while no leader has appended them: no leader is known, it is unreachable, it
+refused them temporarily, or it shut down gracefully without replying. Such a batch is *returned*.
+Once every sent batch has a reply, returned batches go back to the front of the queue and are sent
+again. Only a batch that is in no log is returned, so no command is applied twice. If the leader
+accepts a later batch instead, the order cannot be kept and both fail. To make that rare, only one
+batch at a time is sent until one is accepted. Commands that have been held for ``timeout`` seconds
+fail with `Offline`.
 
-A leader that falls silent decides nothing. Once the stream's leader is not the leader any more, or has
-not answered, for ``timeout`` seconds, its flights end as *unknown*. So they do when he lives and yet nothing
-is committed, as when the disks of most members are full; that may be a slow disk, and is waited for longer.
+**Silence leaves the outcome unknown.** Batches in flight fail with `OutcomeUnknown` when their
+leader has not replied, or has not been the leader, for ``timeout`` seconds. They also fail when
+nothing is applied for several timeouts, for example because most disks are full. That limit is
+longer because the cause may be just a slow disk.
 
-Flights arrive one after the other, so his silence is counted from his answer to the one before; and it is no
-silence while a long message arrives, as everything else waits behind that. It is the same with the
-acknowledgements without which he cannot lead: so only about a megabyte is sent ahead of his answers.
+Batches arrive one after another, so the timeout of a batch starts at the reply to the previous one.
+It is extended while a large message is in transit, because replies queue behind that message. The
+acknowledgements that keep the leader in office queue there too, so only about a megabyte is sent
+ahead of the replies.
 """
 
 from __future__ import annotations
@@ -55,22 +58,25 @@ from mosaik.primitives.entry import Entry
 
 __all__ = ["MAX_BATCH_COMMANDS", "Dispatcher", "LeaderTerm", "ProposalPipeline"]
 
-#: Commands in one flight: what a leader seals in one turn of its event loop without stalling it.
+#: The most commands in a batch. A leader can append this many in one turn without stalling its
+#: loop.
 MAX_BATCH_COMMANDS: Final = 512
-#: And bytes, unless one command is larger.
+#: The most bytes in a batch, unless a single command is larger.
 MAX_BATCH_BYTES: Final = 512 * 1024
-#: Commands in the air from one node; the rest wait in its own memory, not in the leader's.
+#: Limits on one node's commands in flight. The excess waits in this node's memory, not the
+#: leader's.
 MAX_INFLIGHT_COMMANDS: Final = 16 * 1024
 MAX_INFLIGHT_BYTES: Final = 16 * 1024 * 1024
-#: The next flight waits while so many bytes have no answer.
+#: No batch is sent while this many bytes await the leader's reply.
 _MAX_BYTES_UNANSWERED: Final = MAX_BATCH_BYTES
 
-#: So many timeouts may pass in which nothing at all is applied.
+#: Accepted batches fail after this many timeouts in which nothing is applied.
 _STALL_TIMEOUTS: Final = 5
-#: Until something is applied, so many signs of a long message are an excuse for silence. There is one a
-#: heartbeat, and no end of them where a link breaks each time, and the same is sent again.
+#: How often a large message in transit may extend the timeout before something is applied. There is
+#: one extension per heartbeat. Without a limit, a link that keeps breaking mid-message would extend
+#: it forever.
 _MAX_EXTENSIONS: Final = 300
-#: The part of the timeout for which applying waits for a former leader's answers.
+#: The fraction of the timeout for which applying waits for a former leader's replies.
 _LATE_REPLY_FRACTION: Final = 0.25
 
 _term = attrgetter("term")
@@ -78,7 +84,7 @@ _token = attrgetter("token")
 
 
 class LeaderTerm(NamedTuple):
-    """Who leads, as far as this node knows, and what: every history begins with term 1."""
+    """A leader and its term. The cluster id is needed because every cluster starts at term 1."""
 
     peer: bytes
     term: int
@@ -86,15 +92,15 @@ class LeaderTerm(NamedTuple):
 
 
 class Dispatcher(Protocol):
-    """The way to a leader."""
+    """The pipeline's route to the leader."""
 
     def dispatch(self, leadership: LeaderTerm, token: int, payloads: Sequence[bytes]) -> bool:
-        """Hands a flight to the leader; False when there is no way to reach it."""
+        """Send a batch to the leader. Return False if the leader is unreachable."""
         ...
 
 
 class _Batch:
-    """Commands that were handed to one leader together."""
+    """Commands that were sent to a leader in one message. ``owners`` has each command's request."""
 
     __slots__ = ("applied_count", "awaited_since", "first", "must_fail", "owners", "size", "token")
 
@@ -102,21 +108,22 @@ class _Batch:
         self.token = token
         self.owners = owners
         self.size = size
-        #: When it was sent, or the one before it was answered, or a long message last held up its answer.
+        #: When the reply timeout started: at sending, at the previous reply, or at the last
+        #: extension.
         self.awaited_since = sent
-        #: The index of its first command, once it was accepted.
+        #: The index of the first command, or 0 until the batch is accepted.
         self.first = 0
-        #: How many of its commands were applied.
+        #: The number of its commands that have been applied.
         self.applied_count = 0
         self.must_fail = False
 
 
 class ProposalPipeline:
-    """All commands of this node that are not decided yet.
+    """The commands submitted on this node that have no outcome yet.
 
     Args:
-        port: hands flights to the leader.
-        timeout: seconds after which a silent leader makes an outcome unknown, and held commands fail.
+        dispatcher: Sends batches to the leader.
+        timeout: Seconds after which held commands fail and a silent leader makes outcomes unknown.
     """
 
     def __init__(self, dispatcher: Dispatcher, timeout: float) -> None:
@@ -124,20 +131,21 @@ class ProposalPipeline:
         self._timeout = timeout
         self._queue: deque[WriteRequest] = deque()
         self._queued = 0
-        #: Flights without an answer, and then the accepted ones; each in the order of their sending.
+        #: The batches that await a reply, and the accepted ones. Both are in the order of sending.
         self._sent: deque[_Batch] = deque()
         self._accepted: deque[_Batch] = deque()
-        #: Flights that were refused for the moment. Their commands count as queued.
+        #: Batches that were refused temporarily. Their commands count as queued.
         self._returned: list[_Batch] = []
         self._hold = Hold(timeout)
         self._backoff = Backoff(timeout)
-        #: When held commands are sent again, or fail.
+        #: When held commands are next retried, or fail.
         self._retry_at = float("inf")
-        #: The token of the flight whose answer was the next to come; 0 when the time for it begins anew.
+        #: The token of the batch whose reply timeout is running. Setting it to 0 restarts the
+        #: timeout.
         self._awaited_token = 0
         self._stream: LeaderTerm | None = None
         self._stale_since = float("inf")
-        #: When something was applied last, or the first accepted flight began to wait for that.
+        #: When an entry was last applied, or when the oldest accepted batch started to wait.
         self._stalled_since = float("inf")
         self._progressed = False
         self._extensions_left = _MAX_EXTENSIONS
@@ -147,16 +155,16 @@ class ProposalPipeline:
         self._bytes_unanswered = 0
 
     def __len__(self) -> int:
-        """Commands that are not decided yet."""
+        """Return the number of commands without an outcome."""
         return self._queued + self._inflight_commands
 
     @property
     def has_queued(self) -> bool:
-        """Some commands have not been sent yet."""
+        """True if some commands wait to be sent."""
         return bool(self._queued)
 
     def requests(self) -> list[WriteRequest]:
-        """The calls that have undecided commands."""
+        """Return the requests that have commands without an outcome."""
         batches = (*self._accepted, *self._sent, *self._returned)
         return [
             *dict.fromkeys(request for batch in batches for request in batch.owners),
@@ -165,7 +173,7 @@ class ProposalPipeline:
 
     @property
     def deadline(self) -> float:
-        """When `advance` has to be called again at the latest, if nothing else happens."""
+        """The latest time at which `advance` must be called again."""
         return min(self._reply_deadline, self._retry_at)
 
     @property
@@ -176,10 +184,11 @@ class ProposalPipeline:
         stall_deadline = self._stalled_since + _STALL_TIMEOUTS * self._timeout
         return min(silent_since + self._timeout, stall_deadline)
 
-    # -- towards the leader -------------------------------------------------------------------------
+    # -- sending
+    # ------------------------------------------------------------------------------------
 
     def submit(self, request: WriteRequest) -> None:
-        """Takes the commands of one call."""
+        """Queue the commands of a request, or reject them if too many are held."""
         if not self._hold.admit(request):
             request.reject(f"too many commands are waiting for a leader ({self._hold.reason})")
             return
@@ -187,12 +196,13 @@ class ProposalPipeline:
         self._queued += len(request.commands)
 
     def advance(self, leadership: LeaderTerm | None, now: float, write_error: str = "") -> bool:
-        """Sends what may be sent; True when more could be sent in a later turn.
+        """Check the timeouts and send at most one batch. Return True if another turn could send more.
 
         Args:
-            leadership: the current leader, if one is known.
-            now: the event loop's clock.
-            unwritable: why this node's store takes no writes, if so. Commands then fail at once.
+            leadership: The current leader, if one is known.
+            now: The event loop's time.
+            write_error: Why this node's store accepts no writes, if so. Queued commands then fail
+                at once.
         """
         self._retry_at = float("inf")
         reason = write_error or "no leader is known"
@@ -203,7 +213,7 @@ class ProposalPipeline:
             if leadership != self._stream and (self._sent or self._accepted):
                 return False
         if self._sent and self._hold.reason:
-            return False  # the answers decide whether the returned flights can be sent again
+            return False  # The replies decide whether the returned batches can be resent.
         self._requeue()
         if not self._queue:
             return False
@@ -215,7 +225,7 @@ class ProposalPipeline:
         if (self._hold.reason and self._must_wait(leadership, now)) or leadership is None:
             return False
         if self._sent and self._sent[-1].must_fail:
-            return False  # what is given now fails with it
+            return False  # The queued commands will fail with that batch.
         if (
             self._inflight_commands >= MAX_INFLIGHT_COMMANDS
             or self._inflight_bytes >= MAX_INFLIGHT_BYTES
@@ -227,11 +237,11 @@ class ProposalPipeline:
         return self.has_queued
 
     def _must_wait(self, leadership: LeaderTerm | None, now: float) -> bool:
-        """Whether held commands cannot be sent yet. Fails them if their time is over."""
+        """Return True if the held commands cannot be sent now. Reject them if the hold has timed out."""
         hold, due = self._hold, self._backoff.due(leadership)
         hold.start_timer(now)
         if due == float("-inf"):
-            return False  # a new leader gets an attempt, even if the former one's flights used up the time
+            return False  # A new leader gets one attempt, even after the deadline.
         if now >= hold.deadline:
             self._reject_queued(f"no leader accepted it within {self._timeout:g} s ({hold.reason})")
             return True
@@ -240,10 +250,11 @@ class ProposalPipeline:
         return now < due
 
     def apply_from(self, leadership: LeaderTerm | None, now: float) -> float:
-        """The time from which newly committed entries should be applied.
+        """Return the earliest time at which newly committed entries should be applied.
 
-        A new leader's entries may arrive before the former leader's answers, and a command that is applied
-        before its index is known has an unknown outcome. So the answers get a moment to arrive.
+        A new leader's entries may arrive before the former leader's replies. A command that is
+        applied before its index is known has an unknown outcome, so applying waits briefly for
+        those replies.
         """
         if not self._sent or leadership == self._stream:
             return now
@@ -251,15 +262,15 @@ class ProposalPipeline:
         return self._stale_since + _LATE_REPLY_FRACTION * self._timeout
 
     def _validate_first(self) -> bool:
-        """Goes on proving the first call in the queue; True when it may be sent."""
+        """Continue validating the first queued request. Return True if it can be sent."""
         request = self._queue[0]
         if not request.is_validated and not request.validate_more():
-            self._reject_queued("a command given before it failed")
+            self._reject_queued("an earlier command failed")
             return False
         return request.is_validated
 
     def _check_timeouts(self, leadership: LeaderTerm | None, now: float, reason: str) -> None:
-        """Gives up on a leader that has been silent, or not the leader, or of no use, for too long."""
+        """Give up on the batches in flight if their leader is silent, deposed or commits nothing."""
         if leadership == self._stream:
             self._stale_since = float("inf")
         elif self._stale_since > now:
@@ -274,7 +285,7 @@ class ProposalPipeline:
         self._progressed = False
         if now >= self._reply_deadline:
             if leadership is not None:
-                reason = "the leader fell silent or changed in flight, or commits nothing"
+                reason = "the leader stopped replying, changed, or is committing nothing"
             self.mark_all_unknown(reason)
 
     def _send(self, leadership: LeaderTerm, now: float) -> None:
@@ -286,7 +297,7 @@ class ProposalPipeline:
         self._bytes_unanswered += size
         self._backoff.record_attempt(leadership, now)
         if not self._dispatcher.dispatch(leadership, batch.token, payloads):
-            self._take_back(batch, "the leader cannot be reached from here")
+            self._take_back(batch, "the leader is unreachable from this node")
             return
         self._stream = leadership
         self._stale_since = float("inf")
@@ -295,7 +306,7 @@ class ProposalPipeline:
         self._sent.append(batch)
 
     def _take_batch(self) -> tuple[list[WriteRequest], list[bytes], int]:
-        """As many commands as one flight holds, and whose they are."""
+        """Dequeue one batch. Return each command's request, the payloads, and their total size."""
         queue = self._queue
         owners: list[WriteRequest] = []
         payloads: list[bytes] = []
@@ -316,28 +327,30 @@ class ProposalPipeline:
         self._queued -= len(owners)
         return owners, payloads, size
 
-    # -- from the leader ----------------------------------------------------------------------------
+    # -- replies from the leader
+    # --------------------------------------------------------------------
 
     def on_accepted(self, peer: bytes, token: int, first: int, term: int, applied: int) -> None:
-        """The leader appended a flight.
+        """Handle the reply that the leader has appended a batch.
 
         Args:
-            peer: who says so; somebody else than the one it was handed to is not heard.
-            token: which one.
-            first: the index of its first command.
-            term: the term it was appended in.
-            applied: the last index this node has applied.
+            peer: The sender of the reply. It is ignored unless the batch was sent to this peer.
+            token: The batch's token.
+            first: The index of the batch's first command.
+            term: The term in which the batch was appended.
+            applied: This node's applied index.
         """
         if not self._is_stream_leader(peer) or not self._sent or self._sent[0].token != token:
-            return  # decided meanwhile
+            return  # The batch already has an outcome.
         batch = self._sent.popleft()
         late = self._stream is None or term != self._stream.term or first <= applied
         if batch.must_fail or late or self._follows_returned(batch):
-            failed = "a command given before it failed"
+            failed = "an earlier command failed"
             self._mark_unknown(
-                batch, "the leader's answer came too late to tell" if late else failed
+                batch,
+                "the leader's reply arrived too late to identify the entry" if late else failed,
             )
-            self._fail_later(batch, "a command given before it has an unknown outcome")
+            self._fail_later(batch, "an earlier command has an unknown outcome")
         else:
             if not self._returned:
                 self._hold.end()
@@ -352,10 +365,9 @@ class ProposalPipeline:
         return self._stream is not None and self._stream.peer == peer
 
     def on_refused(self, peer: bytes, token: int, reason: str, *, retry: bool = False) -> None:
-        """The leader did not append a flight and will not; see `on_accepted`. Earlier ones may still wait.
+        """Handle the reply that the leader will not append a batch. Earlier batches are unaffected.
 
-        Args:
-            retry: the reason is temporary, so the commands are held and sent again.
+        With ``retry``, the reason is temporary, so the commands are held and sent again.
         """
         batch = next((each for each in self._sent if each.token == token), None)
         if batch is None or not self._is_stream_leader(peer):
@@ -365,16 +377,19 @@ class ProposalPipeline:
             self._take_back(batch, reason)
         else:
             self._reject_batches([batch], reason)
-            self._fail_later(batch, "a command given before it failed")
+            self._fail_later(batch, "an earlier command failed")
 
     def on_goodbye(self, peer: bytes) -> None:
-        """A peer said goodbye. It answers a flight before it stores or replicates any of it, and its
-        goodbye follows all its answers on the link. So the unanswered flights are in no log."""
+        """Take back the unanswered batches of a leader that has shut down gracefully.
+
+        A leader replies to a batch before it stores or replicates any of it, and its goodbye
+        follows all its replies on the link. An unanswered batch is therefore in no log.
+        """
         for batch in list(self._sent):
             self.on_refused(peer, batch.token, "the leader shut down", retry=True)
 
     def on_partial_message(self, peer: bytes) -> None:
-        """A part of a long message arrived, from this peer or at it: what waits behind it cannot come yet."""
+        """Extend the timeouts, because a large message to or from ``peer`` is delaying the replies."""
         if self._extensions_left and self._inflight_commands:
             self._extensions_left -= 1
             self._progressed = True
@@ -382,17 +397,17 @@ class ProposalPipeline:
                 self._awaited_token = 0
 
     def on_disconnected(self, peer: bytes) -> None:
-        """The link to a peer is gone, and with it the answers that it had not given."""
+        """Mark the unanswered batches as unknown if the link to their leader has broken."""
         if self._sent and self._is_stream_leader(peer):
-            reason = "the link to the leader broke before it answered"
+            reason = "the link to the leader broke before it replied"
             while self._sent:
                 self._mark_unknown(self._sent.popleft(), reason)
-            self._reject_queued("a command given before it has an unknown outcome")
+            self._reject_queued("an earlier command has an unknown outcome")
 
     # -- holding ------------------------------------------------------------------------------------
 
     def _take_back(self, batch: _Batch, reason: str) -> None:
-        """Takes back a flight that is in no log."""
+        """Take back a batch that is in no log, and hold its commands."""
         for request in batch.owners:
             request.sent -= 1
         self._release(batch)
@@ -404,7 +419,7 @@ class ProposalPipeline:
         return any(returned.token < batch.token for returned in self._returned)
 
     def _requeue(self) -> None:
-        """Puts the calls of the returned flights back at the front of the queue, in their order."""
+        """Put the requests of the returned batches back at the front of the queue, in order."""
         if not self._returned:
             return
         for batch in sorted(self._returned, key=_token, reverse=True):
@@ -413,16 +428,17 @@ class ProposalPipeline:
                     self._queue.appendleft(request)
         self._returned = []
 
-    # -- from the log -------------------------------------------------------------------------------
+    # -- outcomes from the log
+    # ----------------------------------------------------------------------
 
     def on_applied(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
-        """This node's machine applied these consecutive entries; ``results`` stand beside them."""
+        """Resolve the batches that these consecutive applied entries decide, with one result per entry."""
         self._progressed = True
         self._extensions_left = _MAX_EXTENSIONS
         if self._stream is None or not (self._accepted or self._sent):
             return
         if not self._sent:
-            # This node is working through the log, which will decide the accepted flights.
+            # This node is catching up, and the log will decide the accepted batches.
             self._stale_since = float("inf")
         term = self._stream.term
         low, high = 0, len(entries)
@@ -434,7 +450,7 @@ class ProposalPipeline:
             self._fail_superseded(entries[high].term)
 
     def _resolve_batches(self, base: int, results: Sequence[Any], low: int, high: int) -> None:
-        """Entries at ``base + low`` up to ``base + high`` (excluded) are of the stream's term."""
+        """Resolve accepted commands. The entries in ``[base + low, base + high)`` have the stream's term."""
         while self._accepted:
             batch = self._accepted[0]
             at = batch.first + batch.applied_count - base
@@ -453,33 +469,31 @@ class ProposalPipeline:
                 self._release(batch)
 
     def _fail_superseded(self, term: int) -> None:
-        """An entry that the stream's term cannot follow was applied: nothing more of it will be."""
-        reason = (
-            f"an entry of term {term} took its place" if term else "another entry took its place"
-        )
+        """Fail the rest of the stream, because an applied entry proves that it was overwritten."""
+        reason = f"an entry of term {term} replaced it" if term else "another entry replaced it"
         failed = bool(self._accepted or self._sent)
         self._reject_batches(_drain(self._accepted), reason)
         while self._sent:
-            self._mark_unknown(self._sent.popleft(), "the leader changed before it answered")
+            self._mark_unknown(self._sent.popleft(), "the leader changed before it replied")
         if failed:
-            self._reject_queued("a command given before it failed")
+            self._reject_queued("an earlier command failed")
 
     # -- failing ------------------------------------------------------------------------------------
 
     def reject_all(self, reason: str) -> None:
-        """The history ended and never held a command: everything is certainly not done."""
+        """Reject every command. Valid only if the cluster ended without ever holding a command."""
         self._reject_batches([*_drain(self._accepted), *_drain(self._sent)], reason)
         self._reject_queued(reason)
 
     def mark_all_unknown(self, reason: str) -> None:
-        """What was sent may be done or not, and nobody here can tell any more. The rest is not done."""
+        """Fail the commands in flight with `OutcomeUnknown`, and reject the queued ones."""
         for batches in (self._accepted, self._sent):
             while batches:
                 self._mark_unknown(batches.popleft(), reason)
-        self._reject_queued("a command given before it has an unknown outcome")
+        self._reject_queued("an earlier command has an unknown outcome")
 
     def fail_all(self, error: Callable[[], MosaikError]) -> None:
-        """Everything undecided ends with this error."""
+        """Fail every command that has no outcome with ``error()``."""
         for batches in (self._accepted, self._sent):
             while batches:
                 batch = batches.popleft()
@@ -490,7 +504,7 @@ class ProposalPipeline:
             request.fail(error)
 
     def _fail_later(self, failed: _Batch, reason: str) -> None:
-        """What was given after a flight that failed fails with it."""
+        """Fail everything that was submitted after a failed batch, to preserve the order."""
         for batch in self._sent:
             if batch.token > failed.token:
                 batch.must_fail = True
@@ -503,7 +517,7 @@ class ProposalPipeline:
             request.reject(reason)
 
     def _empty_queue(self) -> deque[WriteRequest]:
-        """Removes and returns the calls that wait to be sent, the held ones included."""
+        """Remove and return the requests that wait to be sent, including the held ones."""
         self._requeue()
         requests, self._queue, self._queued = self._queue, deque(), 0
         self._hold.end()
@@ -511,8 +525,11 @@ class ProposalPipeline:
         return requests
 
     def _reject_batches(self, batches: Sequence[_Batch], reason: str) -> None:
-        """Nothing more of these flights is done. All are excluded before any call hears of it, since
-        one call may stand in several."""
+        """Reject the unapplied commands of these batches.
+
+        A request may span several batches. All its commands are counted as rejected first, so that
+        it can tell whether it was rejected as a whole.
+        """
         remaining = [
             request for batch in batches for request in batch.owners[batch.applied_count :]
         ]
@@ -539,8 +556,10 @@ class ProposalPipeline:
 
 
 def _can_join_batch(request: WriteRequest, count: int, size: int) -> bool:
-    """Whether a call may begin in a flight that holds so much: not if that divides a batch which goes whole
-    into the next."""
+    """Return True if a request may start in a batch that holds ``count`` commands and ``size`` bytes.
+
+    A request that fits into one batch is never split across two.
+    """
     commands = len(request.payloads)
     if commands == 1 or commands > MAX_BATCH_COMMANDS:
         return True

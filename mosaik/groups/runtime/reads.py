@@ -1,7 +1,10 @@
-"""Strong queries of this node: first an index at which a read is linearizable, then the answer.
+"""Strong queries, served with the read index protocol (thesis §6.4).
 
-A query whose read index is refused, as during a leader change, is held and asked again until its timeout. An
-index that is confirmed later is as good: it covers everything that was acknowledged before the query began.
+The core obtains a read index from the leader. The query runs once this node has applied that index.
+
+If the read index is refused, for example during a leader change, the query is held and retried
+until its timeout. A later read index is equally valid, because it also covers everything that was
+acknowledged before the query began.
 """
 
 from __future__ import annotations
@@ -20,13 +23,13 @@ __all__ = ["ReadQueue", "run_query"]
 
 
 def run_query(evaluate: Callable[[Any], Any], query: Any, pending: Pending[Any]) -> None:
-    """Has a machine answer a query, unless nobody waits for that any more."""
+    """Evaluate a query and resolve ``pending`` with the result or error, unless it was cancelled."""
     if pending.done():
         return
     try:
         result = evaluate(query)
     except (KeyboardInterrupt, SystemExit):
-        raise  # meant for the process
+        raise  # These are meant for the process.
     except BaseException as error:  # noqa: BLE001 - the application's own error is its caller's answer
         pending.set_exception(error)
     else:
@@ -40,26 +43,27 @@ class _Query(NamedTuple):
 
 
 class _Batch:
-    """Questions that were asked in one turn of the loop, and share one round to the leader."""
+    """Queries that were submitted in one turn of the loop and share one read index."""
 
     __slots__ = ("deadline", "index", "queries", "refusal")
 
     def __init__(self, queries: list[_Query], deadline: float) -> None:
         self.queries = queries
         self.deadline = deadline
-        #: What has to be applied first; unknown until the leader has answered.
+        #: The read index, or None until the leader has confirmed it.
         self.index: int | None = None
         #: Why the last attempt was refused, if one was.
         self.refusal = ""
 
 
 class ReadQueue:
-    """Strong queries that are not answered yet.
+    """The strong queries of this node that have no result yet.
 
     Args:
-        answer: asks the state machine.
-        timeout: seconds that a query may take.
-        later: has something called in the event loop's next turn: slow answers must not hold it up together.
+        evaluate: Runs a query on the state machine.
+        timeout: Seconds that a query may take.
+        call_soon: Schedules a callback on the event loop, so that slow queries are spread over
+            turns.
     """
 
     def __init__(
@@ -73,44 +77,44 @@ class ReadQueue:
         self._queued: list[_Query] = []
         self._batches: deque[_Batch] = deque()
         self._by_token: dict[int, list[_Batch]] = {}
-        #: Batches that were refused and go with the next attempt.
+        #: Batches that were refused and wait for the next round.
         self._held: list[_Batch] = []
         self._backoff = Backoff(timeout)
         self._call_soon = call_soon
         self._scheduled = False
-        #: Up to where the machine has applied the log.
+        #: The state machine's applied index.
         self._applied_index = 0
 
     def due(self, leadership: object) -> float:
-        """From when on `start_round` has something to ask of this leader, on the event loop's clock."""
+        """Return the event loop's time at which the next round with this leader is due."""
         if self._queued:
             return float("-inf")
         return self._backoff.due(leadership) if self._held else float("inf")
 
     def pending_results(self) -> list[Pending[Any]]:
-        """What the callers of the open queries wait for."""
+        """Return the futures of the unfinished queries."""
         batched = (read for batch in self._batches for read in batch.queries)
         return [read.pending for read in (*batched, *self._queued)]
 
     @property
     def deadline(self) -> float:
-        """When `expire` has something to do."""
+        """The time at which the oldest query expires."""
         return self._batches[0].deadline if self._batches else float("inf")
 
     def submit(self, query: Any, pending: Pending[Any]) -> None:
-        """Takes a query; it goes with the next batch."""
+        """Queue a query for the next round."""
         self._queued.append(_Query(query, pending, self._evaluate))
 
     def catch_up(self, pending: Pending[None]) -> None:
-        """Resolves once this node knows all that was committed before it was called."""
+        """Queue a barrier: resolve ``pending`` once this node has applied all earlier commits."""
 
         def do_nothing(_: object) -> None:
-            """There is nothing to answer."""
+            """Return None without querying the machine."""
 
         self._queued.append(_Query(None, pending, do_nothing))
 
     def start_round(self, token: int, now: float, leadership: object) -> None:
-        """Makes a batch of what was asked; it and the held ones are to be confirmed under ``token``."""
+        """Assign the queued and held queries to the read index request ``token``."""
         batches, self._held = [batch for batch in self._held if batch.queries], []
         if self._queued:
             batches.append(_Batch(self._queued, now + self._timeout))
@@ -120,7 +124,7 @@ class ReadQueue:
         self._backoff.record_attempt(leadership, now)
 
     def on_confirmed(self, token: int, index: int, applied: int) -> None:
-        """A batch may be answered by whoever has applied ``index``."""
+        """Record the read index for ``token``, and run the queries if it is already applied."""
         batches = self._by_token.pop(token, ())
         for batch in batches:
             batch.index, batch.refusal = index, ""
@@ -128,21 +132,21 @@ class ReadQueue:
             self.on_applied(applied)
 
     def on_refused(self, token: int, reason: str) -> None:
-        """The batches of ``token`` were not confirmed; they are held for the next attempt."""
+        """Hold the queries of ``token`` for the next round."""
         for batch in self._by_token.pop(token, ()):
             if batch.queries:
                 batch.refusal = reason
                 self._held.append(batch)
 
     def reject_queued(self, reason: str) -> None:
-        """What was asked, or is held, cannot even be sent."""
+        """Fail the queries that are queued or held."""
         queued, self._queued = self._queued, []
         held, self._held = self._held, []
         for batch in (*held, _Batch(queued, 0.0)):
             self._fail(batch, reason)
 
     def reject_all(self, reason: str) -> None:
-        """Nothing that was asked can be answered by what is applied from now on."""
+        """Fail all queries, because their read indices do not apply to the log that follows."""
         batches, self._batches = self._batches, deque()
         self._by_token.clear()
         for batch in batches:
@@ -150,17 +154,17 @@ class ReadQueue:
         self.reject_queued(reason)
 
     def on_machine_reset(self) -> None:
-        """The machine begins anew: what was applied before answers nothing."""
+        """Reset the applied index, so that confirmed queries wait for the replay."""
         self._applied_index = 0
 
     def on_applied(self, index: int) -> None:
-        """This node's machine has applied everything up to ``index``."""
+        """Record the applied index, and run the queries that waited for it."""
         self._applied_index = index
         if self._batches and not self._scheduled:
             self._run_ready()
 
     def _run_ready(self) -> None:
-        """Answers what may be answered, one question at least, until the time of a turn is over."""
+        """Run the ready queries until this turn's time slice is used up, but at least one."""
         until = time.perf_counter() + SLICE
         for batch in self._batches:
             if batch.index is None or batch.index > self._applied_index:
@@ -184,21 +188,21 @@ class ReadQueue:
             self._call_soon(resume)
 
     def expire(self, now: float) -> None:
-        """Gives up on what has waited for too long."""
+        """Fail the queries whose timeout has expired."""
         while self._batches and self._batches[0].deadline <= now:
             batch = self._batches.popleft()
             cause = f" ({batch.refusal})" if batch.refusal else ""
-            self._fail(batch, f"no answer within {self._timeout:g} s{cause}")
+            self._fail(batch, f"timed out after {self._timeout:g} s{cause}")
 
     def _fail(self, batch: _Batch, reason: str) -> None:
         queries, batch.queries = batch.queries, []
         for read in queries:
             if not read.pending.done():
-                error = f"not answered: {reason}; the query may be repeated"
+                error = f"query not served: {reason}. Retrying is safe"
                 read.pending.set_exception(QueryOffline(error, read.query))
 
     def fail_all(self, error: Callable[[], GroupTerminated]) -> None:
-        """Everything unanswered ends with this error."""
+        """Fail every unfinished query with ``error()``."""
         batches, self._batches = self._batches, deque()
         self._by_token.clear()
         queued, self._queued, self._held = self._queued, [], []

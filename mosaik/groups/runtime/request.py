@@ -1,4 +1,4 @@
-"""One call that gives commands, and its outcome."""
+"""A write request: the commands of one API call, and the future for their outcome."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from mosaik.primitives.position import Applied, Index, IndexRange
 
 __all__ = ["VALIDATED_PER_TURN", "WriteRequest"]
 
-#: Commands that are proven in one turn of the event loop: less than half a millisecond's work.
+#: Commands to validate in one turn of the event loop. This takes less than half a millisecond.
 VALIDATED_PER_TURN: Final = 1024
 
 
 class WriteRequest:
-    """One call of ``execute``, ``execute_many``, ``feed`` or ``feed_many``, and who waits for it.
+    """One call of ``execute``, ``execute_many``, ``feed`` or ``feed_many``.
 
-    Its commands are decided one by one, in order; the call ends with the last of them, or with the
-    first that fails.
+    Its commands get their outcomes one by one, in order. The request completes with the last
+    command, or with the first one that fails.
 
-    What is sent has to be proven: that every node can decode it. To prove ten thousand commands takes as long
-    as an event loop may stand still, so only the first `VALIDATED_PER_TURN` are when the call is made, and the
-    rest in turns of their own (`validate_more`). None is sent before all are, since one bad command must leave
-    none of them done.
+    Every command must be validated, which checks that all nodes can decode it. Validating ten
+    thousand commands at once would stall the event loop. So the caller validates only the first
+    `VALIDATED_PER_TURN`, and `validate_more` handles the rest in later turns. Nothing is sent until
+    all are validated, because one invalid command must reject the whole request.
 
     Args:
-        commands: as the caller gave them, to be handed back when they fail.
-        payloads: the same, encoded; the first of them are proven.
-        pending: what the caller waits for.
-        many: answer with a range.
-        feed: answer when the leader has appended, not when the machine has applied.
-        prove: proves the rest.
+        commands: The commands as the caller passed them. Errors carry them back.
+        payloads: The encoded commands.
+        pending: The future that the caller awaits.
+        many: Resolve to a range instead of a single index.
+        feed: Resolve when the leader has appended the commands, not when they are applied.
+        validate: Validates the remaining commands. None if all are validated.
     """
 
     __slots__ = (
@@ -63,30 +63,26 @@ class WriteRequest:
         self.commands = commands
         self.payloads = payloads
         self._validate = validate
-        #: How many may be sent.
+        #: The number of validated commands.
         self.validated = len(commands) if validate is None else VALIDATED_PER_TURN
-        #: How many of them went to a leader, and how many of those are certainly not done.
+        #: The number of commands sent to a leader, and how many of those will never be applied.
         self.sent = 0
         self.rejected = 0
         self.pending = pending
         self.many = many
         self.feed = feed
         self.first = 0
-        #: How many of its commands were appended by a leader.
+        #: The number of commands that a leader has appended.
         self.appended = 0
         self.results: list[Any] = []
 
     @property
     def is_validated(self) -> bool:
-        """All its commands may be sent."""
+        """True once all commands are validated and may be sent."""
         return self.validated >= len(self.commands)
 
     def validate_more(self) -> bool:
-        """Proves as many of the rest as one turn of the event loop has time for.
-
-        Returns:
-            False when one of them is no command of the machine, which ends the call with none of it sent.
-        """
+        """Validate the next slice. If a command is invalid, fail the request and return False."""
         assert self._validate is not None
         begin, end = self.validated, self.validated + VALIDATED_PER_TURN
         try:
@@ -99,7 +95,7 @@ class WriteRequest:
         return True
 
     def on_accepted(self, index: int) -> None:
-        """The leader appended the next command at ``index``."""
+        """Record that the leader appended the next command at ``index``."""
         self.appended += 1
         if not self.feed or self.pending.done():
             return
@@ -108,7 +104,7 @@ class WriteRequest:
             self.pending.set_result(IndexRange(self.first, index) if self.many else Index(index))
 
     def on_applied(self, index: int, result: Any) -> None:
-        """This node's machine applied the next command."""
+        """Record that this node's state machine applied the next command."""
         if self.feed or self.pending.done():
             return
         if not self.many:
@@ -120,24 +116,25 @@ class WriteRequest:
             self.pending.set_result(AppliedRange(self.first, index, self.results))
 
     def reject(self, reason: str) -> None:
-        """The next command is certainly not done, nor is any after it."""
+        """Fail the request because its remaining commands will never be applied."""
         if self.pending.done():
             return
         if self.sent != self.rejected:
-            # Of a batch in slices, some may be in the log: neither "done" nor "not done" is true of it.
-            self.mark_unknown(f"a part of the batch may have been done, the rest was not: {reason}")
+            # Some commands may be in the log, so `Offline` would be false for the request as a
+            # whole.
+            self.mark_unknown(f"only a part of the batch was rejected ({reason})")
             return
         self.pending.set_exception(
-            Offline(f"not done: {reason}; the commands may be sent again", self.commands)
+            Offline(f"not applied: {reason}. Retrying is safe", self.commands)
         )
 
     def mark_unknown(self, reason: str) -> None:
-        """Nobody here can tell whether the next command is done."""
+        """Fail the request with `OutcomeUnknown`."""
         if not self.pending.done():
             message = f"outcome unknown: {reason}. The command may have been applied; check before retrying"
             self.pending.set_exception(OutcomeUnknown(message, self.commands))
 
     def fail(self, error: Callable[[], MosaikError]) -> None:
-        """The group ended before the next command was decided."""
+        """Fail the request with ``error()``, because the group or its cluster has ended."""
         if not self.pending.done():
             self.pending.set_exception(error())

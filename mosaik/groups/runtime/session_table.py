@@ -1,21 +1,26 @@
-"""What every replica remembers of sessions, so that a command that is given again is applied once.
+"""The replicated session table, which deduplicates retried commands (thesis §6.3).
 
 Theory of operation
 -------------------
-A client that does not learn the outcome of a command has to give it again, and the log may then hold it
-twice. The table here stands beside the state machine and is fed by the same log: for each session the
-answers that its client may not have got yet, under the commands' numbers. A number that is there is
-answered from the table, if the command is the same one; one below what the client said it has answers for
-is not applied, as nobody can tell any more whether it was; any other is applied (thesis §6.3).
+A client that does not learn a command's outcome retries it, so the log may hold the command twice.
+This table is fed by the same log as the state machine. For each session it caches, by sequence
+number, the results that the client may not have received. A session's command falls into one of
+three cases:
 
-All of it is a function of the log alone. A session that was not used for `SESSION_MS` of the *log's* time
-(the entries' own, which never goes back) is forgotten, and so is the one that was not used for longest when
-there are more than `MAX_SESSIONS`. Where one has more than `MAX_RESULTS` to keep, those under the lowest
-numbers go, and all numbers below count as had. These limits are constants of the format: replicas that
-differed in them would part.
+* Its sequence number has a cached result. If the command is the same, that result is returned.
+  Otherwise the number was reused. Nothing is applied.
+* Its sequence number is below the session's ``first_unanswered``. The result was discarded, so it
+  is unknown whether the command was applied. It is not applied now.
+* Otherwise it is applied, and its result is cached.
 
-What is kept is a copy. The machine may answer with what later commands change, and the caller may change what
-he got, so that the same command would be answered otherwise the second time, and elsewhere.
+The table is a function of the log alone. A session expires after `SESSION_MS` without use, measured
+by the entries' timestamps, which never decrease. Beyond `MAX_SESSIONS`, the least recently used
+session is evicted. Beyond `MAX_RESULTS`, a session's lowest result is discarded and
+``first_unanswered`` moves past it. These limits are part of the log format: replicas with different
+values would diverge.
+
+Results are cached as deep copies. A later command or the caller may mutate the original, and a
+retry would then return different results on different replicas.
 """
 
 from __future__ import annotations
@@ -40,20 +45,21 @@ __all__ = [
     "fingerprint",
 ]
 
-#: A session is kept for so many milliseconds of the log's time after it was used last: one day.
+#: How long an unused session is kept, in milliseconds of log time: one day.
 SESSION_MS: Final = 24 * 60 * 60 * 1000
-#: So many are kept.
+#: The most sessions that the table holds.
 MAX_SESSIONS: Final = 10_000
-#: And so many answers for each.
+#: The most results that it caches per session.
 MAX_RESULTS: Final = 1024
 
 
 class CachedResult(NamedTuple):
-    """What a command was answered when it was applied.
+    """The result of a session's command.
 
     Attributes:
-        at: the index where it was applied.
-        command: the `fingerprint` of the command, by which another one under the same number is told.
+        applied_at: The log index at which the command was applied.
+        result: The state machine's result.
+        command: The command's `fingerprint`, to detect the reuse of a sequence number.
     """
 
     applied_at: int
@@ -62,35 +68,35 @@ class CachedResult(NamedTuple):
 
 
 class ResultDiscarded(NamedTuple):
-    """The answer to a command whose number is below the session's floor: it was not applied now.
+    """The outcome of a command whose result is no longer cached. This entry was not applied.
 
     Attributes:
-        floor: the lowest number that is not.
+        first_unanswered: The lowest sequence number that the session still accepts.
     """
 
     first_unanswered: int
 
 
 def fingerprint(payload: bytes) -> bytes:
-    """Names a command. A part of the format, as replicas must agree on which commands are equal."""
+    """Return a short hash of a command. It is part of the log format, because replicas must agree."""
     return Digest.hash(payload)[:8]
 
 
 class SequenceReused:
-    """The answer to a command whose number another command had: it was not applied."""
+    """The outcome of a command whose sequence number another command has used. It was not applied."""
 
     def __repr__(self) -> str:
-        return "taken"
+        return "sequence reused"
 
 
 SEQUENCE_REUSED: Final = SequenceReused()
 
 
 class UnknownSession:
-    """The answer to a command of a session that is not there (any more): it was not applied."""
+    """The outcome of a command whose session is closed, expired or unknown. It was not applied."""
 
     def __repr__(self) -> str:
-        return "expired"
+        return "unknown session"
 
 
 UNKNOWN_SESSION: Final = UnknownSession()
@@ -113,21 +119,21 @@ class _Session:
 
 
 class SessionTable:
-    """The sessions that one log has open, at the entry that was applied last."""
+    """The sessions that are open as of the last applied entry."""
 
     def __init__(self) -> None:
-        #: In the order of last use.
+        #: Ordered from the least to the most recently used.
         self._sessions: dict[int, _Session] = {}
 
     def __len__(self) -> int:
         return len(self._sessions)
 
     def clear(self) -> None:
-        """Begins again, as the machine does."""
+        """Remove all sessions, when the state machine is reset."""
         self._sessions = {}
 
     def open(self, session: int, time_ms: int) -> None:
-        """A client opens a session; opened once more, it goes on."""
+        """Open a session. Opening it again, as a retry does, keeps its state."""
         self._expire(time_ms)
         known = self._sessions.pop(session, None) or _Session(time_ms)
         known.last_used = time_ms
@@ -136,13 +142,17 @@ class SessionTable:
             del self._sessions[next(iter(self._sessions))]
 
     def close(self, session: int) -> None:
-        """A client needs its session no more."""
+        """Remove a session and its cached results."""
         self._sessions.pop(session, None)
 
     def find(
         self, header: SessionHeader, time_ms: int
     ) -> CachedResult | ResultDiscarded | UnknownSession | None:
-        """What is known of a command; None when it has to be applied."""
+        """Return the known outcome of a command, or None if it must be applied.
+
+        The lookup also renews the session and discards the results that the client has
+        acknowledged.
+        """
         self._expire(time_ms)
         session = self._sessions.pop(header.session, None)
         if session is None:
@@ -164,10 +174,10 @@ class SessionTable:
         )
 
     def store(self, header: SessionHeader, cached: CachedResult) -> None:
-        """A command that had to be applied was answered."""
+        """Cache the result of a command that was just applied."""
         session = self._sessions[header.session]
         session.results[header.sequence] = _copy(cached)
-        if len(session.results) > MAX_RESULTS:  # the client does not say what it has got
+        if len(session.results) > MAX_RESULTS:  # The client is not acknowledging its results.
             lowest = min(session.results)
             del session.results[lowest]
             session.first_unanswered = lowest + 1

@@ -20,17 +20,17 @@ __all__ = ["GroupState", "StatePublisher"]
 
 
 class GroupState:
-    """What a group shows of itself.
+    """The values of a group that the application can read or wait for.
 
     Attributes:
-        leader: who leads, as far as this node knows.
-        online: a leader is known, and this node has applied what was committed when it met the leader.
-        voter: this node is a voter of the committed configuration.
-        term: this node's current term.
-        commit_index: the highest index that this node knows to be committed.
-        committed: the last entry that this node has applied.
-        log: the last entry of its log.
-        quorum_lost: the voters that can be reached are too few to decide anything.
+        leader: The leader as this node knows it.
+        online: True if a leader is known and this node has caught up; see `When.online`.
+        voter: True if this node is a voter in the committed configuration.
+        term: This node's current term.
+        commit_index: The highest index that this node knows to be committed.
+        applied: The index of the last applied entry.
+        log: The position of the last entry in the log.
+        quorum_lost: True if this node cannot reach a quorum of voters.
     """
 
     __slots__ = (
@@ -55,7 +55,7 @@ class GroupState:
         self.quorum_lost: Watch[bool] = Watch(value=False)
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:
-        """Wakes everybody who waits for anything."""
+        """Fail all waiters, because the group has ended."""
         self.leader.end(error)
         self.online.end(error)
         self.voter.end(error)
@@ -82,7 +82,7 @@ _LEVELS: Final = {
 
 
 class StatePublisher:
-    """Keeps a group's `GroupState` up to date and its log file informed."""
+    """The writer of a `GroupState`. It also logs the core's events."""
 
     __slots__ = ("_catch_up_index", "_leader", "_name", "_state")
 
@@ -90,38 +90,36 @@ class StatePublisher:
         self._name = name
         self._state = state
         self._leader: Replica | None = None
-        #: The node is online once it has applied this index; 0 while applying cannot make it so.
+        #: The node is online once it has applied this index. 0 while it has no usable leader.
         self._catch_up_index = 0
 
     def publish(self, view: View, *, writable: bool = True) -> None:
-        """Consensus has made a step.
-
-        Args:
-            writable: the store takes writes; without that the node serves nobody.
-        """
+        """Update the state after a step of the core. The node is offline unless its store is ``writable``."""
         state, leader = self._state, view.leader
         if leader is not self._leader:
             self._leader = leader
             state.leader.set(PeerId.from_bytes(leader.peer) if leader is not None else None)
         state.term = view.term
-        # A core that was rebuilt from the store learns the commit index again.
+        # A core that was rebuilt from the store relearns the commit index; do not regress
+        # meanwhile.
         state.commit_index = max(state.commit_index, view.commit_index)
         state.voter.set(view.is_voter)
         connected = view.online and view.bootstrapped and writable
         self._catch_up_index = view.catch_up_index if connected else 0
         self._update_online()
         if connected:
-            # A core that was built anew has not lost any quorum, and will not say that it is back.
+            # A rebuilt core does not know that the quorum was lost, so it never reports it
+            # restored.
             state.quorum_lost.set(False)
         state.log.set(Cursor(view.last_term, view.last_index))
 
     def on_applied(self, index: int) -> None:
-        """The state machine has applied the log up to ``index``."""
+        """Record that the state machine has applied the log up to ``index``."""
         self._state.applied.set(Index(index))
         self._update_online()
 
     def on_machine_reset(self) -> None:
-        """The state machine was reset, and the log that follows may be another one."""
+        """Reset the indices. The log that is applied next may belong to another cluster."""
         self._state.commit_index = self._catch_up_index = 0
         self.on_applied(0)
 
@@ -129,7 +127,7 @@ class StatePublisher:
         self._state.online.set(0 < self._catch_up_index <= self._state.applied.value)
 
     def on_detached(self) -> None:
-        """There is no consensus to show: the store is being opened."""
+        """Report the node as offline and leaderless while its store is being reopened."""
         self._leader = None
         self._state.leader.set(None)
         self._state.voter.set(False)
@@ -137,7 +135,7 @@ class StatePublisher:
         self._update_online()
 
     def on_event(self, event: Event) -> None:
-        """Something happened that people want to hear of."""
+        """Log an event of the core, and track the loss and return of the quorum."""
         notice = event.kind
         log.log(_LEVELS.get(notice, logging.INFO), "%s: %s: %s", self._name, notice, event.detail)
         if notice is EventKind.QUORUM_LOST:

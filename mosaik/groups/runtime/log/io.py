@@ -1,7 +1,4 @@
-"""An opened log in a replica's hands, from the moment it is attached until it is detached.
-
-What the log's thread still answers after that belongs to a life that is over, and is not heard.
-"""
+"""The driver's reads and writes on an open log, including the handling of a full or stalled disk."""
 
 from __future__ import annotations
 
@@ -21,16 +18,17 @@ log = logging.getLogger("mosaik.groups")
 
 WriteOutcome = StorageError | None
 
-#: A write that found the disk full is tried again after these seconds, doubling up to the last.
+#: Seconds before a write to a full disk is retried. The delay doubles up to the maximum.
 _MIN_BACKOFF: Final = 0.1
 _MAX_BACKOFF: Final = 5.0
-#: A write that takes so many seconds hangs, as on a network's disk that is gone. The kernel calls that no
-#: error: the others would go on with a leader whose log grows in memory, and whose own callers hear nothing.
+#: Seconds after which a write counts as stalled, as on a disconnected network disk. The kernel
+#: reports no error for that. Without this limit, the leader would stay in office while its log
+#: grows in memory and its own callers wait forever.
 WRITE_STALL_TIMEOUT: Final = 10.0
 
 
 class AsyncLog(Protocol):
-    """The opened log, worked by its own thread; answers come on the event loop."""
+    """An open log whose operations run on the store's thread and call back on the event loop."""
 
     def write(self, batch: WriteBatch[Any], done: Callable[[WriteOutcome], None]) -> None: ...
 
@@ -44,15 +42,16 @@ class AsyncLog(Protocol):
 
 
 class LogIO:
-    """What one replica does with one opened log.
+    """The I/O of one consensus core on one open log. Completions after `detach` are ignored.
 
     Args:
-        name: the group's, for messages.
-        disk: the log.
-        loop: where everything happens.
-        persisted: is called with a write's number when it is durable.
-        stuck: is called each time a write found no room, and while one hangs; see `write_error`.
-        broken: is called when the log fails, with the error.
+        name: The group's name, for log messages.
+        async_log: The open log.
+        loop: The event loop.
+        on_persisted: Called with a write's sequence number when the write is durable.
+        on_blocked: Called each time a write finds the disk full, and periodically while one is
+            stalled; see `write_error`.
+        on_error: Called when the log fails.
     """
 
     def __init__(
@@ -73,19 +72,19 @@ class LogIO:
         self._on_error = on_error
         self._detached = False
         self._stall_timer: asyncio.TimerHandle
-        #: Why the store takes no writes at the moment; empty while it does.
+        #: Why the store currently accepts no writes. Empty while it does.
         self.write_error = ""
 
     def detach(self) -> None:
-        """Hears no answer from now on."""
+        """Ignore all further completions and writes."""
         self._detached = True
 
     def write(self, write: Persist, pause: float = _MIN_BACKOFF) -> None:
-        """Makes a step's batch durable; one that finds no room is tried again until there is some."""
+        """Make a step's batch durable. If the disk is full, retry until there is space."""
         if self._detached:
             return
 
-        # One for all: consensus has one write under way at a time.
+        # One timer is enough, because the core has at most one write in progress.
         self._stall_timer = self._loop.call_later(WRITE_STALL_TIMEOUT, self._on_stall)
 
         def done(error: WriteOutcome) -> None:
@@ -111,19 +110,19 @@ class LogIO:
 
     def _set_blocked(self, reason: str) -> None:
         if not self.write_error:
-            log.error("%s: %s; waiting until the store takes writes again", self._name, reason)
+            log.error("%s: %s; waiting until the store accepts writes again", self._name, reason)
         self.write_error = f"this node's store cannot be written: {reason}"
         self._on_blocked()
 
     def _clear_blocked(self) -> None:
         if self.write_error:
             self.write_error = ""
-            log.warning("%s: the store takes writes again", self._name)
+            log.warning("%s: the store accepts writes again", self._name)
 
     def read(
         self, first: int, last: int, limit: int, on_entries: Callable[[list[Entry[Any]]], None]
     ) -> None:
-        """Reads a part of the log."""
+        """Read the entries from ``first`` to ``last``, up to ``limit`` bytes."""
 
         def done(result: list[Entry[Any]] | StorageError) -> None:
             if self._detached:

@@ -1,4 +1,4 @@
-"""Opening a group's log, and what consensus needs to know of it to start."""
+"""Opening a group's log, and recovering the state that the consensus core starts from."""
 
 from __future__ import annotations
 
@@ -51,26 +51,28 @@ __all__ = [
 T = TypeVar("T")
 
 
-#: Newest entries that consensus starts with in memory, in sealed bytes.
+#: Limits on the most recent entries that the core starts with in memory.
 _NEWEST_BYTES: Final = 256 * 1024
 _NEWEST_ENTRIES: Final = 1024
 
 
 def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
-    """What a log holds, as consensus starts from it. Reads a few entries and scans nothing.
+    """Read the core's initial state from a log. This reads a few entries and does not scan the log.
 
     Raises:
-        CorruptEntry: a configuration entry that the hard state names is missing or damaged.
+        CorruptEntry: A configuration entry that the hard state refers to is missing or corrupt.
     """
     hard = log.hard_state
     configurations: list[tuple[int, Any]] = []
     suspect = log.suspect
     for index in hard.configs:
         if suspect is not None and index in suspect:
-            continue  # not in force until a leader supplies it again
+            continue  # It takes effect again when a leader resends it.
         entry = log.get(index)
         if entry is None:
-            raise CorruptEntry(index, "the configuration that the hard state names is missing")
+            raise CorruptEntry(
+                index, "the configuration entry that the hard state refers to is missing"
+            )
         configurations.append((index, configuration_codec.decode(entry.payload)))
     return RecoveredState(
         peer=peer,
@@ -86,7 +88,7 @@ def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
 
 
 def _newest(log: GroupLog[Any]) -> list[Entry[Any]]:
-    """Entries up to the last one, as many as fit. Halved until they do, since sizes are unknown."""
+    """Return a suffix of the log that fits the limits. Sizes are unknown, so halve until it fits."""
     last = log.last_id.index
     count = min(_NEWEST_ENTRIES, last - log.last_pruned.index)
     while count > 0:
@@ -98,7 +100,7 @@ def _newest(log: GroupLog[Any]) -> list[Entry[Any]]:
 
 
 class OpenedLog:
-    """A group's log, opened. Its store's writer thread does what blocks."""
+    """A group's open log. All blocking operations run on the store's writer thread, in order."""
 
     def __init__(
         self,
@@ -116,34 +118,31 @@ class OpenedLog:
         self.identity = identity
         self.recovered = recovered
         self.checksum_at_applied = checksum_at_applied
-        """The checksum that the log holds at the index that was asked about at opening."""
+        """The checksum of the entry at the ``applied`` index passed to `open_log`, or 0."""
         self.volatile = Capability.KILL_SAFE not in writer.store.describe().capabilities
-        """The store does not outlive this process."""
+        """True if the store loses its data when the process dies."""
 
     @property
     def store(self) -> object:
-        """The store that holds the log, in this opening; logs of other groups may lie in it."""
+        """The open store that holds the log. Other groups may share it."""
         return self._writer.shared_store
 
     @property
     def is_remote(self) -> bool:
-        """Whether the store may be lost without notice, so that it has to be looked after; see `check`."""
+        """True if the store is on a server and can be lost without notice; see `check`."""
         return isinstance(self.store, EngineStore) and self.store.is_remote
 
     async def check(self) -> None:
-        """Makes sure that the store is still this node's.
-
-        Raises:
-            StorageError: it is not.
-        """
+        """Raise `StorageError` if the store no longer belongs to this node."""
         if isinstance(self.store, EngineStore):
             await self._writer.call(self.store.check)
 
     def write(self, batch: WriteBatch[Any], done: Callable[[StorageError | None], None]) -> None:
-        """Commits a batch; ``done`` gets None, or why not."""
+        """Commit a batch, and call ``done`` with None or the error."""
         self._writer.write(self._log, batch, done)
         if not self._term_recorded and (hard := batch.hard_state) is not None:
-            # From the first new term on, every copy taken before this opening is known to be stale.
+            # Record the first new term. From then on, any earlier copy of the store is detectably
+            # stale.
             self._term_recorded = hard.term != self.recovered.hard_state.term
             if self._term_recorded:
                 self._record_progress()
@@ -159,7 +158,7 @@ class OpenedLog:
         limit: int,
         done: Callable[[list[Entry[Any]] | StorageError], None],
     ) -> None:
-        """Reads entries, after what was submitted before."""
+        """Read entries after all earlier operations, and call ``done`` with them or the error."""
 
         def on_result(outcome: list[Entry[Any]] | Exception) -> None:
             done(_as_storage_error(outcome) if isinstance(outcome, Exception) else outcome)
@@ -167,30 +166,30 @@ class OpenedLog:
         self._writer.run(lambda: self._log.get_range(first, last, limit=limit), on_result)
 
     def read_for_repair(self, first: int, limit: int, on_entries: EntriesCallback) -> None:
-        """Reads for others what can be read, be it part of this log at the moment or not."""
+        """Read entries for a peer's repair, including readable ones beyond a corrupt entry."""
         _read_for_repair(self._writer, self.identity, first, limit, on_entries)
 
     @property
     def storage(self) -> GroupLog[Any]:
-        """The log itself; to be touched in a `call` only."""
+        """The underlying log. Use it only inside `call`."""
         return self._log
 
     def describe(self) -> Description:
-        """What the store gives."""
+        """Return the store's description."""
         return self._writer.store.describe()
 
     async def call(self, work: Callable[[], T]) -> T:
-        """Does something else that blocks, after what was submitted before."""
+        """Run a blocking function on the writer thread, after all earlier operations."""
         return await self._writer.call(work)
 
     async def retire(self) -> None:
-        """Forgets the log for good."""
+        """Delete the log permanently."""
         if self._store_check is not None:
             await self._writer.call(self._store_check.release)
         await self._writer.call(self._log.delete)
 
     async def close(self) -> None:
-        """Finishes what was submitted and releases the store."""
+        """Finish the submitted operations and release the store."""
         with suppress(StorageClosed):
             self._record_progress()
             self._writer.run(self._release, lambda _: None)
@@ -204,39 +203,39 @@ class OpenedLog:
 def _as_storage_error(error: Exception) -> StorageError:
     if isinstance(error, StorageError):
         return error
-    # A driver's own exception says nothing about what is on the disk.
+    # An unexpected exception from a backend leaves the contents of the disk unknown.
     poisoned = StoragePoisoned(f"the storage backend failed: {error!r}")
     poisoned.__cause__ = error
     return poisoned
 
 
 class CorruptLog:
-    """The log of a group while an entry of it is missed: nobody has started on it."""
+    """A log with a corrupt entry, opened only for repair. No core runs on it."""
 
     def __init__(self, writer: Writer, identity: LogIdentity) -> None:
         self._writer = writer
         self._identity = identity
 
     async def first_corrupt(self, index: int) -> int:
-        """From where on entries have to be given back; see `Repairable`."""
+        """Return the index at which the repair must start; see `Repairable`."""
         store, identity = self._writer.store, self._identity
         if not isinstance(store, Repairable):
             return index
         return await self._writer.call(lambda: store.first_corrupt(identity, index))
 
     async def repair(self, entries: Sequence[Entry[Any]]) -> bool:
-        """Whether these were missing, and are there again; see `Repairable`."""
+        """Write fetched entries back, and return True if that repaired the log; see `Repairable`."""
         store, identity = self._writer.store, self._identity
         return await self._writer.call(
             lambda: isinstance(store, Repairable) and store.repair(identity, entries)
         )
 
     def read_for_repair(self, first: int, limit: int, on_entries: EntriesCallback) -> None:
-        """Reads for others what can be read; of what cannot nothing is heard."""
+        """Read entries for a peer's repair. If the read fails, the callback is not called."""
         _read_for_repair(self._writer, self._identity, first, limit, on_entries)
 
     async def close(self) -> None:
-        """Releases the store."""
+        """Release the store."""
         await self._writer.close()
 
 
@@ -281,11 +280,7 @@ async def _open_writer(choice: StorageChoice, node: HostNode, check: StoreCheck 
 async def open_corrupt_log(
     choice: StorageChoice, config: GroupConfig, node: HostNode
 ) -> CorruptLog:
-    """Opens the store of a log that is damaged, and not the log.
-
-    Raises:
-        StorageError: it cannot be opened.
-    """
+    """Open the store of a corrupt log, but not the log itself. Raise `StorageError` on failure."""
     identity = _identity_of(config, node)
     return CorruptLog(await _open_writer(choice, node, _store_check(node, identity)), identity)
 
@@ -298,18 +293,22 @@ async def open_log(
     applied: int,
     corruption: CorruptEntry | None = None,
 ) -> OpenedLog:
-    """Opens the log of a group, off the event loop.
+    """Open a group's log on the store's writer thread.
 
     Args:
-        machine: the group's state machine; only its types are read.
-        applied: an index whose checksum the caller wants to compare.
-        damaged: what was found when the log was opened or read, and nobody could give back: it is to be
-            opened without that, and what follows.
+        choice: The resolved storage choice.
+        config: The group's identity.
+        node: The node that hosts the group.
+        machine: The state machine. Only its types and signatures are used.
+        applied: The index whose checksum to return as `OpenedLog.checksum_at_applied`.
+        corruption: A corrupt entry that could not be repaired. The log is opened without it and all
+            later entries.
 
     Raises:
-        CorruptEntry: an acknowledged entry is damaged.
-        UnexpectedStore: the store is not the one that the data directory records.
-        StorageError: it cannot be opened. ConfigError: it is not fit for this group.
+        CorruptEntry: An acknowledged entry is corrupt.
+        UnexpectedStore: The store is not the one that the data directory records.
+        StorageError: The store cannot be opened.
+        ConfigError: The store's durability does not suit this node or this choice.
     """
     identity = _identity_of(config, node)
     decode = Codec[Any](machine.command_type).decode
@@ -347,19 +346,19 @@ async def open_log(
                 return opened(marked_faulty=True)
             except CorruptEntry as error:
                 if error.index >= earliest.index:
-                    raise  # nothing was gained
+                    raise  # Marking the entry faulty made no progress.
                 earliest = error
         raise earliest
 
     try:
         return await writer.call(work)
-    except BaseException:  # a cancellation, too, closes the store
+    except BaseException:  # Close the store on cancellation too.
         await writer.close()
         raise
 
 
 def _is_readable(store: Store, identity: LogIdentity, index: int) -> bool:
-    """Whether an entry that was damaged can be read again: it may be given back after all."""
+    """Return True if a corrupt entry can be read again. A repair may have finished after its timeout."""
     if not index or not isinstance(store, Repairable):
         return False
     try:
@@ -369,9 +368,9 @@ def _is_readable(store: Store, identity: LogIdentity, index: int) -> bool:
 
 
 def _mark_faulty(store: Store, identity: LogIdentity, corruption: CorruptEntry) -> bool:
-    """Whether the log can be opened without a damaged entry and what follows: peers supply these."""
+    """Mark a corrupt entry and all later ones as faulty. Return True if the log can then be opened."""
     if not corruption.index or not isinstance(store, Repairable):
-        return False  # entry 0 is none: what is damaged is the log's record, and a vote may be lost
+        return False  # Index 0 means corrupt metadata. No peer can restore a lost vote.
     return store.mark_faulty(identity, corruption.index)
 
 
@@ -381,6 +380,7 @@ def _require_durability(choice: StorageChoice, node: HostNode, store: Store) -> 
         require_durable_identity(node, described.url)
     elif not choice.allow_volatile and not is_memory_url(described.url):
         raise ConfigError(
-            f"the store {described.url} does not survive the death of its process under these settings; "
-            "choose others, or say with_log_storage(..., allow_volatile=True)"
+            f"with these settings, the store {described.url} loses data when the process "
+            "dies; change the settings, or call with_log_storage(..., "
+            "allow_volatile=True)"
         )

@@ -1,4 +1,4 @@
-"""Getting a damaged entry back from other members, before a replica starts on its log."""
+"""Repair of a corrupt entry from the other members, before the replica starts on its log."""
 
 from __future__ import annotations
 
@@ -23,13 +23,24 @@ async def repair(
     fetcher: RepairFetcher,
     stop: asyncio.Event,
 ) -> bool:
-    """Whether somebody gave a damaged entry back, and what else is missing beside it."""
-    what = "%s: entry %d is damaged; asking the others for it, for up to %g s"
+    """Fetch a corrupt entry and its corrupt neighbours from the peers, and write them back.
+
+    Args:
+        name: The group's name, for log messages.
+        index: The index of the corrupt entry.
+        open_store: Opens the store for repair.
+        fetcher: Fetches entries from the peers. It serves their requests from this store meanwhile.
+        stop: Aborts the repair when it is set.
+
+    Returns:
+        True if the entry was repaired.
+    """
+    what = "%s: entry %d is corrupt; requesting it from the other members for up to %g s"
     log.warning(what, name, index, MAX_WAIT)
     try:
         opened = await open_store()
     except StorageError:
-        return False  # whoever opens the log next hears of it
+        return False  # The next attempt to open the log reports the error.
     fetcher.reader = opened.read_for_repair
     repairing = asyncio.create_task(_fetch_and_repair(fetcher, opened, index))
     tasks = [
@@ -41,7 +52,7 @@ async def repair(
         if not repairing.done() or isinstance(repairing.exception(), StorageError):
             return False
         repairing.result()
-        log.warning("%s: entry %d is there again", name, index)
+        log.warning("%s: entry %d was repaired", name, index)
         return True
     finally:
         for task in tasks:

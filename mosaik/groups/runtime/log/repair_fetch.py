@@ -1,12 +1,17 @@
-"""Entries that a disk has lost, and that peers give back.
+"""The exchange of entries between members, to repair a corrupt log.
 
-A replica that cannot read an acknowledged entry takes no part until it has tried this: it asks whoever it is
-bonded with, and puts back what fits (`mosaik.storage.Repairable.mend`). So a group whose replicas each lost
-another entry is whole again as long as one of them can read each, whoever of them could lead.
+Theory of operation
+-------------------
+A replica that cannot read an acknowledged entry stays out of the group until it has tried a repair.
+It requests the entry from all bonded peers and writes back a response that fits its log
+(`mosaik.storage.Repairable.repair`). This needs no leader. A group in which every replica has lost
+a different entry recovers, as long as each entry is readable on some replica.
 
-What nobody gives back it has to do without, so that the others can count on its vote. But who lacks something
-himself cannot lead either, nor who has no log yet: while only such are there, or nobody at all, as when
-machines start one after the other, it goes on asking for longer. So whoever takes part with a log says that.
+If no peer has the entry, the replica must eventually start without it, because the others may need
+its vote. But giving up helps only if another replica can lead, and one with a corrupt or empty log
+cannot. So a replica that is running with a log (is *participating*) says so in an empty response.
+The requester gives up after `PEER_WAIT` seconds in the presence of such a peer. Otherwise, for
+example while machines start one after another, it waits up to `MAX_WAIT`.
 """
 
 from __future__ import annotations
@@ -24,46 +29,42 @@ from mosaik.storage import SEGMENT_SIZE
 
 __all__ = ["MAX_WAIT", "PEER_WAIT", "EntriesCallback", "RepairFetcher"]
 
-#: Seconds for which peers are asked while one of them takes part, and the longest that they are.
+#: Seconds to keep requesting while a participating peer is present, and in total.
 PEER_WAIT: Final = 3.0
 MAX_WAIT: Final = 60.0
-#: Seconds before they are asked again. Whoever takes part has said so within so many times as long.
+#: Seconds between requests, and the number of silent intervals after which a peer counts as absent.
 _RESEND_INTERVAL: Final = 0.25
 _SILENT_INTERVALS: Final = 4
-#: Bytes that are lent at once: a gap is a row, the rows of one large entry, or some that lay side by side.
+#: The size limit of a response. A gap is one segment, one large entry, or a few adjacent segments.
 _MAX_RESPONSE_BYTES: Final = 16 * SEGMENT_SIZE
 
 EntriesCallback = Callable[[list[Entry[Any]]], None]
-#: Reads entries of this node's log: first, limit in bytes, and what to call with them.
+#: Reads this node's log. It takes the first index, a limit in bytes, and a callback.
 RepairReader = Callable[[int, int, EntriesCallback], None]
 
 
 class RepairFetcher:
-    """What this replica lends and borrows.
+    """Both sides of the repair exchange: it fetches entries and serves the requests of peers.
 
     Args:
-        bonds: with whom.
-        is_participating: whether this replica runs, and has a log.
+        bonds: The connections to the other members.
+        is_participating: Returns True if this replica is running and has a log.
 
     Attributes:
-        lend: how its log can be read at the moment; None when it cannot.
+        reader: Reads this node's log for a peer. None while the store is not open.
     """
 
     def __init__(self, bonds: Bonds, is_participating: Callable[[], bool]) -> None:
         self._bonds = bonds
         self._is_participating = is_participating
         self._first = 0
-        #: When somebody last said that he takes part.
+        #: When each peer last reported that it is participating.
         self._last_seen: WeakKeyDictionary[Bond, float] = WeakKeyDictionary()
         self._responses: asyncio.Queue[Sequence[Entry[Any]]] = asyncio.Queue(maxsize=16)
         self.reader: RepairReader | None = None
 
     def on_message(self, bond: Bond, message: RepairRequest | RepairResponse) -> None:
-        """A member lacks something, or gives something.
-
-        Raises:
-            CodecError: what it gives are no entries.
-        """
+        """Handle a request or response. Raise `CodecError` if a response holds invalid entries."""
         if isinstance(message, RepairRequest):
             if self._is_participating():
                 bond.send(RepairResponse(message.first, b""))
@@ -82,8 +83,10 @@ class RepairFetcher:
             self.reader(first, _MAX_RESPONSE_BYTES, on_entries)
 
     async def fetch(self, first: int) -> AsyncGenerator[Sequence[Entry[Any]]]:
-        """What members give from that entry on, one after the other. Those who have not got it say nothing.
-        They are asked again after a while: another one may come, or be able to read its log by then."""
+        """Yield each response that starts at index ``first``.
+
+        The request is repeated indefinitely, because a peer may connect or open its store later.
+        """
         self._first, self._responses = first, asyncio.Queue(maxsize=16)
         clock = asyncio.get_running_loop().time
         while True:
@@ -92,19 +95,19 @@ class RepairFetcher:
             resend_at = clock() + _RESEND_INTERVAL
             while (remaining := resend_at - clock()) > 0:
                 try:
-                    # Not `asyncio.timeout`: it would end what is done with an answer, too.
+                    # `asyncio.timeout` around the loop would also cancel the consumer's work.
                     entries = await asyncio.wait_for(self._responses.get(), remaining)
                 except TimeoutError:
                     break
                 yield entries
 
     async def wait_until_timeout(self) -> None:
-        """Returns when there is no more hope that somebody gives what is asked for."""
+        """Return when the repair should be given up."""
         clock = asyncio.get_running_loop().time
         end, remaining = clock() + MAX_WAIT, PEER_WAIT
         while remaining > 0 and clock() < end:
             began = clock()
-            await asyncio.sleep(_RESEND_INTERVAL)  # they are asked so often, and answer each time
+            await asyncio.sleep(_RESEND_INTERVAL)  # Peers respond once per interval.
             recent = clock() - _SILENT_INTERVALS * _RESEND_INTERVAL
             if any(self._last_seen.get(bond, -math.inf) >= recent for bond in self._bonds):
                 remaining -= clock() - began

@@ -29,11 +29,12 @@ MEMORY: Final = "memory://"
 
 
 class StorageChoice:
-    """Where a log is to be kept, as the application said it.
+    """The application's choice of where to store a group's log.
 
     Args:
-        storage: a name or URL, a `Storage`, an environment, a log of one, or None for what is configured.
-        allow_volatile: take a store that does not survive this process.
+        storage: A backend name or URL, a `Storage`, an open `Store`, a `GroupLog`, or None for the
+            configured store.
+        allow_volatile: Accept a store that loses its data when the process dies.
     """
 
     __slots__ = ("allow_volatile", "storage")
@@ -54,15 +55,15 @@ class StorageChoice:
         *,
         allow_volatile: bool,
     ) -> StorageChoice:
-        """Returns the choice for an argument of ``with_log_storage``. A built-in store becomes its URL.
+        """Validate an argument of ``with_log_storage``. A built-in `Storage` is replaced by its URL.
 
         Raises:
-            ConfigError: the argument is no store, or an incomplete one.
+            ConfigError: The argument is not a store, or is an incomplete one.
         """
         if isinstance(storage, str | GroupLog | Store):
             if storage == "":
                 raise ConfigError(
-                    "with_log_storage got an empty name; name a backend, or leave the call out"
+                    "with_log_storage got an empty name; name a backend, or omit the call"
                 )
             return cls(storage, allow_volatile=allow_volatile)
         _require_instance(storage)
@@ -72,18 +73,19 @@ class StorageChoice:
         return cls(storage, allow_volatile=allow_volatile)
 
     def resolve(self, node: HostNode) -> StorageChoice:
-        """This choice, with what the node's configuration says in the place of nothing.
+        """Return this choice with None replaced by the node's configured store, or by memory.
 
         Raises:
-            ConfigError: the store is durable and the node's identity is not.
+            ConfigError: The store is durable but the node's identity is not.
         """
         storage = self.storage if self.storage is not None else node.storage_url
         if storage is None:
             storage = MEMORY
             if node.data_dir is not None:
                 _logger.warning(
-                    "no store is named, so this group is kept in memory and ends with its process; set "
-                    '[storage] url, to "sqlite" for one in %s, or to "memory" if that is meant',
+                    "no store is configured, so this group's log is kept in memory and "
+                    'is lost when the process ends; set [storage] url to "sqlite" to '
+                    'store it in %s, or to "memory" to silence this warning',
                     node.data_dir,
                 )
         if isinstance(storage, str) and not is_memory_url(storage):
@@ -93,7 +95,7 @@ class StorageChoice:
         return StorageChoice(storage, allow_volatile=self.allow_volatile)
 
     def same_as(self, other: StorageChoice) -> bool:
-        """Whether both name the same store in the same way."""
+        """Return True if both choices are the same object or the same text."""
         mine, theirs = self.storage, other.storage
         return mine is theirs or (isinstance(mine, str) and mine == theirs)
 
@@ -118,9 +120,10 @@ def _require_instance(storage: object) -> None:
 
 
 def require_durable_identity(node: HostNode, storage: str) -> None:
+    """Raise `ConfigError` unless the node's identity survives a restart, as a durable store needs."""
     if not node.durable:
         raise ConfigError(
-            f"the store {StorageURL.redact(storage)} is durable, but this node's identity ends with its "
-            "process, so it would come back as a stranger to its own log; set [network] data_dir, or give "
-            "Network(data_dir=...) a directory or identity=... a key"
+            f"the store {StorageURL.redact(storage)} is durable, but this node gets a new "
+            "identity at each start and could not reopen its own log; set [network] "
+            "data_dir, or pass data_dir= or identity= to Network"
         )
