@@ -87,7 +87,7 @@ class _Stage:
         Raises:
             ConfigError: ``config`` is not a `ConsensusConfig`.
         """
-        if not isinstance(config, ConsensusConfig):  # pyright: ignore[reportUnnecessaryIsInstance]  # for the untyped
+        if not isinstance(config, ConsensusConfig):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
             raise ConfigError(f"with_consensus_config takes a ConsensusConfig, not {config!r}")
         stage = copy(self)
         stage._consensus = config
@@ -111,7 +111,7 @@ class _Stage:
             ConfigError: ``validator`` is not a `TicketValidator` instance.
         """
         # A validator class has the protocol's attributes too, so it would pass the second check.
-        if isinstance(validator, type) or not isinstance(validator, TicketValidator):  # pyright: ignore[reportUnnecessaryIsInstance]  # as above
+        if isinstance(validator, type) or not isinstance(validator, TicketValidator):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
             raise ConfigError(
                 "require_ticket takes a validator with class_, signature and validate(), "
                 f"not {validator!r}"
@@ -161,7 +161,7 @@ class KeyStage(_Stage):
             ConfigError: ``machine`` is not a `StateMachine`, or one of its methods is ``async
                 def``.
         """
-        if not isinstance(machine, StateMachine):  # pyright: ignore[reportUnnecessaryIsInstance]  # as above
+        if not isinstance(machine, StateMachine):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
             raise ConfigError(f"with_state_machine takes a StateMachine, not {machine!r}")
         for method in ("apply", "apply_batch", "query", "reset"):
             if iscoroutinefunction(getattr(machine, method)):

@@ -181,7 +181,7 @@ class Group(Generic[C, Q, R]):
     def feed(self, command: C) -> Pending[Index]:
         """Submit a command and wait only until the leader has appended it to its log.
 
-        The command is not committed at that point and is lost if the leader fails first. Use
+        The command is not committed at that point and can be lost if the leader fails first. Use
         `execute` when you need to know that it was applied.
 
         Args:

@@ -68,7 +68,7 @@ class Groups:
         Raises:
             ConfigError: ``key`` is not a `GroupKey`, or the configured parameters are invalid.
         """
-        if not isinstance(key, GroupKey):  # pyright: ignore[reportUnnecessaryIsInstance]  # for the untyped
+        if not isinstance(key, GroupKey):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
             raise ConfigError(
                 f"with_key takes a GroupKey, not {type(key).__name__}; use "
                 "GroupKey.generate(), from_secret(), from_passphrase() or from_file()"

@@ -13,7 +13,7 @@ from tests.groups.fakes import World
 
 @pytest.fixture
 def short_claim_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lets a node bootstrap soon although unreachable peers list its group."""
+    """Let a node bootstrap soon although unreachable peers list its group."""
     monkeypatch.setattr(bootstrap_guard, "CLAIM_TIMEOUT", 0.1)
 
 

@@ -1,4 +1,4 @@
-"""A node and a store small enough to be wrong only where a test wants them to be."""
+"""A minimal node and store for group tests, with hooks for injecting faults."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from mosaik.transport import Link, MemoryHub, MemoryTransport
 
 
 def fast(**changes: Any) -> ConsensusConfig:
-    """Parameters for tests: everything happens within fractions of a second."""
+    """Return consensus parameters with timeouts of a fraction of a second."""
     settings: dict[str, Any] = {
         "heartbeat_interval": 0.05,
         "election_timeout": 0.15,
@@ -36,11 +36,11 @@ def fast(**changes: Any) -> ConsensusConfig:
 
 
 FAST = fast()
-KEY = GroupKey.from_secret("a key for tests that nobody else uses")
+KEY = GroupKey.from_secret("a group key for tests")
 
 
 class World:
-    """What all nodes of a test share: the wire, and one catalog that everybody sees at once."""
+    """The environment of a test's nodes: one in-memory transport and one shared catalog."""
 
     def __init__(self) -> None:
         self.hub = MemoryHub()
@@ -135,7 +135,7 @@ class FakeNode:
         self._revise(groups=self._entry.groups - {group})
 
     def revise(self, **changes: Any) -> None:
-        """Changes what the node says of itself."""
+        """Change the node's entry and publish it."""
         self._revise(**changes)
 
     def _revise(self, **changes: Any) -> None:
@@ -144,17 +144,17 @@ class FakeNode:
 
     async def dial(self, address: str, peer: PeerId, timeout: float) -> Link:
         if self.crashed:
-            raise DialError("the dead do not dial")
+            raise DialError("the node has crashed")
         return await self.transport.dial(address, "mosaik/groups/1", expect=peer, timeout=timeout)
 
     def crash(self) -> None:
-        """Dies, for all others, as a killed process does: its links break, and nothing is said."""
+        """Break the node's links without a goodbye, as if its process were killed."""
         self.crashed = True
         self.world.hub.crash(self.peer)
 
 
 class FakeLog:
-    """A log in a list. What `fail` returns for a batch is raised instead of writing it."""
+    """A log in a list."""
 
     def __init__(self, store: FakeStore, identity: LogIdentity) -> None:
         self.store: Any = store
@@ -215,7 +215,7 @@ class FakeLog:
         self.write(WriteBatch(truncate_from=at))
 
     def prune_prefix(self, up_to: int) -> None:
-        raise AssertionError("nothing prunes here")
+        raise AssertionError("these tests never prune")
 
     def reset_to(self, last_pruned: LogId) -> None:
         self.write(WriteBatch(reset_to=last_pruned))
@@ -239,7 +239,7 @@ class FakeLog:
 
 
 class FakeStore:
-    """An environment that outlives its node, as a disk outlives a process."""
+    """A store that outlives its node. If `fail` returns an error for a batch, the commit raises it."""
 
     def __init__(self, *, durable: bool = True) -> None:
         self.durable = durable
@@ -272,7 +272,7 @@ class FakeStore:
             log.take(batch)
 
     def verify(self, log: Any, report: Callable[[int], None] | None = None) -> None:
-        """Nothing here can rot."""
+        """Do nothing: this store cannot be corrupt."""
 
     def describe(self) -> Description:
         survives = {Capability.KILL_SAFE} if self.durable else set[Capability]()
@@ -286,7 +286,7 @@ class FakeStore:
         )
 
     def idle(self) -> None:
-        """There is nothing to do late."""
+        """Do nothing: this store defers no work."""
 
     def close(self) -> None:
-        """The test owns it."""
+        """Do nothing: the test owns the store."""

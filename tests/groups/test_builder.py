@@ -1,4 +1,4 @@
-"""The builder's steps: what a type checker says of them, and what they say at run time."""
+"""The group builder: its checks at run time, and its types."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def node() -> AsyncIterator[FakeNode]:
     await world.close()
 
 
-async def test_any_order_that_makes_sense_is_taken(node: FakeNode) -> None:
+async def test_builder_accepts_consensus_config_at_any_stage(node: FakeNode) -> None:
     one = (
         node.groups.with_key(KEY)
         .with_consensus_config(FAST)
@@ -45,7 +45,7 @@ async def test_any_order_that_makes_sense_is_taken(node: FakeNode) -> None:
         assert two._config(Counter()).group_id == one.id
 
 
-async def test_without_a_machine_it_is_noop_on_memory(node: FakeNode) -> None:
+async def test_join_without_machine_uses_noop(node: FakeNode) -> None:
     async with node.groups.with_key(KEY).with_consensus_config(FAST).join() as group:
         await group.when().online()
         assert (await group.execute(None)).result is None
@@ -53,7 +53,7 @@ async def test_without_a_machine_it_is_noop_on_memory(node: FakeNode) -> None:
 
 
 @pytest.mark.parametrize(("named", "warned"), [(None, True), ("memory", False)])
-async def test_who_has_a_directory_and_names_no_store_hears_that_nothing_is_kept(
+async def test_join_warns_when_node_has_data_dir_but_no_store(
     node: FakeNode,
     tmp_path: Path,
     caplog: pytest.LogCaptureFixture,
@@ -62,20 +62,20 @@ async def test_who_has_a_directory_and_names_no_store_hears_that_nothing_is_kept
 ) -> None:
     node.data_dir, node.storage_url = tmp_path, named
     async with node.groups.with_key(KEY).with_consensus_config(FAST).join():
-        assert ("no store is named" in caplog.text) == warned
+        assert ("no store is configured" in caplog.text) == warned
 
 
-async def test_a_wrong_order_says_what_is_wrong(node: FakeNode) -> None:
+async def test_misplaced_step_raises_error_with_hint(node: FakeNode) -> None:
     keyed: Any = node.groups.with_key(KEY)
     machined: Any = node.groups.with_key(KEY).with_state_machine(Counter())
     stored: Any = node.groups.with_key(KEY).with_state_machine(Counter()).with_log_storage("memory")
     with pytest.raises(ConfigError, match="call with_state_machine"):
         keyed.with_log_storage("memory")
-    with pytest.raises(ConfigError, match="has a key already"):
+    with pytest.raises(ConfigError, match="already has a key"):
         keyed.with_key(KEY)
-    with pytest.raises(ConfigError, match="has a machine already"):
+    with pytest.raises(ConfigError, match="already has a state machine"):
         machined.with_state_machine(Counter())
-    with pytest.raises(ConfigError, match="has a storage already") as error:
+    with pytest.raises(ConfigError, match="already has a storage") as error:
         stored.with_log_storage("memory")
     assert isinstance(error.value, AttributeError)
     assert not hasattr(keyed, "with_log_storage")
@@ -83,7 +83,7 @@ async def test_a_wrong_order_says_what_is_wrong(node: FakeNode) -> None:
         keyed.with_something()
 
 
-async def test_wrong_things_are_refused_where_they_are_given(node: FakeNode) -> None:
+async def test_step_refuses_argument_of_wrong_type(node: FakeNode) -> None:
     groups: Any = node.groups
     with pytest.raises(ConfigError, match="GroupKey"):
         groups.with_key("a word")
@@ -92,14 +92,14 @@ async def test_wrong_things_are_refused_where_they_are_given(node: FakeNode) -> 
         stage.with_state_machine(Counter)
     with pytest.raises(ConfigError, match="ConsensusConfig"):
         stage.with_consensus_config({"max_voters": 3})
-    for wrong in ("a ticket", None, Jwt, Hs256.random()):  # a class is not an instance of itself
+    for wrong in ("a ticket", None, Jwt, Hs256.random()):  # `Jwt` is a class.
         with pytest.raises(ConfigError, match=r"class_, signature and validate\(\)"):
             stage.require_ticket(wrong)
 
 
 @pytest.mark.parametrize("method", ["apply", "apply_batch", "query", "reset"])
-async def test_a_machine_that_nobody_would_await_is_refused(node: FakeNode, method: str) -> None:
-    """What it was given would be acknowledged, and never applied."""
+async def test_machine_with_async_method_is_refused(node: FakeNode, method: str) -> None:
+    """Its commands would be acknowledged but never applied."""
 
     async def never(*_: object) -> None: ...
 
@@ -108,7 +108,7 @@ async def test_a_machine_that_nobody_would_await_is_refused(node: FakeNode, meth
         node.groups.with_key(KEY).with_state_machine(machine)
 
 
-async def test_a_signature_that_is_text_is_refused(node: FakeNode) -> None:
+async def test_join_refuses_signature_that_is_not_digest(node: FakeNode) -> None:
     class Named(Counter):
         def signature(self) -> Any:
             return "mine 1"
@@ -127,7 +127,7 @@ async def test_a_signature_that_is_text_is_refused(node: FakeNode) -> None:
         node.groups.with_key(KEY).require_ticket(lenient).join()
 
 
-async def test_a_ticket_may_be_required_at_every_stage(node: FakeNode) -> None:
+async def test_require_ticket_accumulates_validators_in_order(node: FakeNode) -> None:
     key = Hs256.random()
     first, second = Jwt.with_key(key).allow_issuer("a"), Jwt.with_key(key).allow_issuer("b")
     stage = node.groups.with_key(KEY).require_ticket(first).with_state_machine(Counter())
@@ -156,13 +156,13 @@ async def test_builder_step_leaves_its_stage_unchanged(node: FakeNode) -> None:
         assert tuned._config(Counter()).consensus == FAST
 
 
-async def test_join_refuses_a_command_type_that_would_not_arrive_equal(node: FakeNode) -> None:
+async def test_join_refuses_command_type_that_does_not_round_trip(node: FakeNode) -> None:
     lossy = type("Lossy", (Counter,), {"command_type": dict[str, Sequence[int]]})()
     with pytest.raises(CodecError, match=r"command type of Lossy: at \[value\]: a Sequence"):
         node.groups.with_key(KEY).with_state_machine(lossy).join()
 
 
-async def test_a_command_type_that_cannot_be_encoded_is_refused_at_join(node: FakeNode) -> None:
+async def test_join_refuses_unencodable_command_type(node: FakeNode) -> None:
     class Odd(Counter):
         @property
         def command_type(self) -> Any:
@@ -173,15 +173,15 @@ async def test_a_command_type_that_cannot_be_encoded_is_refused_at_join(node: Fa
 
 
 class Tree(msgspec.Struct):
-    """A type that stands in itself, with one in it that the wire does not know."""
+    """A recursive type with a field that cannot be encoded."""
 
     place: Path
     branches: list[Tree] = []
 
 
 @pytest.mark.parametrize("what", ["command", "query", "result"])
-async def test_a_type_that_passes_no_wire_is_refused_at_join(node: FakeNode, what: str) -> None:
-    """Not only at the first command, by each of the replicas that hold it then."""
+async def test_join_refuses_nested_unencodable_field(node: FakeNode, what: str) -> None:
+    """The error must come at the join, not at the first command."""
 
     class Odd(Counter):
         pass
@@ -218,7 +218,7 @@ BAD = [
 
 
 @pytest.mark.slow
-def test_a_type_checker_accepts_the_right_order_and_nothing_else(tmp_path: Path) -> None:
+def test_type_checker_accepts_only_valid_builder_chains(tmp_path: Path) -> None:
     pytest.importorskip("mypy")
     paths: list[Path] = []
     for number, line in enumerate([*GOOD, *BAD]):
@@ -233,8 +233,8 @@ def test_a_type_checker_accepts_the_right_order_and_nothing_else(tmp_path: Path)
     assert wrong == set(paths[len(GOOD) :]), done.stdout
 
 
-class Slow(StateMachine[int, None, int]):
-    """Only its types matter here."""
+class Echo(StateMachine[int, None, int]):
+    """A machine that returns its command. Only its types matter."""
 
     @property
     def command_type(self) -> Any:
@@ -249,7 +249,7 @@ class Slow(StateMachine[int, None, int]):
         return int
 
     def signature(self) -> Digest:
-        return Digest("slow")
+        return Digest("echo")
 
     def apply(self, command: int, context: ApplyContext) -> int:
         return command
@@ -258,21 +258,21 @@ class Slow(StateMachine[int, None, int]):
         return 0
 
     def reset(self) -> None:
-        """Nothing to forget."""
+        """Do nothing: there is no state."""
 
 
-async def test_handles_are_typed_by_their_machine(node: FakeNode) -> None:
+async def test_handle_is_typed_by_its_machine(node: FakeNode) -> None:
     groups: Groups = node.groups
     config: ConsensusConfig = FAST
     async with (
-        groups.with_key(KEY).with_state_machine(Slow()).with_consensus_config(config).join() as g
+        groups.with_key(KEY).with_state_machine(Echo()).with_consensus_config(config).join() as g
     ):
         await g.when().online()
         result: int = (await g.execute(3)).result
         assert result == 3
 
 
-async def test_a_path_is_no_storage(node: FakeNode) -> None:
+async def test_with_log_storage_refuses_path_and_empty_name(node: FakeNode) -> None:
     stage: Any = node.groups.with_key(KEY).with_state_machine(Counter())
     with pytest.raises(ConfigError, match=r"takes a backend.s name, a URL, or a store such as"):
         stage.with_log_storage(Path("/var/lib/raft.db"))
@@ -280,20 +280,20 @@ async def test_a_path_is_no_storage(node: FakeNode) -> None:
         stage.with_log_storage("")
 
 
-class Forgetful(FakeStore):
-    """Says of itself that a killed process loses what is in it, and is not called memory."""
+class VolatileStore(FakeStore):
+    """A store that is volatile but does not have a memory URL."""
 
     def describe(self) -> Description:
         return msgspec.structs.replace(super().describe(), url="sketchy://store")
 
 
-async def test_a_store_that_forgets_is_taken_only_when_that_was_said(node: FakeNode) -> None:
-    """Whoever believes to be durable and is not would vote twice after a crash."""
+async def test_volatile_store_is_refused_without_allow_volatile(node: FakeNode) -> None:
+    """A node that wrongly counts as durable could vote twice after a crash."""
 
-    def joined(**said: bool) -> Group[Any, Any, Any]:
+    def joined(**options: bool) -> Group[Any, Any, Any]:
         stage = node.groups.with_key(KEY).with_state_machine(Counter())
-        store = Forgetful(durable=False)
-        return stage.with_log_storage(store, **said).with_consensus_config(FAST).join()
+        store = VolatileStore(durable=False)
+        return stage.with_log_storage(store, **options).with_consensus_config(FAST).join()
 
     async with joined() as refused:
         with pytest.raises(GroupTerminated, match="allow_volatile=True") as ended:
@@ -304,22 +304,20 @@ async def test_a_store_that_forgets_is_taken_only_when_that_was_said(node: FakeN
         assert (await group.execute(Counter.Increment(1))).result == 1
 
 
-async def test_a_durable_store_is_refused_to_a_node_that_comes_back_as_another(
+async def test_durable_store_is_refused_without_durable_identity(
     node: FakeNode,
 ) -> None:
     node.durable = False
     stage = node.groups.with_key(KEY).with_state_machine(Counter())
     async with stage.with_log_storage(FakeStore()).with_consensus_config(FAST).join() as refused:
-        with pytest.raises(GroupTerminated, match="stranger to its own log") as ended:
+        with pytest.raises(GroupTerminated, match="could not reopen its own log") as ended:
             await refused.when().online()
         assert isinstance(ended.value.__cause__, ConfigError)
 
 
 @pytest.mark.parametrize("part", ["peer", "group", "query_timeout"])
-async def test_a_log_that_was_opened_for_somebody_else_is_refused(
-    node: FakeNode, part: str
-) -> None:
-    """Another's log would answer this group's queries, and lose its own commands to it."""
+async def test_supplied_log_with_other_identity_is_refused(node: FakeNode, part: str) -> None:
+    """Two groups on one log would read and overwrite each other's commands."""
     peer = os.urandom(32) if part == "peer" else node.peer
     key = KEY.fingerprint if part == "query_timeout" else os.urandom(32)
     identity = LogIdentity(
@@ -335,7 +333,7 @@ async def test_a_log_that_was_opened_for_somebody_else_is_refused(
     store.close()
 
 
-async def test_a_log_of_ones_own_is_taken(node: FakeNode) -> None:
+async def test_supplied_log_with_matching_identity_is_used(node: FakeNode) -> None:
     store = open_storage("memory", peer=node.peer)
     stage = node.groups.with_key(KEY).with_state_machine(Counter()).with_consensus_config(FAST)
     config = stage._config(Counter())
@@ -350,7 +348,7 @@ async def test_a_log_of_ones_own_is_taken(node: FakeNode) -> None:
     store.close()
 
 
-def test_a_password_is_not_told_with_the_storage() -> None:
+def test_storage_choice_repr_hides_password() -> None:
     chosen = StorageChoice("postgresql://bob:hunter2@db/app")
     assert "hunter2" not in repr(chosen)
     assert "bob" in repr(chosen)

@@ -1,4 +1,4 @@
-"""The parameters of a group, and the id that is made of them."""
+"""Consensus parameters, and the group id that is derived from them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ KIND = Digest.from_bytes(b"k" * 32)
 
 
 class Validator:
-    """Accepts the ticket that names it, for so many seconds."""
+    """A validator that accepts a ticket equal to its name, for ``seconds``."""
 
     def __init__(self, name: bytes, kind: Digest = KIND, seconds: float = 60) -> None:
         self.name = name
@@ -40,7 +40,7 @@ def group_id(config: ConsensusConfig | None = None, *auth: Any) -> Digest:
     return GroupConfig(KEY, config or ConsensusConfig(), MACHINE, auth).group_id
 
 
-def test_the_defaults_are_those_of_the_table() -> None:
+def test_consensus_config_has_documented_defaults() -> None:
     config = ConsensusConfig()
     assert (config.heartbeat_interval, config.heartbeat_jitter) == (0.5, 0.15)
     assert config.max_missed_heartbeats == 10
@@ -52,11 +52,11 @@ def test_the_defaults_are_those_of_the_table() -> None:
     assert config.on_state_loss == "block"
 
 
-def test_durations_are_seconds_or_timedeltas() -> None:
+def test_durations_in_seconds_and_timedeltas_are_equivalent() -> None:
     assert ConsensusConfig(election_timeout=timedelta(seconds=3)) == ConsensusConfig(
         election_timeout=3
     )
-    # Not the sum of two floats, but what it means, is what members agree on.
+    # Floating-point error must not change the group id.
     assert group_id(ConsensusConfig(heartbeat_interval=0.1 + 0.2)) == group_id(
         ConsensusConfig(heartbeat_interval=timedelta(milliseconds=300))
     )
@@ -94,7 +94,7 @@ def test_other_settings_do_not_change_id(change: dict[str, Any]) -> None:
     assert group_id(ConsensusConfig(**change)) == group_id()
 
 
-def test_leadership_is_a_node_s_own_matter() -> None:
+def test_leadership_preference_does_not_change_id() -> None:
     config = ConsensusConfig()
     assert config.deprioritize_leadership().leadership == Reluctant(3)
     assert config.deprioritize_leadership_by(7).leadership == Reluctant(7)
@@ -107,7 +107,7 @@ def test_leadership_is_a_node_s_own_matter() -> None:
     assert config.with_leadership(Observer()).parameters(bytes(32), volatile=False).observer
 
 
-def test_key_machine_and_tickets_enter_the_id() -> None:
+def test_key_machine_and_validators_change_id() -> None:
     v, w = Validator(b"v"), Validator(b"w")
     ids = {
         group_id(),
@@ -121,8 +121,8 @@ def test_key_machine_and_tickets_enter_the_id() -> None:
     assert len(ids) == 7
 
 
-def test_the_id_is_what_its_documentation_says() -> None:
-    """Computed a second time from the words; a change here is a change of every group's id."""
+def test_group_id_matches_documented_derivation() -> None:
+    """Recompute the id from its specification. A difference would change every group's id."""
     config = GroupConfig(KEY, ConsensusConfig(), MACHINE, [Validator(b"v")])
     written = b""
     for name, value in config.components.items():
@@ -133,7 +133,7 @@ def test_the_id_is_what_its_documentation_says() -> None:
     whole = Digest.hash(b"mosaik group id 2", KEY.fingerprint, written)
     family = Digest.hash(b"mosaik group family 1", KEY.fingerprint, MACHINE)
     assert config.group_id == whole[:24] + family[:8]
-    # And pinned, since logs on disks are named by it.
+    # Also pin the value, because stored logs are keyed by it.
     assert group_id().hex() == PINNED
 
 
@@ -159,7 +159,7 @@ PINNED = "d4747a652fe179ff28038968afd6bf4cd31317de5ccac2d94be4901ef8394eff"
         ({"leadership": "first"}, "leadership"),
     ],
 )
-def test_a_wrong_value_is_refused_by_name(wrong: dict[str, Any], named: str) -> None:
+def test_invalid_value_is_refused_with_parameter_name(wrong: dict[str, Any], named: str) -> None:
     with pytest.raises(ConfigError, match=named):
         ConsensusConfig(**wrong)
 
@@ -197,7 +197,7 @@ def test_builder_checks_values_at_build_in_any_order() -> None:
     assert other_order == slow.with_election_timeout(20)
 
 
-def test_settings_of_a_file() -> None:
+def test_from_mapping_parses_settings_and_suggests_names() -> None:
     config = ConsensusConfig.from_mapping({"heartbeat_interval": 0.2, "leadership": "observer"})
     assert config == ConsensusConfig(heartbeat_interval=0.2, leadership=Observer())
     with pytest.raises(ConfigError, match="heartbeat_interval"):
@@ -206,12 +206,12 @@ def test_settings_of_a_file() -> None:
         ConsensusConfig.from_mapping({"leadership": "reluctent"})
 
 
-def test_reluctance_is_a_whole_number() -> None:
+def test_reluctance_factor_below_one_is_refused() -> None:
     with pytest.raises(ConfigError):
         ConsensusConfig().deprioritize_leadership_by(0)
 
 
-def test_every_validator_wants_a_ticket_of_its_class() -> None:
+def test_authorize_peer_requires_ticket_for_every_validator() -> None:
     def entry(*tickets: tuple[Digest, bytes]) -> PeerEntry:
         return PeerEntry(
             network=Digest("n"),
@@ -224,7 +224,7 @@ def test_every_validator_wants_a_ticket_of_its_class() -> None:
     auth = [Validator(b"v", a, seconds=60), Validator(b"w", b, seconds=30)]
     config = GroupConfig(KEY, ConsensusConfig(), MACHINE, auth)
     for good in (entry((a, b"v"), (b, b"w")), entry((a, b"x"), (a, b"v"), (b, b"w"))):
-        assert config.authorize_peer(good, now) == Expiration.at(now + 30), "the earliest"
+        assert config.authorize_peer(good, now) == Expiration.at(now + 30), "the earliest expiry"
     for bad in (entry((a, b"v")), entry((b, b"v"), (a, b"w")), entry()):
         with pytest.raises(InvalidTicket):
             config.authorize_peer(bad, now)

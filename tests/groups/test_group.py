@@ -1,4 +1,4 @@
-"""Groups of several nodes in one process, on links and stores in memory."""
+"""The `Group` API, with several nodes in one process on in-memory links and stores."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def join(
     )
 
 
-async def test_one_node_alone_serves(world: World) -> None:
+async def test_single_node_serves_commands_and_queries(world: World) -> None:
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
@@ -49,7 +49,7 @@ async def test_one_node_alone_serves(world: World) -> None:
         assert await group.query(Counter.Value(), Consistency.STRONG) == 5
 
 
-async def test_three_nodes_agree(world: World) -> None:
+async def test_three_nodes_converge_on_same_state(world: World) -> None:
     nodes = [await world.node() for _ in range(3)]
     groups = [join(node) for node in nodes]
     await asyncio.gather(*(group.when().online() for group in groups))
@@ -62,7 +62,7 @@ async def test_three_nodes_agree(world: World) -> None:
 
 
 async def settle(groups: list[CounterGroup]) -> PeerId:
-    """Waits until all of them agree on a leader that takes commands."""
+    """Wait until all groups are online, and return the leader."""
     await asyncio.gather(*(group.when().online() for group in groups))
     return await groups[0].when().leader_elected()
 
@@ -70,7 +70,7 @@ async def settle(groups: list[CounterGroup]) -> PeerId:
 async def formed(
     world: World, count: int = 3, **settings: object
 ) -> tuple[list[FakeNode], list[CounterGroup]]:
-    """A group of ``count`` voters that all know each other."""
+    """Bootstrap a group of ``count`` voters, and return its nodes and handles."""
     nodes = [await world.node() for _ in range(count)]
     config = fast(bootstrap_expect=count, **settings)
     groups = [join(node, config=config) for node in nodes]
@@ -79,7 +79,7 @@ async def formed(
 
 
 def voters(group: CounterGroup) -> list[bytes]:
-    """Who votes, as this node knows."""
+    """Return the voters in this node's configuration."""
     view = group._driver.view
     assert view is not None
     return [replica.peer for replica in view.configuration.voters]
@@ -89,12 +89,12 @@ async def close_all(groups: list[CounterGroup]) -> None:
     await asyncio.gather(*(group.close() for group in groups))
 
 
-async def test_commands_may_be_given_on_any_node_and_read_on_any_other(world: World) -> None:
+async def test_command_on_any_node_is_visible_to_strong_query_on_all(world: World) -> None:
     _, groups = await formed(world)
     indices: list[int] = []
     for group in groups:
         indices.append(await group.execute(Counter.Increment(1)))
-        # What execute has answered is in this node's own state.
+        # Once `execute` returns, this node's own state includes the command.
         assert await group.query(Counter.Value(), Consistency.WEAK) == len(indices)
         for other in groups:
             assert await other.query(Counter.Value(), Consistency.STRONG) == len(indices)
@@ -103,8 +103,8 @@ async def test_commands_may_be_given_on_any_node_and_read_on_any_other(world: Wo
     await close_all(groups)
 
 
-async def test_calls_on_one_handle_keep_their_order(world: World) -> None:
-    # So many are made in one turn that a slow machine would elect another leader meanwhile.
+async def test_commands_on_one_handle_are_applied_in_call_order(world: World) -> None:
+    # Submitting this many in one turn could cause an election on a slow machine.
     _, groups = await formed(world, election_timeout=1.0)
     for group in groups:
         answers = [group.execute(Counter.Reset(n)) for n in range(2000)]
@@ -114,7 +114,7 @@ async def test_calls_on_one_handle_keep_their_order(world: World) -> None:
     await close_all(groups)
 
 
-async def test_a_batch_is_contiguous(world: World) -> None:
+async def test_batch_occupies_consecutive_indices(world: World) -> None:
     _, groups = await formed(world)
     for group in groups:
         one, two = await asyncio.gather(
@@ -128,7 +128,7 @@ async def test_a_batch_is_contiguous(world: World) -> None:
     await close_all(groups)
 
 
-async def test_the_leader_s_death_is_survived(world: World) -> None:
+async def test_group_keeps_state_after_leader_crash(world: World) -> None:
     nodes, groups = await formed(world)
     await groups[0].execute(Counter.Increment(7))
     leader = groups[0].leader
@@ -143,14 +143,14 @@ async def test_the_leader_s_death_is_survived(world: World) -> None:
     await close_all(groups)
 
 
-async def test_a_leader_that_is_cut_off_gives_no_answer_and_no_stale_read(world: World) -> None:
+async def test_isolated_leader_serves_no_command_and_no_strong_query(world: World) -> None:
     nodes, groups = await formed(world)
     leader = next(i for i, node in enumerate(nodes) if node.peer == groups[0].leader)
     rest = [group for i, group in enumerate(groups) if i != leader]
     old = groups[leader]
     changed = rest[0].when().leader_changed()
     world.hub.isolate(nodes[leader].peer)
-    doomed = old.execute(Counter.Increment(100))
+    pending = old.execute(Counter.Increment(100))
     await changed
     await settle(rest)
     await rest[0].execute(Counter.Increment(1))
@@ -158,7 +158,7 @@ async def test_a_leader_that_is_cut_off_gives_no_answer_and_no_stale_read(world:
         await old.query(Counter.Value(), Consistency.STRONG)
     assert await old.query(Counter.Value(), Consistency.WEAK) == 0
     with pytest.raises(OutcomeUnknown) as unknown:
-        await doomed
+        await pending
     assert unknown.value.commands == [Counter.Increment(100)]
     with pytest.raises(Offline):
         await old.execute(Counter.Increment(1000))
@@ -168,24 +168,24 @@ async def test_a_leader_that_is_cut_off_gives_no_answer_and_no_stale_read(world:
     await close_all(groups)
 
 
-async def test_a_command_that_was_truncated_is_certainly_not_done(world: World) -> None:
+async def test_truncated_command_fails_with_offline(world: World) -> None:
     nodes, groups = await formed(world)
     leader = next(i for i, node in enumerate(nodes) if node.peer == groups[0].leader)
     rest = [group for i, group in enumerate(groups) if i != leader]
     old = groups[leader]
     changed = rest[0].when().leader_changed()
     world.hub.isolate(nodes[leader].peer)
-    doomed = old.execute(Counter.Increment(100))
+    pending = old.execute(Counter.Increment(100))
     await changed
     await settle(rest)
     world.hub.heal()
     with pytest.raises(Offline):
-        await doomed
+        await pending
     assert await old.query(Counter.Value(), Consistency.STRONG) == 0
     await close_all(groups)
 
 
-async def test_close_is_a_pause_and_hands_leadership_over(world: World) -> None:
+async def test_close_transfers_leadership_and_keeps_membership(world: World) -> None:
     nodes, groups = await formed(world)
     stores = [group._running.storage for group in groups]
     await groups[0].execute(Counter.Increment(3))
@@ -197,7 +197,7 @@ async def test_close_is_a_pause_and_hands_leadership_over(world: World) -> None:
     with pytest.raises(GroupTerminated):
         groups[leader].execute(Counter.Increment(1))
     await rest[0].execute(Counter.Increment(1))
-    assert len(voters(rest[0])) == 3  # it keeps its vote
+    assert len(voters(rest[0])) == 3  # The closed node keeps its vote.
     store = stores[leader].storage
     assert isinstance(store, FakeStore)
     again = join(nodes[leader], store, fast(bootstrap_expect=3))
@@ -206,7 +206,7 @@ async def test_close_is_a_pause_and_hands_leadership_over(world: World) -> None:
     await close_all([again, *rest])
 
 
-async def test_leave_is_for_good(world: World) -> None:
+async def test_leave_removes_voter_and_deletes_log(world: World) -> None:
     _, groups = await formed(world)
     await groups[0].execute(Counter.Increment(3))
     store = groups[0]._running.storage.storage
@@ -224,7 +224,7 @@ async def test_leave_is_for_good(world: World) -> None:
     await groups[2].leave(end_cluster=True)
 
 
-async def test_leadership_can_be_handed_to_a_peer(world: World) -> None:
+async def test_transfer_leadership_makes_target_leader(world: World) -> None:
     nodes, groups = await formed(world)
     for target, node in zip(groups, nodes, strict=True):
         if not target.is_leader:
@@ -234,7 +234,7 @@ async def test_leadership_can_be_handed_to_a_peer(world: World) -> None:
     await close_all(groups)
 
 
-async def test_joining_twice_is_one_group_with_two_handles(world: World) -> None:
+async def test_second_join_returns_handle_to_same_group(world: World) -> None:
     node = await world.node()
     store = FakeStore()
     one, two = join(node, store), join(node, store)
@@ -242,7 +242,7 @@ async def test_joining_twice_is_one_group_with_two_handles(world: World) -> None
     await one.execute(Counter.Increment(1))
     assert await two.query(Counter.Value(), Consistency.WEAK) == 1
     await one.close()
-    with pytest.raises(GroupTerminated, match="runs on by another one"):
+    with pytest.raises(GroupTerminated, match="is closed; use a handle that is still open"):
         one.query(Counter.Value())
     for ask in (one.leave(end_cluster=True), one.transfer_leadership(), one.remove(node.peer)):
         with pytest.raises(GroupTerminated, match="this handle of the group"):
@@ -257,10 +257,10 @@ async def test_joining_twice_is_one_group_with_two_handles(world: World) -> None
 
 @pytest.mark.parametrize("raised", [LookupError, asyncio.CancelledError])
 @pytest.mark.parametrize("consistency", Consistency)
-async def test_what_a_query_raises_is_raised_where_it_is_awaited(
+async def test_error_in_query_is_raised_to_caller(
     world: World, consistency: Consistency, raised: type[BaseException]
 ) -> None:
-    """A `CancelledError` comes in an error that does not cancel whoever awaits it."""
+    """A `CancelledError` is wrapped, so that it does not cancel the caller."""
 
     class Picky(Counter):
         def query(self, query: Any) -> int:
@@ -276,7 +276,7 @@ async def test_what_a_query_raises_is_raised_where_it_is_awaited(
         assert "catalogue" in str(error.value.__cause__ or error.value)
 
 
-async def test_joining_again_while_it_closes_waits_for_the_end(world: World) -> None:
+async def test_join_during_close_reopens_store_afterwards(world: World) -> None:
     node = await world.node()
     store = FakeStore()
     one = join(node, store)
@@ -290,9 +290,9 @@ async def test_joining_again_while_it_closes_waits_for_the_end(world: World) -> 
     await two.close()
 
 
-async def test_joining_with_other_parts_is_a_conflict(world: World) -> None:
+async def test_second_join_with_other_storage_or_machine_conflicts(world: World) -> None:
     class Other(Counter):
-        """The same signature, another machine."""
+        """Another machine class with the same signature."""
 
     node = await world.node()
     async with join(node):
@@ -303,8 +303,8 @@ async def test_joining_with_other_parts_is_a_conflict(world: World) -> None:
             builder.with_log_storage(FakeStore()).with_consensus_config(FAST).join()
 
 
-async def test_a_machine_is_the_state_of_one_replica(world: World) -> None:
-    """Two would each apply their commands to it. Once the first has ended, it may begin again elsewhere."""
+async def test_machine_instance_cannot_serve_two_replicas_at_once(world: World) -> None:
+    """Both would apply their logs to it. It can be reused after the first replica has ended."""
     machine, nodes = Counter(), [await world.node() for _ in range(2)]
     one, other = (
         node.groups.with_key(GroupKey.generate())
@@ -321,7 +321,7 @@ async def test_a_machine_is_the_state_of_one_replica(world: World) -> None:
 
 
 @pytest.mark.parametrize("difference", ["key", "machine"])
-async def test_what_differs_does_not_bond(world: World, difference: str) -> None:
+async def test_nodes_with_other_key_or_machine_do_not_bond(world: World, difference: str) -> None:
     one, two = await world.node(), await world.node()
     mine = join(one)
     key = GroupKey.generate() if difference == "key" else KEY
@@ -340,24 +340,24 @@ async def test_what_differs_does_not_bond(world: World, difference: str) -> None
     await asyncio.gather(mine.close(), other.close())
 
 
-async def test_deprioritized_nodes_do_not_lead_while_others_can(world: World) -> None:
+async def test_transfer_prefers_node_that_is_not_deprioritized(world: World) -> None:
     nodes = [await world.node() for _ in range(3)]
     config = fast(bootstrap_expect=3)
-    modest = config.deprioritize_leadership_by(10)
-    groups = [join(node, config=modest) for node in nodes[:2]] + [join(nodes[2], config=config)]
+    reluctant = config.deprioritize_leadership_by(10)
+    groups = [join(node, config=reluctant) for node in nodes[:2]] + [join(nodes[2], config=config)]
     assert len({group.id for group in groups}) == 1
     await settle(groups)
     for _ in range(2):
         leader = next(group for group in groups if group.is_leader)
         if leader is groups[2]:
             break
-        await leader.transfer_leadership()  # to the most willing
+        await leader.transfer_leadership()  # To the most willing voter.
         await asyncio.wait_for(groups[2].when().is_leader(), 2)
     assert groups[2].is_leader
     await close_all(groups)
 
 
-async def test_an_observer_forwards_and_never_votes(world: World) -> None:
+async def test_observer_forwards_commands_and_never_votes(world: World) -> None:
     nodes = [await world.node() for _ in range(2)]
     observer = join(nodes[0], config=FAST.with_leadership(Observer()))
     voter = join(nodes[1])
@@ -368,7 +368,7 @@ async def test_an_observer_forwards_and_never_votes(world: World) -> None:
     await close_all([observer, voter])
 
 
-async def test_a_machine_that_raises_ends_the_group_with_its_error(world: World) -> None:
+async def test_error_in_apply_ends_group_with_apply_error(world: World) -> None:
     class Fragile(Counter):
         def apply(self, command: Any, context: ApplyContext) -> int:
             if command == Counter.Increment(13):
@@ -393,7 +393,7 @@ async def test_a_machine_that_raises_ends_the_group_with_its_error(world: World)
     await group.close()
 
 
-async def test_a_durable_store_needs_a_durable_identity(world: World) -> None:
+async def test_durable_store_requires_durable_identity(world: World) -> None:
     node = await world.node(durable=False)
     stage = node.groups.with_key(KEY).with_state_machine(Counter())
     with pytest.raises(ConfigError, match="data_dir"):
@@ -408,7 +408,7 @@ async def test_a_durable_store_needs_a_durable_identity(world: World) -> None:
     await group.close()
 
 
-async def test_a_store_that_cannot_be_opened_is_the_cause_everywhere(world: World) -> None:
+async def test_open_failure_is_cause_of_every_later_error(world: World) -> None:
     node = await world.node()
     store = FakeStore()
     store.refuse_open = StorageMismatch("max_voters was 5 and is 3", part="max_voters")
@@ -423,7 +423,7 @@ async def test_a_store_that_cannot_be_opened_is_the_cause_everywhere(world: Worl
     await group.close()
 
 
-async def test_a_forgotten_group_warns_and_closes(world: World) -> None:
+async def test_garbage_collected_handle_warns_and_closes_group(world: World) -> None:
     node = await world.node()
     group = join(node)
     await group.when().online()
@@ -435,22 +435,22 @@ async def test_a_forgotten_group_warns_and_closes(world: World) -> None:
     await asyncio.wait_for(task, 2)
 
 
-async def test_a_consistency_may_be_said_as_text_and_not_misspelt(world: World) -> None:
+async def test_query_accepts_consistency_as_text_and_refuses_typo(world: World) -> None:
     nodes = [await world.node() for _ in range(3)]
     groups = [join(node, config=fast(bootstrap_expect=3)) for node in nodes]
     await asyncio.gather(*(group.when().online() for group in groups))
-    with pytest.raises(ConfigError, match="no consistency 'storng'"):
-        # The types would not let these pass: they are for those who write without.
+    with pytest.raises(ConfigError, match="unknown consistency 'storng'"):
+        # Type checkers reject text here, but untyped callers may pass it.
         groups[0].query(Counter.Value(), "storng")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     for other in nodes[1:]:
         await other.groups.close()
-    with pytest.raises(QueryOffline):  # a weak answer could be had
+    with pytest.raises(QueryOffline):  # A weak query would succeed.
         # As above.
         await groups[0].query(Counter.Value(), "strong")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     await groups[0].close()
 
 
-async def test_founders_that_do_not_meet_are_reported(
+async def test_missing_initial_voters_are_logged(
     world: World, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = await world.node()
@@ -459,7 +459,7 @@ async def test_founders_that_do_not_meet_are_reported(
     assert "1 of the 3 nodes that bootstrap_expect asks for have met" in caplog.text
 
 
-async def test_a_durable_history_begun_alone_is_reported(
+async def test_durable_bootstrap_with_expect_of_one_logs_warning(
     world: World, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = await world.node()

@@ -1,4 +1,4 @@
-"""The group key: where it comes from, that it stays hidden, and what it proves."""
+"""The group key: its sources, its secrecy and its proofs."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_reveal_and_from_secret_are_inverse() -> None:
     assert GroupKey.generate() != key
 
 
-def test_it_never_shows_itself() -> None:
+def test_key_is_hidden_in_repr_and_survives_pickle() -> None:
     key = GroupKey.generate()
     secret = key.reveal()
     for shown in (repr(key), str(key), f"{key}", f"{key!r}", repr([key]), repr({"key": key})):
@@ -35,7 +35,7 @@ def test_it_never_shows_itself() -> None:
     assert copy.copy(key) == copy.deepcopy(key) == key
 
 
-def test_text_and_passphrases_make_different_keys() -> None:
+def test_from_secret_and_from_passphrase_derive_different_keys() -> None:
     word = "correct horse"
     assert GroupKey.from_secret(word) == GroupKey.from_secret(word.encode())
     slow = GroupKey.from_passphrase(word)
@@ -45,14 +45,14 @@ def test_text_and_passphrases_make_different_keys() -> None:
 
 
 @pytest.mark.parametrize("make", [GroupKey.from_secret, GroupKey.from_passphrase])
-def test_nothing_is_no_secret(make: Any) -> None:
+def test_empty_or_zero_secret_is_refused(make: Any) -> None:
     with pytest.raises(ConfigError):
         make("")
     with pytest.raises(ConfigError, match="zero"):
         GroupKey.from_secret("00" * 32)
 
 
-def test_a_validator_makes_a_key() -> None:
+def test_from_validator_depends_only_on_signature() -> None:
     class Validator:
         signature = b"rules"
 
@@ -63,7 +63,7 @@ def test_a_validator_makes_a_key() -> None:
     assert GroupKey.from_validator(Validator()) != GroupKey.from_validator(Other())
 
 
-def test_a_file_must_be_its_owner_s_alone(tmp_path: Path) -> None:
+def test_from_file_refuses_shared_or_malformed_file(tmp_path: Path) -> None:
     key = GroupKey.generate()
     path = tmp_path / "group.key"
     path.touch(0o600)
@@ -96,8 +96,8 @@ FIELDS: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("field", FIELDS)
-def test_a_proof_is_of_no_use_anywhere_else(field: str) -> None:
-    """Another link, another peer, the other role, another network or group: another proof."""
+def test_proof_depends_on_every_field_and_key(field: str) -> None:
+    """A proof is useless on another link, to another peer, or in another role, network or group."""
     key = GroupKey.generate()
     value = FIELDS[field]
     changed = dict(FIELDS)
@@ -107,6 +107,6 @@ def test_a_proof_is_of_no_use_anywhere_else(field: str) -> None:
     assert GroupKey.generate().proof(**FIELDS) != key.proof(**FIELDS)
 
 
-def test_a_proof_has_fields_of_fixed_width_only() -> None:
+def test_proof_refuses_field_of_wrong_width() -> None:
     with pytest.raises(ConfigError):
         GroupKey.generate().proof(**dict(FIELDS, binding=b"short"))

@@ -1,4 +1,4 @@
-"""Sessions: a command that has to be given again is applied once."""
+"""Sessions: a retried command is applied exactly once."""
 
 from __future__ import annotations
 
@@ -42,21 +42,21 @@ ADD = Counter.Increment
 CounterSession = Session[Any, Any, Any]
 
 
-class Deaf:
-    """The answers to a call's commands get lost, so many times: what was applied is told to be unknown."""
+class ResultLoss:
+    """A fault that turns the next ``times`` session results into `OutcomeUnknown`."""
 
     def __init__(self, patch: pytest.MonkeyPatch, times: int) -> None:
         self.left = times
         self.lost = 0
-        heard = WriteRequest.on_applied
+        on_applied = WriteRequest.on_applied
 
         def applied(call: WriteRequest, index: int, result: Any) -> None:
             if self.left and isinstance(result, CachedResult):
                 self.left -= 1
                 self.lost += 1
-                call.mark_unknown("the answer was lost")
+                call.mark_unknown("the result was lost")
             else:
-                heard(call, index, result)
+                on_applied(call, index, result)
 
         patch.setattr(WriteRequest, "on_applied", applied)
 
@@ -64,7 +64,7 @@ class Deaf:
 # -- groups -----------------------------------------------------------------------------------------
 
 
-async def test_a_session_answers_as_the_group_does(world: World) -> None:
+async def test_session_returns_same_results_as_group(world: World) -> None:
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
@@ -82,102 +82,102 @@ async def test_a_session_answers_as_the_group_does(world: World) -> None:
         assert await group.query(Counter.Value()) == 7
 
 
-async def test_a_command_whose_answer_was_lost_is_applied_once(
+async def test_command_with_lost_result_is_applied_once(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, groups = await formed(world)
     for group in groups:
         session = await group.session()
-        deaf = Deaf(monkeypatch, times=2)
+        loss = ResultLoss(monkeypatch, times=2)
         before = group.committed
         applied = await session.execute(ADD(1))
-        assert deaf.lost == 2
-        assert int(applied) == before + 1, "where it was applied, and not where it was given again"
+        assert loss.lost == 2
+        assert int(applied) == before + 1, "the index is that of the first entry, not of a retry"
         assert applied.result == groups.index(group) + 1
         monkeypatch.undo()
     assert await groups[0].query(Counter.Value()) == 3
     await close_all(groups)
 
 
-async def test_several_under_way_are_applied_once_each(
+async def test_concurrent_commands_with_lost_results_are_applied_once_each(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, groups = await formed(world)
     session = await groups[0].session()
-    deaf = Deaf(monkeypatch, times=30)
+    loss = ResultLoss(monkeypatch, times=30)
     answers = await asyncio.gather(*(session.execute(ADD(1)) for _ in range(100)))
-    assert deaf.lost == 30
+    assert loss.lost == 30
     assert sorted(answer.result for answer in answers) == list(range(1, 101))
     assert await groups[1].query(Counter.Value()) == 100
     await close_all(groups)
 
 
-async def churned(world: World, commands: int) -> int:
-    """What the counter shows after so many commands of a session, while leaders are cut off."""
+async def run_with_leader_changes(world: World, commands: int) -> int:
+    """Execute commands in a session while leaders are isolated, and return the counter's value."""
     nodes, groups = await formed(world)
     session = await groups[0].session()
     for number in range(commands):
-        giving = asyncio.ensure_future(session.execute(ADD(1)))
+        executing = asyncio.ensure_future(session.execute(ADD(1)))
         if number % 3 == 1:
             leader = next(i for i, node in enumerate(nodes) if node.peer == groups[0].leader)
             changed = groups[(leader + 1) % 3].when().leader_changed()
             world.hub.isolate(nodes[leader].peer)
             await changed
             world.hub.heal()
-        await giving
+        await executing
     await settle(groups)
     value = await groups[1].query(Counter.Value())
     await close_all(groups)
     return int(value)
 
 
-async def test_a_session_goes_on_across_changes_of_leaders(world: World) -> None:
-    assert await churned(world, 10) == 10
+async def test_session_applies_commands_once_across_leader_changes(world: World) -> None:
+    assert await run_with_leader_changes(world, 10) == 10
 
 
 @pytest.mark.parametrize("replayed", [False, True])
-async def test_a_session_goes_on_after_restarts(
+async def test_resumed_session_returns_cached_result(
     world: World, monkeypatch: pytest.MonkeyPatch, replayed: bool
 ) -> None:
-    """A process that is started anew gives the command again under the number that it had."""
-    assert await restarted(world, monkeypatch, replayed=replayed) == (1, 1)
+    """A restarted process retries the command under its saved sequence number."""
+    assert await retry_after_restart(world, monkeypatch, replayed=replayed) == (1, 1)
 
 
-async def restarted(
+async def retry_after_restart(
     world: World, monkeypatch: pytest.MonkeyPatch, *, replayed: bool
 ) -> tuple[int, int]:
-    """The answer to a command that is given again after a restart, and what the counter shows."""
+    """Retry a command in a resumed session. Return its result and the counter's value."""
     node, store = await world.node(), FakeStore()
     group = join(node, store, fast(bootstrap_expect=1))
     await group.when().online()
     session = await group.session()
     id_, number = session.id, session.next_sequence
-    Deaf(monkeypatch, times=10**9)
-    with pytest.raises(OutcomeUnknown, match="give it again under its number"):
+    ResultLoss(monkeypatch, times=10**9)
+    with pytest.raises(OutcomeUnknown, match="timed out. Retry with sequence=1"):
         await session.execute(ADD(1), timeout=0.3)
     monkeypatch.undo()
     if replayed:
         await group.close()
         group = join(node, store, fast(bootstrap_expect=1))
         await group.when().online()
-    again = await group.session(id_, next_sequence=number)
-    applied = await again.execute(ADD(1), sequence=number)
-    assert again.next_sequence > number
+    resumed = await group.session(id_, next_sequence=number)
+    applied = await resumed.execute(ADD(1), sequence=number)
+    assert resumed.next_sequence > number
     value = await group.query(Counter.Value())
     await group.close()
     return applied.result, int(value)
 
 
-async def test_what_was_given_up_can_still_be_asked_for_after_others(
+async def test_timed_out_command_can_be_retried_after_later_ones(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its answer is kept for as long as the client has not got it."""
+    """Its result stays cached until the client has received it."""
     node = await world.node()
     async with join(node, config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
         number = session.next_sequence
-        Deaf(monkeypatch, times=10**9)
+        ResultLoss(monkeypatch, times=10**9)
         with pytest.raises(OutcomeUnknown):
             await session.execute(ADD(1), timeout=0.3)
         monkeypatch.undo()
@@ -185,22 +185,22 @@ async def test_what_was_given_up_can_still_be_asked_for_after_others(
             await session.execute(ADD(10))
         assert (await session.execute(ADD(1), sequence=number)).result == 1
         assert (await session.execute(ADD(10))).result == 41
-        with pytest.raises(OutcomeUnknown, match=f"has gone past command {number}"):
+        with pytest.raises(OutcomeUnknown, match=f"has advanced past command {number}"):
             await session.execute(ADD(1), sequence=number)
         assert await group.query(Counter.Value()) == 41
 
 
-async def test_what_was_given_up_does_not_cost_the_session(
+async def test_timed_out_commands_do_not_block_session(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Replicas keep so many answers; then those go that nobody waits for, and the session does not."""
+    """When the cache is full, the results that no caller awaits are discarded, and the session works."""
     node = await world.node()
     async with join(node, config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
         first = session.next_sequence
         for lost in (_MAX_CONCURRENT, 1):
-            Deaf(monkeypatch, times=10**9)
+            ResultLoss(monkeypatch, times=10**9)
             done = group.when().committed().reaches(group.committed + lost)
             stuck = [asyncio.create_task(session.execute(ADD(1))) for _ in range(lost)]
             await done
@@ -210,16 +210,16 @@ async def test_what_was_given_up_does_not_cost_the_session(
             monkeypatch.undo()
         while session.next_sequence < first + MAX_RESULTS:
             await session.execute(ADD(1))
-        assert (await session.execute(ADD(1), sequence=first + 1)).result == 2, "still kept"
+        assert (await session.execute(ADD(1), sequence=first + 1)).result == 2, "still cached"
         assert (await session.execute(ADD(1))).result == MAX_RESULTS + 1
-        with pytest.raises(OutcomeUnknown, match=f"has gone past command {first}"):
+        with pytest.raises(OutcomeUnknown, match=f"has advanced past command {first}"):
             await session.execute(ADD(1), sequence=first)
         for _ in range(3):
             await asyncio.gather(*(session.execute(ADD(1)) for _ in range(_MAX_CONCURRENT)))
         assert await group.query(Counter.Value()) == MAX_RESULTS + 1 + 3 * _MAX_CONCURRENT
 
 
-async def test_two_may_ask_for_one_command_at_once(
+async def test_concurrent_calls_with_same_sequence_apply_once(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = await world.node()
@@ -227,83 +227,87 @@ async def test_two_may_ask_for_one_command_at_once(
         await group.when().online()
         session = await group.session()
         number = session.next_sequence
-        Deaf(monkeypatch, times=1)
+        ResultLoss(monkeypatch, times=1)
         asked = [session.execute(ADD(1), sequence=number) for _ in range(2)]
         assert [answer.result for answer in await asyncio.gather(*asked)] == [1, 1]
         assert await group.query(Counter.Value()) == 1
 
 
-async def test_a_new_command_never_gets_the_answer_of_another(world: World) -> None:
-    """A process that goes on with a session may not know how far the one before it got."""
+async def test_new_command_in_resumed_session_never_gets_cached_result(world: World) -> None:
+    """A process that resumes a session may not know how far the previous process got."""
     node = await world.node()
     async with join(node, config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
         await session.execute(ADD(5))
-        noted = session.next_sequence
+        saved = session.next_sequence
         await session.execute(ADD(6))
-        again = await group.session(session.id, next_sequence=noted)
-        assert (await again.execute(ADD(6), sequence=noted)).result == 11, (
-            "the same one: its answer"
+        resumed = await group.session(session.id, next_sequence=saved)
+        assert (await resumed.execute(ADD(6), sequence=saved)).result == 11, (
+            "a retry gets the cached result"
         )
-        with pytest.raises(SequenceConflict, match=r"command 2 of session \d+ was another one"):
-            await again.execute(ADD(100), sequence=noted)
+        with pytest.raises(
+            SequenceConflict, match=r"session \d+ used sequence number 2 for another command"
+        ):
+            await resumed.execute(ADD(100), sequence=saved)
         for expected in (17, 23):
-            third = await group.session(session.id, next_sequence=noted)
-            assert (await third.execute(ADD(6))).result == expected, "a new one, though it is equal"
+            third = await group.session(session.id, next_sequence=saved)
+            assert (await third.execute(ADD(6))).result == expected, (
+                "an equal new command is applied"
+            )
         assert await group.query(Counter.Value()) == 23
 
 
 @pytest.mark.parametrize("lost", [0, 1])
-async def test_one_of_two_who_use_a_session_is_never_told_what_is_not_so(
+async def test_two_processes_in_one_session_get_no_false_outcome(
     world: World, monkeypatch: pytest.MonkeyPatch, lost: int
 ) -> None:
-    """A process that was taken for dead goes on, and the other one has let its answers go."""
+    """A process that was presumed dead continues after its successor has discarded its results."""
     node = await world.node()
     async with join(node, config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
         other = await group.session(session.id, next_sequence=session.next_sequence)
-        Deaf(monkeypatch, times=lost)
-        giving = asyncio.ensure_future(session.execute(ADD(1)))
+        ResultLoss(monkeypatch, times=lost)
+        executing = asyncio.ensure_future(session.execute(ADD(1)))
         await group.when().committed().changed()
         assert (await other.execute(ADD(10))).result == 11
         if lost:
-            with pytest.raises(OutcomeUnknown, match="has gone past command 1"):
-                await giving
+            with pytest.raises(OutcomeUnknown, match="has advanced past command 1"):
+                await executing
         else:
-            assert (await giving).result == 1
-        assert (await session.execute(ADD(100))).result == 111, "under a number that is free"
+            assert (await executing).result == 1
+        assert (await session.execute(ADD(100))).result == 111, "it takes an unused number"
         assert session.next_sequence > other.next_sequence
         assert await group.query(Counter.Value()) == 111
 
 
 @pytest.mark.parametrize(
-    ("number", "told"), [(None, Offline), (_MAX_CONCURRENT + 1, OutcomeUnknown)]
+    ("number", "expected"), [(None, Offline), (_MAX_CONCURRENT + 1, OutcomeUnknown)]
 )
-async def test_a_command_without_room_gives_up_in_time(
-    world: World, monkeypatch: pytest.MonkeyPatch, number: int | None, told: type[GroupError]
+async def test_command_times_out_while_session_is_at_concurrency_limit(
+    world: World, monkeypatch: pytest.MonkeyPatch, number: int | None, expected: type[GroupError]
 ) -> None:
-    """One that comes with its number may have been given before, and be done."""
+    """With an explicit sequence number, an earlier process may have had the command applied."""
     node = await world.node()
     async with join(node, config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
-        Deaf(monkeypatch, times=10**9)
+        ResultLoss(monkeypatch, times=10**9)
         stuck = [asyncio.create_task(session.execute(ADD(1))) for _ in range(_MAX_CONCURRENT)]
-        await turns()  # each of them takes its place
-        with pytest.raises(told, match="one was not given"):
+        await turns()  # Let each task take its slot.
+        with pytest.raises(expected, match="the command was not submitted"):
             await session.execute(ADD(1), sequence=number, timeout=0.2)
         for task in stuck:
             task.cancel()
         await asyncio.gather(*stuck, return_exceptions=True)
 
 
-async def test_a_session_goes_on_from_both_or_not_at_all(world: World) -> None:
+async def test_resume_without_next_sequence_is_refused(world: World) -> None:
     node = await world.node()
     async with join(node, config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
-        with pytest.raises(ConfigError, match="keep both"):
+        with pytest.raises(ConfigError, match="save both"):
             await group.session(7)
 
 
@@ -311,7 +315,7 @@ async def test_a_session_goes_on_from_both_or_not_at_all(world: World) -> None:
 
 
 def plant_no_table(patch: pytest.MonkeyPatch) -> None:
-    """The replicas remember sessions, and never look."""
+    """Make the session table ignore its cached results."""
     find = SessionTable.find
 
     def nothing(
@@ -323,28 +327,28 @@ def plant_no_table(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(SessionTable, "find", nothing)
 
 
-async def test_the_planted_bug_that_does_not_look_is_found(world: World) -> None:
+async def test_planted_bug_ignoring_cache_applies_command_again(world: World) -> None:
     with pytest.MonkeyPatch.context() as bug, pytest.MonkeyPatch.context() as patch:
         plant_no_table(bug)
         _, groups = await formed(world)
         session = await groups[0].session()
-        Deaf(patch, times=2)
+        ResultLoss(patch, times=2)
         applied = await session.execute(ADD(1))
         assert applied.result == 3
         await close_all(groups)
 
 
-async def test_the_planted_bug_that_forgets_answers_at_a_restart_is_found(
+async def test_planted_bug_not_caching_results_is_detected_after_restart(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What was applied before the restart is not entered when the log is replayed."""
+    """With the bug, replaying the log does not rebuild the cached results."""
 
     def keep(table: SessionTable, header: SessionHeader, answer: CachedResult) -> None:
         del table, header, answer
 
     with pytest.MonkeyPatch.context() as bug:
         bug.setattr(SessionTable, "store", keep)
-        assert await restarted(world, monkeypatch, replayed=True) != (1, 1)
+        assert await retry_after_restart(world, monkeypatch, replayed=True) != (1, 1)
 
 
 # -- the table --------------------------------------------------------------------------------------
@@ -361,36 +365,38 @@ def table() -> SessionTable:
     return made
 
 
-def test_an_answer_is_kept_until_the_client_has_it(table: SessionTable) -> None:
+def test_table_caches_result_until_client_acknowledges_it(table: SessionTable) -> None:
     assert table.find(header(1, 1), 1000) is None
     table.store(header(1, 1), CachedResult(5, "five"))
     assert table.find(header(1, 1), 1000) == CachedResult(5, "five")
     assert table.find(header(1, 2, first_unanswered=2), 1000) is None
-    assert table.find(header(1, 1), 1000) == ResultDiscarded(first_unanswered=2), "never applied"
+    assert table.find(header(1, 1), 1000) == ResultDiscarded(first_unanswered=2), (
+        "not applied again"
+    )
 
 
-def test_a_session_that_is_opened_once_more_goes_on(table: SessionTable) -> None:
-    """The outcome of opening it was unknown, and it was opened."""
+def test_table_keeps_session_state_when_opened_again(table: SessionTable) -> None:
+    """The client retries the opening if its outcome was unknown."""
     table.store(header(1, 1), CachedResult(5, "five"))
     table.open(1, 1000)
     assert table.find(header(1, 1), 1000) == CachedResult(5, "five")
     assert len(table) == 1
 
 
-def test_a_floor_never_falls(table: SessionTable) -> None:
-    """Entries of one session may be overtaken by others of it."""
+def test_first_unanswered_never_decreases(table: SessionTable) -> None:
+    """Entries of one session may overtake each other."""
     assert table.find(header(1, 7, first_unanswered=5), 1000) is None
     assert table.find(header(1, 4, first_unanswered=1), 1000) == ResultDiscarded(first_unanswered=5)
 
 
-def test_a_session_expires_by_the_log_s_time(table: SessionTable) -> None:
+def test_session_expires_by_log_time(table: SessionTable) -> None:
     assert table.find(header(1, 1), 1000 + SESSION_MS) is None, "used just in time"
     assert table.find(header(1, 2), 1000 + 2 * SESSION_MS) is None
     assert table.find(header(1, 3), 1001 + 3 * SESSION_MS) is UNKNOWN_SESSION
     assert len(table) == 0
 
 
-def test_nobody_s_clock_counts(table: SessionTable, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_table_reads_no_clock(table: SessionTable, monkeypatch: pytest.MonkeyPatch) -> None:
     def forbidden() -> float:
         raise AssertionError("the table is a function of the log")
 
@@ -401,17 +407,17 @@ def test_nobody_s_clock_counts(table: SessionTable, monkeypatch: pytest.MonkeyPa
     table.store(header(2, 1), CachedResult(3, None))
 
 
-def test_the_one_that_was_not_used_for_longest_makes_room(table: SessionTable) -> None:
+def test_table_evicts_least_recently_used_session(table: SessionTable) -> None:
     for index in range(2, MAX_SESSIONS + 1):
         table.open(index, 1000)
-    assert table.find(header(1, 1), 1001) is None, "used: it is the youngest now"
+    assert table.find(header(1, 1), 1001) is None, "now the most recently used"
     table.open(MAX_SESSIONS + 1, 1002)
     assert len(table) == MAX_SESSIONS
     assert table.find(header(2, 1), 1003) is UNKNOWN_SESSION
     assert table.find(header(1, 2), 1003) is None
 
 
-def test_a_client_that_never_says_what_it_has_got_loses_the_lowest(table: SessionTable) -> None:
+def test_table_discards_lowest_result_at_limit(table: SessionTable) -> None:
     for number in range(1, MAX_RESULTS + 1):
         assert table.find(header(1, number), 1000) is None
         table.store(header(1, number), CachedResult(number, None))
@@ -419,14 +425,14 @@ def test_a_client_that_never_says_what_it_has_got_loses_the_lowest(table: Sessio
     assert table.find(header(1, MAX_RESULTS + 1), 1000) is None
     table.store(header(1, MAX_RESULTS + 1), CachedResult(MAX_RESULTS + 1, None))
     assert table.find(header(1, 1), 1000) == ResultDiscarded(first_unanswered=2), (
-        "and it is not applied again"
+        "not applied again"
     )
     for number in (2, MAX_RESULTS + 1):
         assert table.find(header(1, number), 1000) == CachedResult(number, None)
 
 
-def test_an_answer_is_kept_as_it_was_given(table: SessionTable) -> None:
-    """The machine goes on with what it answered, and callers do as they like with it."""
+def test_cached_result_is_isolated_from_mutation(table: SessionTable) -> None:
+    """The machine and the callers may mutate a result afterwards."""
     answer = ["tea"]
     table.store(header(1, 1), CachedResult(5, answer))
     answer.append("milk")
@@ -437,7 +443,7 @@ def test_an_answer_is_kept_as_it_was_given(table: SessionTable) -> None:
         found.result.append("sugar")
 
 
-def test_an_expired_session_s_command_is_not_applied(table: SessionTable) -> None:
+def test_command_of_closed_or_unknown_session_is_not_applied(table: SessionTable) -> None:
     table.close(1)
     assert table.find(header(1, 1), 1000) is UNKNOWN_SESSION
     table.close(1)
@@ -447,25 +453,25 @@ def test_an_expired_session_s_command_is_not_applied(table: SessionTable) -> Non
 # -- in the log -------------------------------------------------------------------------------------
 
 
-def test_a_payload_says_whose_it_is_and_others_stay_as_they_were() -> None:
-    said = header(7, 3, first_unanswered=2)
-    assert unwrap(wrap(said, b"\x01")) == (said, b"\x01")
+def test_session_header_round_trips_and_plain_payload_is_unchanged() -> None:
+    sent = header(7, 3, first_unanswered=2)
+    assert unwrap(wrap(sent, b"\x01")) == (sent, b"\x01")
     assert unwrap(b"\x01") == (None, b"\x01")
     assert unwrap(b"") == (None, b"")
     assert (
-        wrap(said, b"\x01").hex() == "c10101" + "00000000000000070000000000000003000000000000000201"
+        wrap(sent, b"\x01").hex() == "c10101" + "00000000000000070000000000000003000000000000000201"
     )
     for broken in (
         b"\xc1",
-        wrap(said)[:-1],
-        b"\xc1\x02" + wrap(said)[2:],
-        b"\xc1\x01\x09" + wrap(said)[3:],
+        wrap(sent)[:-1],
+        b"\xc1\x02" + wrap(sent)[2:],
+        b"\xc1\x01\x09" + wrap(sent)[3:],
     ):
         with pytest.raises(CodecError):
             unwrap(broken)
 
 
-def test_an_entry_shows_its_session_and_the_command_within() -> None:
+def test_entry_exposes_session_header_and_command() -> None:
     entry = seal(EntryKind.COMMAND, 9, 1, 0, wrap(header(7, 3), b"\x05"), 0)
     entry._decode = lambda payload: payload[0]
     assert entry.session == header(7, 3)
@@ -477,13 +483,13 @@ def test_an_entry_shows_its_session_and_the_command_within() -> None:
     assert seal(EntryKind.COMMAND, 9, 1, 0, b"\x05", 0).session is None
 
 
-async def test_a_session_s_entry_of_a_newer_version_ends_the_group(world: World) -> None:
+async def test_session_entry_of_newer_version_ends_group(world: World) -> None:
     node = await world.node()
     group: Group[Any, Any, Any] = join(node)
     await group.when().online()
     ended = group.when().committed().advanced()
     newer = b"\xc1\x02" + wrap(header(1, 1))[2:]
-    group._propose_payload(None, newer).add_done_callback(lambda given: given.exception())
+    group._propose_payload(None, newer).add_done_callback(lambda pending: pending.exception())
     with pytest.raises(GroupTerminated) as error:
         await ended
     assert isinstance(error.value.__cause__, ApplyError)

@@ -1,4 +1,4 @@
-"""Going on with a session: after a restart, with numbers that were kept, and where nobody answers."""
+"""Resumed sessions, reserved sequence numbers, and calls that wait while the group ends."""
 
 from __future__ import annotations
 
@@ -20,52 +20,54 @@ from mosaik.machines import Counter
 from mosaik.primitives.encoding.codec import Codec
 from tests.groups.fakes import FakeStore, World, fast
 from tests.groups.test_group import close_all, formed, join, settle
-from tests.groups.test_session import Deaf
+from tests.groups.test_session import ResultLoss
 from tests.waiting import until
 
 ADD = Counter.Increment
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
-async def test_what_was_reserved_is_answered_in_any_order(
+async def test_resumed_session_returns_cached_results_in_any_order(
     world: World, monkeypatch: pytest.MonkeyPatch, order: tuple[int, int]
 ) -> None:
-    """Two tasks have noted their numbers, give their commands, and are not told what became of them."""
+    """Two tasks save their sequence numbers and submit their commands, but get no result."""
     async with join(await world.node(), config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
         commands = [ADD(1), ADD(100)]
         numbers = [session.reserve() for _ in commands]
-        Deaf(monkeypatch, times=10**9)
-        gone = await asyncio.gather(
+        ResultLoss(monkeypatch, times=10**9)
+        outcomes = await asyncio.gather(
             *(
                 session.execute(command, sequence=number, timeout=0.2)
                 for command, number in zip(commands, numbers, strict=True)
             ),
             return_exceptions=True,
         )
-        assert [type(each) for each in gone] == [OutcomeUnknown, OutcomeUnknown]
+        assert [type(each) for each in outcomes] == [OutcomeUnknown, OutcomeUnknown]
         monkeypatch.undo()
-        again = await group.session(session.id, next_sequence=max(numbers) + 1)
+        resumed_session = await group.session(session.id, next_sequence=max(numbers) + 1)
         for each in order:
-            answer = await again.execute(commands[each], sequence=numbers[each])
+            answer = await resumed_session.execute(commands[each], sequence=numbers[each])
             assert answer.result == (1, 101)[each]
         assert await group.query(Counter.Value()) == 101
 
 
-async def test_a_number_that_no_session_has_is_refused_and_spoils_nothing(world: World) -> None:
+async def test_invalid_sequence_is_refused_and_session_stays_usable(world: World) -> None:
     async with join(await world.node(), config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
         for number in (-1, 0, 1 << 64):
-            with pytest.raises(ConfigError, match="a command's number is from 1"):
+            with pytest.raises(ConfigError, match="a sequence number must be from 1"):
                 await session.execute(ADD(1), sequence=number)
         assert (await session.execute(ADD(1))).result == 1
 
 
 @pytest.mark.slow
-async def test_who_waits_in_a_session_is_told_that_the_history_is_lost(world: World) -> None:
-    """Two of three nodes on memory storage forget everything, while the third has commands under way."""
+async def test_waiting_session_call_raises_cluster_lost_after_majority_restart(
+    world: World,
+) -> None:
+    """Two of three volatile nodes lose their logs while the third has commands in progress."""
     nodes = [await world.node(durable=False) for _ in range(3)]
     config = fast(bootstrap_expect=3)
     groups = [join(node, FakeStore(durable=False), config) for node in nodes]
@@ -81,15 +83,15 @@ async def test_who_waits_in_a_session_is_told_that_the_history_is_lost(world: Wo
         asyncio.ensure_future(first.session()),
     ]
     world.hub.heal()
-    again = [join(node, FakeStore(durable=False), config) for node in nodes[1:]]
+    restarted = [join(node, FakeStore(durable=False), config) for node in nodes[1:]]
     for each in waiting:
         with pytest.raises(ClusterLost):
             await each
-    await close_all([first, *again])
+    await close_all([first, *restarted])
 
 
 @pytest.mark.slow
-async def test_who_waits_in_a_session_is_told_that_the_store_was_rolled_back(world: World) -> None:
+async def test_waiting_session_call_raises_cluster_lost_after_store_rollback(world: World) -> None:
     nodes, stores = [await world.node() for _ in range(3)], [FakeStore() for _ in range(3)]
     config = fast(bootstrap_expect=3)
     groups = [join(node, store, config) for node, store in zip(nodes, stores, strict=True)]
@@ -101,55 +103,59 @@ async def test_who_waits_in_a_session_is_told_that_the_store_was_rolled_back(wor
     for _ in range(5):
         await groups[old].execute(ADD(1))
     await groups[old].close()
-    log.rows, log.hard_state = rows, hard_state  # as from a backup
-    groups[old] = again = join(nodes[old], stores[old], config)
-    resumed = await again.session(session.id, next_sequence=session.next_sequence)
-    for told in (resumed.execute(ADD(1)), again.session()):
+    log.rows, log.hard_state = rows, hard_state  # As if restored from a backup.
+    groups[old] = restored = join(nodes[old], stores[old], config)
+    resumed = await restored.session(session.id, next_sequence=session.next_sequence)
+    for call in (resumed.execute(ADD(1)), restored.session()):
         with pytest.raises(ClusterLost, match="rolled back"):
             async with asyncio.timeout(10):
-                await told
+                await call
     await close_all(groups)
 
 
-async def test_a_backlog_longer_than_what_replicas_keep_is_worked_off(world: World) -> None:
-    """A process noted more jobs than that, and died before it gave any."""
+async def test_resumed_session_executes_backlog_larger_than_result_cache(world: World) -> None:
+    """A process reserved more numbers than the cache holds, and died before it used any."""
     async with join(await world.node(), config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
         numbers = [session.reserve() for _ in range(MAX_RESULTS + 100)]
-        again = await group.session(session.id, next_sequence=numbers[-1] + 1)
-        answers = await asyncio.gather(*(again.execute(ADD(1), sequence=n) for n in numbers))
+        resumed_session = await group.session(session.id, next_sequence=numbers[-1] + 1)
+        answers = await asyncio.gather(
+            *(resumed_session.execute(ADD(1), sequence=n) for n in numbers)
+        )
         assert [answer.result for answer in answers] == [*range(1, len(numbers) + 1)]
-        assert (await again.execute(ADD(1), sequence=numbers[-1])).result == len(numbers)
-        assert (await again.execute(ADD(1))).result == len(numbers) + 1
+        assert (await resumed_session.execute(ADD(1), sequence=numbers[-1])).result == len(numbers)
+        assert (await resumed_session.execute(ADD(1))).result == len(numbers) + 1
 
 
-async def test_a_reserved_number_is_never_let_go(world: World) -> None:
+async def test_unused_reserved_sequence_limits_later_commands(world: World) -> None:
     async with join(await world.node(), config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
         numbers = [session.reserve() for _ in range(MAX_RESULTS + 1)]
         assert (await session.execute(ADD(1), sequence=numbers[-2])).result == 1
         for number in (numbers[-1], None):
-            with pytest.raises(SessionFull, match=f"number {numbers[0]} was reserved before"):
+            with pytest.raises(
+                SessionFull, match=f"sequence number {numbers[0]} is reserved but unused"
+            ):
                 await session.execute(ADD(1), sequence=number)
         assert (await session.execute(ADD(1), sequence=numbers[0])).result == 2
         assert (await session.execute(ADD(1), sequence=numbers[-1])).result == 3
         assert await group.query(Counter.Value()) == 3
 
 
-async def test_a_new_number_may_be_noted_before_the_old_ones_are_asked_for(world: World) -> None:
+async def test_resumed_session_may_reserve_before_retrying_old_commands(world: World) -> None:
     async with join(await world.node(), config=fast(bootstrap_expect=1)) as group:
         await group.when().online()
         session = await group.session()
         old = [session.reserve() for _ in range(2)]
-        again = await group.session(session.id, next_sequence=old[-1] + 1)
-        new = again.reserve()
+        resumed_session = await group.session(session.id, next_sequence=old[-1] + 1)
+        new = resumed_session.reserve()
         for expected, number in enumerate([*reversed(old), new], 1):
-            assert (await again.execute(ADD(1), sequence=number)).result == expected
+            assert (await resumed_session.execute(ADD(1), sequence=number)).result == expected
 
 
-async def test_who_asks_for_a_removal_is_told_when_the_group_closes(world: World) -> None:
+async def test_pending_remove_and_leave_fail_when_group_closes(world: World) -> None:
     nodes, groups = await formed(world)
     world.hub.isolate(nodes[0].peer)
     replica = groups[0]._driver
@@ -165,8 +171,8 @@ async def test_who_asks_for_a_removal_is_told_when_the_group_closes(world: World
     await close_all(groups[1:])
 
 
-def test_a_command_has_the_same_bytes_in_every_process() -> None:
-    """A set is in another order wherever another process hashes, whatever it holds."""
+def test_canonical_encoding_is_equal_in_every_process() -> None:
+    """The iteration order of a set depends on the process's hash seed."""
     program = """
 import enum, msgspec, os
 from dataclasses import dataclass

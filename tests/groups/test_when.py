@@ -1,4 +1,4 @@
-"""Waiting for a group to become something."""
+"""The awaitable conditions of `When`."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ def when(state: GroupState) -> When:
     return When(state, ME)
 
 
-async def test_leaders(state: GroupState, when: When) -> None:
+async def test_leader_conditions_follow_leader_changes(state: GroupState, when: When) -> None:
     elected, changed, mine = when.leader_elected(), when.leader_changed(), when.is_leader()
-    assert when.is_follower().done()  # nobody leads
+    assert when.is_follower().done()  # There is no leader.
     state.leader.set(OTHER)
     assert await elected == OTHER
     assert await changed == OTHER
@@ -37,7 +37,7 @@ async def test_leaders(state: GroupState, when: When) -> None:
     again = when.leader_changed()
     state.leader.set(None)
     state.leader.set(OTHER)
-    assert not again.done()  # neither nobody nor the same is a change
+    assert not again.done()  # Neither None nor the same leader is a change.
     state.leader.set(ME)
     assert await again == ME
     assert await mine == ME
@@ -46,7 +46,7 @@ async def test_leaders(state: GroupState, when: When) -> None:
     assert not when.leader_is(OTHER).done()
 
 
-async def test_online_and_quorum(state: GroupState, when: When) -> None:
+async def test_online_and_quorum_conditions_follow_state(state: GroupState, when: When) -> None:
     assert when.offline().done()
     assert when.quorum_restored().done()
     online, lost = when.online(), when.quorum_lost()
@@ -58,7 +58,7 @@ async def test_online_and_quorum(state: GroupState, when: When) -> None:
     assert not when.quorum_restored().done()
 
 
-async def test_positions(state: GroupState, when: When) -> None:
+async def test_committed_conditions_follow_applied_index(state: GroupState, when: When) -> None:
     state.applied.set(Index(5))
     watch = when.committed()
     changed, advanced, reverted = watch.changed(), watch.advanced(), watch.reverted()
@@ -74,7 +74,7 @@ async def test_positions(state: GroupState, when: When) -> None:
     assert await later == 9
 
 
-async def test_the_log(state: GroupState, when: When) -> None:
+async def test_log_conditions_follow_log_position(state: GroupState, when: When) -> None:
     by_cursor, by_index = when.log().reaches(Cursor(2, 3)), when.log().reaches(5)
     state.log.set(Cursor(1, 5))
     assert await by_index == Cursor(1, 5)
@@ -90,7 +90,7 @@ async def test_the_log(state: GroupState, when: When) -> None:
     "wait",
     ["leader_elected", "leader_changed", "is_leader", "online", "quorum_lost"],
 )
-async def test_nothing_waits_for_a_group_that_has_ended(
+async def test_conditions_raise_group_terminated_after_end(
     state: GroupState, when: When, wait: str
 ) -> None:
     cause = ValueError("the reason")
@@ -112,14 +112,14 @@ async def test_nothing_waits_for_a_group_that_has_ended(
     assert abandoned.done()
 
 
-async def test_giving_up_waiting_leaves_nothing_behind(state: GroupState, when: When) -> None:
+async def test_cancelled_waiters_are_removed(state: GroupState, when: When) -> None:
     for _ in range(100):
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(when.leader_elected(), 0)
     assert len(state.leader._waiters) <= 1
 
 
-async def test_many_who_wait_cost_no_more_each_than_few(
+async def test_adding_waiter_takes_amortized_constant_time(
     state: GroupState, when: When, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     looked = 0
@@ -135,4 +135,4 @@ async def test_many_who_wait_cost_no_more_each_than_few(
     for each in waiters:
         each.cancel()
     _ = [when.online() for _ in range(2000)]
-    assert len(state.online._waiters) < 2 * len(waiters) + 1, "who gave up is not kept"
+    assert len(state.online._waiters) < 2 * len(waiters) + 1, "cancelled waiters are not kept"

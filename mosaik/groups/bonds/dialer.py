@@ -165,7 +165,7 @@ class PeerSearch:
                 await asyncio.sleep(FAILURE_DELAY)  # Keep the slot, to avoid a busy loop.
         finally:
             pause = min(_MIN_BACKOFF * 2.0 ** min(attempts, 32), _MAX_BACKOFF)
-            pause *= random.uniform(0.5, 1.5)  # noqa: S311  # no secret
+            pause *= random.uniform(0.5, 1.5)  # noqa: S311  # jitter only
             self._retries[peer] = _RetryState(attempts + 1, self._loop.time() + pause)
             del self._tasks[peer]
             self._awake.set()

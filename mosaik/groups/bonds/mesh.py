@@ -271,7 +271,7 @@ class Mesh:
 
     async def _redial(self, peer: PeerId, wait: float, pause: float) -> None:
         if wait and self._listed(peer) is not None:
-            await asyncio.sleep(wait * random.uniform(0.5, 1.5))  # noqa: S311  # no secret; two that lost each other do not dial in step
+            await asyncio.sleep(wait * random.uniform(0.5, 1.5))  # noqa: S311  # jitter, so that both sides do not dial in lockstep
         while not self.bonds.contains_peer(peer):
             entry = self._listed(peer)
             if entry is None or not self._admission.allows(entry):
@@ -334,7 +334,7 @@ class Mesh:
                 link.close(CloseReason.TIMEOUT, "the handshake timed out")
             else:
                 limit.failed_at = asyncio.get_running_loop().time()
-        except Exception as error:  # noqa: BLE001 - the next address may be good
+        except Exception as error:  # noqa: BLE001 - the next address may work
             _limited_log.warning(
                 "%s: dialling %s at %r raised %r", self._config, peer.short, address, error
             )

@@ -183,7 +183,7 @@ class RunningGroup:
         except MosaikError as error:
             # Log the traceback only if the application's own code raised.
             began = error.__cause__ if isinstance(error, ApplyError) else None
-            log.error(ENDED, self.config, error, exc_info=began)  # noqa: TRY400 - the caller gets it
+            log.error(ENDED, self.config, error, exc_info=began)  # noqa: TRY400 - the handles raise it
             self._cause = error
         except Exception as error:  # Report it through the handles; this task is never awaited.
             log.exception("%s: ended by a bug in mosaik; please report it", self.config)
@@ -270,7 +270,7 @@ class RunningGroup:
                 self.driver.reset_machine()
             self._volatile = opened.volatile
             parameters = config.consensus.parameters(config.group_id, volatile=opened.volatile)
-            rng = random.Random(os.urandom(32))  # noqa: S311 - spreads timers, protects nothing
+            rng = random.Random(os.urandom(32))  # noqa: S311 - only for timer jitter
             core = Consensus(parameters, opened.recovered, rng, self._loop.time())
             if opened.volatile:
                 _require_not_durable_member(core)

@@ -30,7 +30,7 @@ def run_query(evaluate: Callable[[Any], Any], query: Any, pending: Pending[Any])
         result = evaluate(query)
     except (KeyboardInterrupt, SystemExit):
         raise  # These are meant for the process.
-    except BaseException as error:  # noqa: BLE001 - the application's own error is its caller's answer
+    except BaseException as error:  # noqa: BLE001 - the caller receives the error
         pending.set_exception(error)
     else:
         pending.set_result(result)

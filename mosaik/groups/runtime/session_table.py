@@ -105,7 +105,7 @@ UNKNOWN_SESSION: Final = UnknownSession()
 def _copy(cached: CachedResult) -> CachedResult:
     try:
         return cached._replace(result=deepcopy(cached.result))
-    except Exception:  # noqa: BLE001 - a class may refuse in any way, and its answer is good nevertheless
+    except Exception:  # noqa: BLE001 - an uncopyable result is still a valid result
         return cached
 
 

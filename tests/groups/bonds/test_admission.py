@@ -1,4 +1,4 @@
-"""Tickets and bonds: who is let in, who is let go, and when."""
+"""Ticket checks on bonds: which peers are admitted, and when their bonds end."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from mosaik.primitives.ticket import Ticket
 from mosaik.tickets import Es256SigningKey, Expiration, Jwt, VerifyingKey
 from mosaik.transport import CloseReason
 from tests.groups.bonds.test_bond import bonded, closed, start
-from tests.groups.bonds.test_peer_search import crowd
+from tests.groups.bonds.test_peer_search import publish_fake_members
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
 from tests.waiting import leave_time, turns, until
 
@@ -34,7 +34,7 @@ CONFIG = fast()
 
 
 class Clock:
-    """The calendar, which a test sets."""
+    """A wall clock that the test sets."""
 
     def __init__(self) -> None:
         self.now = 1_000_000.0
@@ -43,11 +43,11 @@ class Clock:
         return self.now
 
 
-class Dated:
-    """Accepts a ticket that names its peer and two moments, between them, unless it was put out of use."""
+class DatedValidator:
+    """A validator for tickets of the form "peer start end". It can revoke tickets."""
 
     def __init__(self) -> None:
-        self.asked = 0
+        self.calls = 0
         self.refused: set[bytes] = set()
         self.watchers: list[Any] = []
 
@@ -60,11 +60,11 @@ class Dated:
         return Digest("dated")
 
     def validate(self, data: bytes, entry: PeerEntry, now: float) -> Expiration:
-        self.asked += 1
+        self.calls += 1
         peer, _, times = data.partition(b" ")
         begins, ends = (float(each) for each in times.split())
         if peer != entry.peer.hex().encode() or data in self.refused:
-            raise InvalidTicket("of another peer, or out of use")
+            raise InvalidTicket("wrong peer, or revoked")
         if now < begins:
             raise InvalidTicket("not valid yet", retry_at=begins)
         return Expiration.at(ends)
@@ -91,11 +91,11 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 @pytest.fixture
-def validator() -> Dated:
-    return Dated()
+def validator() -> DatedValidator:
+    return DatedValidator()
 
 
-#: Handles of the running test.
+#: The handles that the running test has opened.
 _handles: list[Group[Any, Any, Any]] = []
 
 
@@ -117,8 +117,8 @@ def join(node: FakeNode, *validators: Any) -> Group[Any, Any, Any]:
     return handle
 
 
-async def pair(world: World, validator: Dated, ends: float) -> tuple[Any, Any, Bond]:
-    """Two nodes with tickets that are valid for so many seconds more, bonded; and the first one's bond."""
+async def pair(world: World, validator: DatedValidator, ends: float) -> tuple[Any, Any, Bond]:
+    """Bond two nodes whose tickets expire at ``ends``. Return both and the first one's bond."""
     nodes = [await world.node(), await world.node()]
     groups: list[Any] = []
     for node in nodes:
@@ -132,8 +132,8 @@ async def pair(world: World, validator: Dated, ends: float) -> tuple[Any, Any, B
     return (nodes[0], groups[0]), (nodes[1], groups[1]), bond
 
 
-async def test_peers_with_tickets_bond_and_elect(
-    world: World, validator: Dated, clock: Clock
+async def test_peers_with_valid_tickets_bond_and_elect_leader(
+    world: World, validator: DatedValidator, clock: Clock
 ) -> None:
     (_, one), (_, other), _ = await pair(world, validator, clock.now + 1000)
     async with asyncio.timeout(5), one, other:
@@ -141,9 +141,13 @@ async def test_peers_with_tickets_bond_and_elect(
         assert await one.when().leader_elected() == await other.when().leader_elected()
 
 
-@pytest.mark.parametrize("shown", ["none", "another's", "expired", "of another class"])
-async def test_without_a_good_ticket_there_is_no_bond(
-    shown: str, world: World, validator: Dated, clock: Clock, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("presented", ["none", "another's", "expired", "of another class"])
+async def test_peer_without_valid_ticket_is_refused(
+    presented: str,
+    world: World,
+    validator: DatedValidator,
+    clock: Clock,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     good, bad = await world.node(), await world.node()
     good.revise(tickets=(ticket(good, clock.now + 1000),))
@@ -153,13 +157,12 @@ async def test_without_a_good_ticket_there_is_no_bond(
             "another's": good.entry().entry.tickets,
             "expired": (ticket(bad, clock.now - 1),),
             "of another class": (Ticket(Digest("other"), ticket(bad, clock.now + 9).data),),
-        }[shown]
+        }[presented]
     )
     caplog.set_level(logging.WARNING, "mosaik.groups")
     async with join(good, validator) as group:
         await group.when().online()
-        # The other one asks for no ticket of ours, as a peer may that was changed to lie; it dials, and shows
-        # what it has.
+        # The peer dials without checking any ticket itself, as a modified node could.
         link = await bad.dial(good.transport.address, good.peer, 1.0)
         config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
         link.send(start(bad, link, group=config.group_id, proof=_proof(bad, good, link, config)))
@@ -185,8 +188,8 @@ async def ended(bond: Bond, within: float = 1.0) -> int:
         return (await bond.terminated()).code
 
 
-async def test_a_ticket_that_is_given_up_ends_the_bond(
-    world: World, validator: Dated, clock: Clock
+async def test_bond_ends_when_peer_removes_its_ticket(
+    world: World, validator: DatedValidator, clock: Clock
 ) -> None:
     _, (node, _), bond = await pair(world, validator, clock.now + 1000)
     node.revise(tickets=())
@@ -194,28 +197,28 @@ async def test_a_ticket_that_is_given_up_ends_the_bond(
     assert bond.peer().entry.tickets == ()
 
 
-async def test_so_does_one_of_a_peer_that_says_no_more_that_it_is_in_the_group(
-    world: World, validator: Dated, clock: Clock
+async def test_bond_ends_when_peer_removes_ticket_and_group_from_its_entry(
+    world: World, validator: DatedValidator, clock: Clock
 ) -> None:
-    """Its entry comes by gossip alone, and does not list the group any more."""
+    """The new entry arrives only by gossip and no longer lists the group."""
     _, (node, _), bond = await pair(world, validator, clock.now + 1000)
     revised = node.entry().entry.revised(int(2e12), tickets=(), groups=frozenset())
     world.put(revised.sign(node.secret))
     assert await ended(bond) == CloseReason.NOT_ALLOWED
 
 
-async def test_a_ticket_that_expires_ends_the_bond_within_a_second(
-    world: World, validator: Dated, clock: Clock
+async def test_bond_ends_promptly_when_ticket_expires(
+    world: World, validator: DatedValidator, clock: Clock
 ) -> None:
     started = asyncio.get_running_loop().time()
     _, _, bond = await pair(world, validator, clock.now + 0.5)
-    clock.now += 0.5  # the calendar reaches the moment; the loop's timer comes to look
+    clock.now += 0.5  # The ticket expires; the loop's timer must notice.
     assert await ended(bond, 2.0) == CloseReason.NOT_ALLOWED
     assert asyncio.get_running_loop().time() - started < 2.0
 
 
-async def test_a_refreshed_ticket_keeps_the_bond(
-    world: World, validator: Dated, clock: Clock
+async def test_bond_survives_when_ticket_is_renewed(
+    world: World, validator: DatedValidator, clock: Clock
 ) -> None:
     (one, _), (node, _), bond = await pair(world, validator, clock.now + 0.4)
     for each in (one, node):
@@ -226,8 +229,8 @@ async def test_a_refreshed_ticket_keeps_the_bond(
         await ended(bond, 0.7)
 
 
-async def test_a_ticket_that_is_not_valid_yet_lets_its_peer_in_when_it_is(
-    world: World, validator: Dated, clock: Clock
+async def test_peer_is_admitted_when_its_ticket_becomes_valid(
+    world: World, validator: DatedValidator, clock: Clock
 ) -> None:
     nodes = [await world.node(), await world.node()]
     for node in nodes:
@@ -241,42 +244,44 @@ async def test_a_ticket_that_is_not_valid_yet_lets_its_peer_in_when_it_is(
             await groups[0].bonds().changed()
 
 
-async def test_keys_out_of_use_end_bonds(world: World, validator: Dated, clock: Clock) -> None:
+async def test_bond_ends_when_key_rotation_revokes_ticket(
+    world: World, validator: DatedValidator, clock: Clock
+) -> None:
     _, (node, _), bond = await pair(world, validator, clock.now + 1000)
     validator.rotate(*node.entry().entry.tickets)
     assert await ended(bond) == CloseReason.NOT_ALLOWED
 
 
-async def test_a_bond_that_ends_for_want_of_a_ticket_is_counted_once(
-    world: World, validator: Dated, clock: Clock
+async def test_bond_ended_for_missing_ticket_is_counted_once(
+    world: World, validator: DatedValidator, clock: Clock
 ) -> None:
     (_, group), (node, _), bond = await pair(world, validator, clock.now + 1000)
     node.revise(tickets=())
-    for _ in range(3):  # before anybody has heard of its end
+    for _ in range(3):  # Before the link reports its end.
         group._running.mesh._reconcile()
     assert await ended(bond) == CloseReason.NOT_ALLOWED
     assert group.bonds().refused["NOT_ALLOWED"] == 1
 
 
-async def test_a_group_that_runs_is_not_joined_with_other_keys(world: World) -> None:
-    """The second validator would be dropped without a word, and the old keys would go on to let peers in."""
+async def test_join_of_running_group_with_other_issuer_keys_conflicts(world: World) -> None:
+    """Otherwise the second validator would be ignored, and the old keys would keep admitting peers."""
     node, store = await world.node(), FakeStore()
     old, new = (Es256SigningKey.random().verifying_key() for _ in range(2))
 
-    def again(*keys: VerifyingKey) -> Group[Any, Any, Any]:
+    def join_with(*keys: VerifyingKey) -> Group[Any, Any, Any]:
         stage = node.groups.with_key(KEY).with_state_machine(NoOp()).with_log_storage(store)
         return stage.require_ticket(Jwt.key_set("ops", *keys)).join()
 
-    async with again(old, new):
-        async with again(new, old):
+    async with join_with(old, new):
+        async with join_with(new, old):
             pass
         for keys in ([new], [old], [Es256SigningKey.random().verifying_key()]):
             with pytest.raises(JoinConflict, match=r"replace_keys\(\)"):
-                again(*keys)
+                join_with(*keys)
 
 
-async def test_what_is_known_counts_and_not_the_older_entry_that_a_peer_shows(
-    world: World, validator: Dated, clock: Clock
+async def test_admission_uses_newest_known_entry_instead_of_presented_one(
+    world: World, validator: DatedValidator, clock: Clock
 ) -> None:
     good, bad = await world.node(), await world.node()
     good.revise(tickets=(ticket(good, clock.now + 1000),))
@@ -293,28 +298,28 @@ async def test_what_is_known_counts_and_not_the_older_entry_that_a_peer_shows(
         assert group.bonds().is_empty
 
 
-async def test_each_version_of_an_entry_is_judged_once(
-    world: World, validator: Dated, clock: Clock
+async def test_admission_caches_verdict_until_it_expires(
+    world: World, validator: DatedValidator, clock: Clock
 ) -> None:
     node = await world.node()
     node.revise(tickets=(ticket(node, clock.now + 10),))
     config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
-    judge = Admission(config, lambda: None)
+    checker = Admission(config, lambda: None)
     entry = node.entry()
-    assert all(judge.allows(entry) for _ in range(5))
-    assert validator.asked == 1
-    assert judge.next_expiry == pytest.approx(10)
+    assert all(checker.allows(entry) for _ in range(5))
+    assert validator.calls == 1
+    assert checker.next_expiry == pytest.approx(10)
     clock.now += 10
-    assert not judge.allows(entry)
-    assert validator.asked == 2
-    judge.retain([])
-    assert judge.next_expiry == float("inf")
-    judge.end()
+    assert not checker.allows(entry)
+    assert validator.calls == 2
+    checker.retain([])
+    assert checker.next_expiry == float("inf")
+    checker.end()
     assert not validator.watchers
 
 
-class Slow(Dated):
-    """Takes its time, and notes in which turn of the loop it was asked."""
+class SlowValidator(DatedValidator):
+    """A slow validator that counts its calls per turn of the event loop."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -323,7 +328,7 @@ class Slow(Dated):
 
     def validate(self, data: bytes, entry: PeerEntry, now: float) -> Expiration:
         self.turns[self.turn] += 1
-        time.sleep(0.002)  # as several keys and a long curve do
+        time.sleep(0.002)  # Simulates several signature checks.
         return super().validate(data, entry, now)
 
     async def count_turns(self) -> None:
@@ -332,28 +337,30 @@ class Slow(Dated):
             await turns()
 
 
-async def test_strangers_tickets_take_a_small_part_of_the_time_and_one_at_a_time(
+async def test_ticket_checks_of_unverified_peers_are_serial_and_rate_limited(
     world: World, clock: Clock
 ) -> None:
-    node, validator = await world.node(), Slow()
+    node, validator = await world.node(), SlowValidator()
     config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
     async with join(node, validator) as group:
         await group.when().online()
         counting = asyncio.create_task(validator.count_turns())
-        crowd(world, 400, "memory:nobody", group=config.group_id, tickets=(ticket(node, 9e9),))
+        publish_fake_members(
+            world, 400, "memory:absent", group=config.group_id, tickets=(ticket(node, 9e9),)
+        )
         began = time.monotonic()
         await leave_time(0.5)
-        assert 0 < 0.002 * validator.asked < (time.monotonic() - began) / 5
+        assert 0 < 0.002 * validator.calls < (time.monotonic() - began) / 5
         validator.rotate()
         assert max(validator.turns.values()) == 1
         counting.cancel()
 
 
-async def test_whoever_dials_with_the_key_is_judged_one_after_the_other(
+async def test_ticket_checks_of_incoming_peers_are_serial_and_rate_limited(
     world: World, clock: Clock
 ) -> None:
-    """Anybody may have the key, if it is that of `GroupKey.from_validator`, and must not stop the loop."""
-    node, validator = await world.node(), Slow()
+    """A key from `GroupKey.from_validator` is public, so its holders must not stall the loop."""
+    node, validator = await world.node(), SlowValidator()
     many = [await world.node() for _ in range(20)]
     for each in many:
         each.revise(tickets=(ticket(each, clock.now - 1),))
@@ -367,17 +374,19 @@ async def test_whoever_dials_with_the_key_is_judged_one_after_the_other(
             proof = _proof(each, node, link, config)
             link.send(start(each, link, group=config.group_id, proof=proof))
         assert {await closed(link) for link in links} == {CloseReason.NOT_ALLOWED}
-        assert validator.asked == len(many)
+        assert validator.calls == len(many)
         assert max(validator.turns.values()) == 1
-        assert time.monotonic() - began > 5 * 0.002 * len(many), "others have had their time"
+        assert time.monotonic() - began > 5 * 0.002 * len(many), (
+            "the checks left time for other work"
+        )
         assert group.bonds().refused == {"NOT_ALLOWED": len(many)}
         counting.cancel()
 
 
-async def test_after_an_exchange_of_keys_members_are_judged_one_after_the_other(
+async def test_members_are_rechecked_one_per_turn_after_key_rotation(
     world: World, clock: Clock
 ) -> None:
-    nodes, validator = [await world.node() for _ in range(5)], Slow()
+    nodes, validator = [await world.node() for _ in range(5)], SlowValidator()
     for node in nodes:
         node.revise(tickets=(ticket(node, clock.now + 1000),))
     groups = [join(node, validator) for node in nodes]
@@ -385,36 +394,36 @@ async def test_after_an_exchange_of_keys_members_are_judged_one_after_the_other(
     watchers, validator.watchers = validator.watchers, validator.watchers[:1]
     counting = asyncio.create_task(validator.count_turns())
     await leave_time(0.1)
-    asked = validator.asked
+    calls = validator.calls
     validator.turns.clear()
     validator.rotate(*nodes[1].entry().entry.tickets)
     bond = groups[0].bonds().get(nodes[1].peer)
     assert bond is not None
     assert await ended(bond) == CloseReason.NOT_ALLOWED
-    await until(lambda: validator.asked >= asked + 4)
+    await until(lambda: validator.calls >= calls + 4)
     assert max(validator.turns.values()) == 1
     counting.cancel()
     validator.watchers = watchers
 
 
-async def test_a_mesh_that_looks_at_members_only_misses_what_gossip_brings(
-    world: World, validator: Dated, clock: Clock, monkeypatch: pytest.MonkeyPatch
+async def test_planted_bug_checking_only_listed_members_keeps_revoked_bond(
+    world: World, validator: DatedValidator, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The bug, planted: the test above would not pass with it."""
+    """This shows that the test for an entry without the group can fail."""
 
-    def looks_at_members(mesh: Mesh) -> None:
+    def reconcile_members_only(mesh: Mesh) -> None:
         for entry in mesh._node.members(mesh._config.group_id):
             bond = mesh.bonds.get(entry.entry.peer)
             if bond is not None and bond.update(entry) and not mesh._admission.allows(entry):
                 mesh._refuse(bond)
 
     _, (node, _), bond = await pair(world, validator, clock.now + 1000)
-    monkeypatch.setattr(Mesh, "_reconcile", looks_at_members)
+    monkeypatch.setattr(Mesh, "_reconcile", reconcile_members_only)
     revised = node.entry().entry.revised(int(2e12), tickets=(), groups=frozenset())
     world.put(revised.sign(node.secret))
     with pytest.raises(TimeoutError):
         await ended(bond, 0.5)
 
 
-def test_a_refused_peer_is_told_nothing_of_why() -> None:
-    assert NO_TICKET == "no ticket that this group asks for"
+def test_refusal_reason_reveals_no_detail() -> None:
+    assert NO_TICKET == "no valid ticket for this group"

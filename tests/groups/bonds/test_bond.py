@@ -1,4 +1,4 @@
-"""Bonds: who gets one, which link stays, and how they end."""
+"""Bonds: the acceptor's side of the handshake, messages on a bond, and termination."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ def join(node: FakeNode) -> AnyGroup:
 
 
 async def bonded(*groups: AnyGroup) -> None:
-    """Waits until each has a bond with every other."""
+    """Wait until every group has a bond with every other."""
     for group in groups:
         while len(group.bonds()) < len(groups) - 1:
             await group.bonds().changed()
 
 
 async def closed(link: Link) -> int:
-    """The code with which the other side closes."""
+    """Wait until the other side closes the link, and return the close code."""
     try:
         while True:
             await link.receive(2 * HANDSHAKE_TIMEOUT)
@@ -62,13 +62,13 @@ async def closed(link: Link) -> int:
 
 
 async def dial(world: World, target: FakeNode) -> tuple[FakeNode, Link]:
-    """A stranger's link: authenticated by the transport, nothing more."""
-    stranger = await world.node()
-    return stranger, await stranger.dial(target.transport.address, target.peer, 1.0)
+    """Dial ``target`` from a new node, without a group handshake."""
+    outsider = await world.node()
+    return outsider, await outsider.dial(target.transport.address, target.peer, 1.0)
 
 
 def start(node: FakeNode, link: Link, key: GroupKey = KEY, **changes: Any) -> bytes:
-    """What an honest initiator with this key would say, with changes."""
+    """Return the first frame of an honest initiator with this key, with ``changes`` applied."""
     proof = key.proof(
         binding=link.binding,
         initiator=node.peer,
@@ -77,97 +77,98 @@ def start(node: FakeNode, link: Link, key: GroupKey = KEY, **changes: Any) -> by
         network=node.network_id,
         group=GROUP.group_id,
     )
-    said = {
+    fields = {
         "network": node.network_id,
         "group": GROUP.group_id,
         "proof": proof,
         "entry": node.entry().raw,
     }
-    return start_codec.encode(HandshakeStart(**{**said, **changes}))
+    return start_codec.encode(HandshakeStart(**{**fields, **changes}))
 
 
-# -- who gets one -----------------------------------------------------------------------------------
+# -- the handshake
+# ----------------------------------------------------------------------------------
 
 
-async def test_an_honest_initiator_gets_an_answer_that_proves_the_key(world: World) -> None:
+async def test_acceptor_replies_with_valid_proof_to_honest_initiator(world: World) -> None:
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
-        stranger, link = await dial(world, node)
-        link.send(start(stranger, link))
+        outsider, link = await dial(world, node)
+        link.send(start(outsider, link))
         end = end_codec.decode(await link.receive(1.0))
         proof = KEY.proof(
             binding=link.binding,
-            initiator=stranger.peer,
+            initiator=outsider.peer,
             acceptor=node.peer,
             by_initiator=False,
             network=node.network_id,
             group=GROUP.group_id,
         )
         assert end.proof == proof
-        assert group.bonds().contains_peer(stranger.peer)
+        assert group.bonds().contains_peer(outsider.peer)
 
 
-async def test_without_the_key_there_is_no_bond(world: World) -> None:
+async def test_initiator_without_key_is_refused(world: World) -> None:
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
-        stranger, link = await dial(world, node)
-        link.send(start(stranger, link, GroupKey.generate()))
+        outsider, link = await dial(world, node)
+        link.send(start(outsider, link, GroupKey.generate()))
         assert await closed(link) == CloseReason.INVALID_PROOF
         assert group.bonds().is_empty
 
 
-async def test_the_planted_bug_that_checks_no_proof_lets_anybody_in(
+async def test_planted_bug_without_proof_check_admits_initiator_without_key(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def accept_all(*args: Any, **more: Any) -> None:
-        """The bug."""
+        """Check nothing."""
 
     monkeypatch.setattr(Handshake, "check", accept_all)
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
-        stranger, link = await dial(world, node)
-        link.send(start(stranger, link, GroupKey.generate()))
+        outsider, link = await dial(world, node)
+        link.send(start(outsider, link, GroupKey.generate()))
         await link.receive(1.0)
-        assert group.bonds().contains_peer(stranger.peer)
+        assert group.bonds().contains_peer(outsider.peer)
 
 
-async def test_a_proof_cannot_be_replayed_on_another_link(world: World) -> None:
+async def test_proof_replayed_on_another_link_is_refused(world: World) -> None:
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
-        stranger, first = await dial(world, node)
-        overheard = start(stranger, first)
+        outsider, first = await dial(world, node)
+        overheard = start(outsider, first)
         thief, second = await dial(world, node)
         second.send(overheard)
         assert await closed(second) == CloseReason.INVALID_PROOF
-        third = await stranger.dial(node.transport.address, node.peer, 1.0)
+        third = await outsider.dial(node.transport.address, node.peer, 1.0)
         third.send(overheard)
         assert await closed(third) == CloseReason.INVALID_PROOF
         assert not group.bonds().contains_peer(thief.peer)
 
 
-async def test_an_acceptor_s_own_proof_does_not_pass_as_an_initiator_s(world: World) -> None:
-    """Reflecting what the other side said proves nothing."""
+async def test_acceptor_proof_sent_by_initiator_is_refused(world: World) -> None:
+    """The proof covers the role, which prevents a reflection attack."""
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
-        stranger, link = await dial(world, node)
+        outsider, link = await dial(world, node)
         reflected = KEY.proof(
             binding=link.binding,
-            initiator=stranger.peer,
+            initiator=outsider.peer,
             acceptor=node.peer,
             by_initiator=False,
             network=node.network_id,
             group=GROUP.group_id,
         )
-        link.send(start(stranger, link, proof=reflected))
+        link.send(start(outsider, link, proof=reflected))
         assert await closed(link) == CloseReason.INVALID_PROOF
 
 
-async def test_nonsense_closes_the_link_and_nothing_else(world: World) -> None:
+async def test_invalid_handshake_closes_link_and_group_keeps_serving(world: World) -> None:
     node, other = await world.node(), await world.node()
     async with join(node) as group:
         await group.when().online()
@@ -182,16 +183,14 @@ async def test_nonsense_closes_the_link_and_nothing_else(world: World) -> None:
             ({"entry": other.entry().raw}, CloseReason.INVALID_HANDSHAKE),
         ]
         for changes, code in cases:
-            stranger, link = await dial(world, node)
-            link.send(start(stranger, link, **changes))
+            outsider, link = await dial(world, node)
+            link.send(start(outsider, link, **changes))
             assert await closed(link) == code
         assert group.bonds().is_empty
         await group.execute(None)
 
 
-async def test_who_stalls_in_the_handshake_is_cut_off(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_stalled_handshake_times_out(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mosaik.groups.bonds.acceptor.HANDSHAKE_TIMEOUT", 0.1)
     node = await world.node()
     async with join(node) as group:
@@ -200,7 +199,7 @@ async def test_who_stalls_in_the_handshake_is_cut_off(
         assert await closed(link) == CloseReason.TIMEOUT
 
 
-async def test_an_operator_sees_how_many_were_refused(
+async def test_inspect_counts_refused_links_by_reason(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("mosaik.groups.bonds.acceptor.HANDSHAKE_TIMEOUT", 0.2)
@@ -208,11 +207,11 @@ async def test_an_operator_sees_how_many_were_refused(
     async with join(node) as group:
         await group.when().online()
         assert (await group.inspect()).refused == {}
-        stranger, link = await dial(world, node)
-        link.send(start(stranger, link, GroupKey.generate()))
+        outsider, link = await dial(world, node)
+        link.send(start(outsider, link, GroupKey.generate()))
         assert await closed(link) == CloseReason.INVALID_PROOF
-        stranger, link = await dial(world, node)
-        link.send(start(stranger, link, group=Digest("another")))
+        outsider, link = await dial(world, node)
+        link.send(start(outsider, link, group=Digest("another")))
         assert await closed(link) == CloseReason.GROUP_NOT_FOUND
         _, link = await dial(world, node)
         link.send(b"nonsense")
@@ -223,7 +222,7 @@ async def test_an_operator_sees_how_many_were_refused(
         assert (await group.inspect()).refused == dict.fromkeys(names, 1)
 
 
-async def test_an_address_that_cannot_even_be_dialled_does_not_keep_from_the_next(
+async def test_mesh_tries_next_address_after_unexpected_dial_error(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, other = await world.node(), await world.node()
@@ -238,7 +237,7 @@ async def test_an_address_that_cannot_even_be_dialled_does_not_keep_from_the_nex
         return await dial(address, peer, timeout)
 
     async def never(address: str, peer: PeerId, timeout: float) -> Link:
-        raise DialError("it only listens")
+        raise DialError("this node only listens")
 
     monkeypatch.setattr(one, "dial", picky)
     monkeypatch.setattr(other, "dial", never)
@@ -247,61 +246,62 @@ async def test_an_address_that_cannot_even_be_dialled_does_not_keep_from_the_nex
     await asyncio.gather(*(group.close() for group in groups))
 
 
-# -- what is said on them ---------------------------------------------------------------------------
+# -- messages
+# ---------------------------------------------------------------------------------------
 
 
-async def test_a_member_that_speaks_for_another_loses_its_bond(world: World) -> None:
+async def test_bond_ends_when_peer_forges_sender(world: World) -> None:
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
-        stranger, link = await dial(world, node)
-        link.send(start(stranger, link))
+        outsider, link = await dial(world, node)
+        link.send(start(outsider, link))
         await link.receive(1.0)
         liar = Replica(node.peer, bytes(16), 0)
-        said = Envelope(bytes(32), liar, Target(b"", 0), TimeoutNow(1))
-        link.send(bond_codec.encode(Raft(said)))
+        envelope = Envelope(bytes(32), liar, Target(b"", 0), TimeoutNow(1))
+        link.send(bond_codec.encode(Raft(envelope)))
         assert await closed(link) == CloseReason.PROTOCOL_VIOLATION
 
 
-async def test_garbage_on_a_bond_ends_it(world: World) -> None:
+async def test_bond_ends_on_undecodable_frame(world: World) -> None:
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
         for garbage in (b"", b"\x00", b"\x93\x63\x01\x02", b"\xff" * 50):
-            stranger, link = await dial(world, node)
-            link.send(start(stranger, link))
+            outsider, link = await dial(world, node)
+            link.send(start(outsider, link))
             await link.receive(1.0)
             link.send(garbage)
             assert await closed(link) == CloseReason.PROTOCOL_VIOLATION
         await group.execute(None)
 
 
-async def test_an_entry_update_is_taken_from_its_owner_only(world: World) -> None:
+async def test_entry_update_for_another_peer_is_ignored(world: World) -> None:
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
-        stranger, link = await dial(world, node)
-        link.send(start(stranger, link))
+        outsider, link = await dial(world, node)
+        link.send(start(outsider, link))
         await link.receive(1.0)
-        bond = group.bonds().get(stranger.peer)
+        bond = group.bonds().get(outsider.peer)
         assert bond is not None
         victim = await world.node()
         victim.add_group(Digest("something"))
         link.send(bond_codec.encode(EntryUpdate(victim.entry().raw)))
-        stranger.add_group(Digest("mine"))
-        link.send(bond_codec.encode(EntryUpdate(stranger.entry().raw)))
+        outsider.add_group(Digest("mine"))
+        link.send(bond_codec.encode(EntryUpdate(outsider.entry().raw)))
         await until(lambda: Digest("mine") in bond.peer().entry.groups)
-        assert bond.peer().entry.peer == stranger.peer
+        assert bond.peer().entry.peer == outsider.peer
 
 
-async def test_forwarded_commands_are_taken_in_the_named_term_and_history_only(
+async def test_leader_accepts_forward_only_for_its_term_and_cluster(
     world: World,
 ) -> None:
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
-        stranger, link = await dial(world, node)
-        link.send(start(stranger, link))
+        outsider, link = await dial(world, node)
+        link.send(start(outsider, link))
         await link.receive(1.0)
         term, view = group.log_position.term, group._running.driver.view
         assert view is not None
@@ -322,13 +322,13 @@ async def test_forwarded_commands_are_taken_in_the_named_term_and_history_only(
         await group.when().committed().reaches(accepted.first + 1)
 
 
-async def test_members_learn_of_each_other_through_bonds(world: World) -> None:
-    """An entry that comes with a bond is as good as one that discovery brought."""
+async def test_entry_in_bond_formed_message_enters_catalog(world: World) -> None:
+    """Members learn of each other through bonds as well as through discovery."""
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
-        stranger, link = await dial(world, node)
-        link.send(start(stranger, link))
+        outsider, link = await dial(world, node)
+        link.send(start(outsider, link))
         await link.receive(1.0)
         third = await world.node()
         third.add_group(GROUP.group_id)
@@ -337,10 +337,11 @@ async def test_members_learn_of_each_other_through_bonds(world: World) -> None:
         await until(lambda: third.peer in world.entries)
 
 
-# -- how they end -----------------------------------------------------------------------------------
+# -- termination
+# ------------------------------------------------------------------------------------
 
 
-async def test_a_silent_peer_is_given_up_and_found_again(world: World) -> None:
+async def test_bond_with_silent_peer_times_out_and_is_reestablished(world: World) -> None:
     nodes = [await world.node(), await world.node()]
     groups = [join(node) for node in nodes]
     await bonded(*groups)
@@ -355,7 +356,7 @@ async def test_a_silent_peer_is_given_up_and_found_again(world: World) -> None:
     await asyncio.gather(*(group.close() for group in groups))
 
 
-async def test_a_dead_peer_s_bond_says_that_it_died(world: World) -> None:
+async def test_termination_reports_died_when_peer_crashes(world: World) -> None:
     nodes = [await world.node(), await world.node()]
     groups = [join(node) for node in nodes]
     await bonded(*groups)
@@ -366,7 +367,7 @@ async def test_a_dead_peer_s_bond_says_that_it_died(world: World) -> None:
     await asyncio.gather(*(group.close() for group in groups))
 
 
-async def test_a_goodbye_is_heard(world: World) -> None:
+async def test_termination_is_graceful_when_peer_closes_group(world: World) -> None:
     nodes = [await world.node(), await world.node()]
     groups = [join(node) for node in nodes]
     await bonded(*groups)
@@ -381,8 +382,8 @@ async def test_a_goodbye_is_heard(world: World) -> None:
         await groups[0].bonds().changed()
 
 
-async def test_bonds_that_die_young_are_formed_again_more_and_more_seldom(world: World) -> None:
-    """Such as with a member of another version. A bond that lasted is followed by a short pause."""
+async def test_redial_backs_off_when_bonds_end_early(world: World) -> None:
+    """This happens, for example, with a peer of an incompatible version."""
     nodes = [await world.node(), await world.node()]
     groups = [join(node) for node in nodes]
     await bonded(*groups)
@@ -401,7 +402,7 @@ def has_another(bonds: Bonds, old: Bond) -> bool:
     return bonds.get(old.remote) not in (None, old)
 
 
-async def test_a_bond_that_lasted_comes_back_at_once(
+async def test_redial_does_not_back_off_after_stable_bond(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("mosaik.groups.bonds.mesh._STABLE_AGE", 0.0)
@@ -418,7 +419,7 @@ async def test_a_bond_that_lasted_comes_back_at_once(
     await asyncio.gather(*(group.close() for group in groups))
 
 
-async def test_a_bond_that_the_application_closed_comes_back(world: World) -> None:
+async def test_bond_closed_by_application_is_reestablished(world: World) -> None:
     nodes = [await world.node(), await world.node()]
     groups = [join(node) for node in nodes]
     await bonded(*groups)

@@ -1,4 +1,4 @@
-"""Nodes with many groups, each of which makes a link of its own to the same peers."""
+"""Dial limits on nodes with many groups, each with its own link to the same peers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.waiting import leave_time, until
 
 
 def join_many(nodes: list[FakeNode], count: int, config: ConsensusConfig) -> list[CounterGroup]:
-    """So many groups, each on all of these nodes."""
+    """Join ``count`` groups on each of the nodes."""
     return [
         node.groups.with_key(GroupKey.from_secret(f"group {number} of many on the same nodes"))
         .with_state_machine(Counter())
@@ -30,8 +30,8 @@ def join_many(nodes: list[FakeNode], count: int, config: ConsensusConfig) -> lis
 
 
 @pytest.mark.slow
-async def test_many_groups_do_not_push_each_other_out(world: World) -> None:
-    """A node lets few links of one peer stand half open."""
+async def test_many_groups_stay_within_half_open_limit_of_peer(world: World) -> None:
+    """A node allows only a few half-open links per peer."""
     nodes = [await world.node() for _ in range(2)]
     groups = join_many(nodes, 60, fast(bootstrap_expect=2, election_timeout=2.0))
     await asyncio.gather(*(group.when().online() for group in groups))
@@ -39,21 +39,21 @@ async def test_many_groups_do_not_push_each_other_out(world: World) -> None:
     await asyncio.gather(*(group.close() for group in groups))
 
 
-async def test_an_address_that_does_not_answer_one_group_is_not_tried_by_all(
+async def test_failed_dial_is_not_repeated_by_every_waiting_group(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """To hear nothing takes seconds. Few dial at once, and a hundred groups would wait for minutes."""
+    """A dial takes seconds to time out. At a few dials at a time, many groups would wait for minutes."""
     one, other = await world.node(), await world.node()
     silent, dialled = "127.0.0.1:1", list[str]()
     other.revise(addresses=(silent, *other.transport.addresses))
-    other.crashed = True  # it dials nobody itself
+    other.crashed = True  # Keeps it from dialling out.
     dial = one.dial
 
     async def slowly(address: str, peer: PeerId, timeout: float) -> Link:
         dialled.append(address)
         if address == silent:
             await leave_time(0.1)
-            raise DialError("nobody answers")
+            raise DialError("no answer")
         return await dial(address, peer, timeout)
 
     monkeypatch.setattr(one, "dial", slowly)

@@ -1,4 +1,4 @@
-"""Who is dialled has to prove the group key, too."""
+"""The initiator verifies the acceptor, and the acceptor limits half-open handshakes."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from tests.groups.fakes import KEY, FakeNode, World
 from tests.waiting import until
 
 
-class FalseAcceptor:
-    """A node that lists the group and answers every handshake in its own way."""
+class FakeAcceptor:
+    """A node that lists the group and replies to every handshake with ``answer``."""
 
     def __init__(self, node: FakeNode, answer: Callable[[FakeNode, Link], bytes]) -> None:
         self._node = node
@@ -43,7 +43,7 @@ class FalseAcceptor:
             self.code.set_result(code)
 
 
-def said(node: FakeNode, link: Link, key: GroupKey, entry: FakeNode) -> bytes:
+def handshake_reply(node: FakeNode, link: Link, key: GroupKey, entry: FakeNode) -> bytes:
     proof = key.proof(
         binding=link.binding,
         initiator=link.remote,
@@ -56,24 +56,26 @@ def said(node: FakeNode, link: Link, key: GroupKey, entry: FakeNode) -> bytes:
 
 
 async def outcome(world: World, answer: Callable[[FakeNode, Link], bytes]) -> tuple[int, AnyGroup]:
-    honest, false = await world.node(), await world.node()
-    acceptor = FalseAcceptor(false, answer)
+    honest, impostor = await world.node(), await world.node()
+    acceptor = FakeAcceptor(impostor, answer)
     group = join(honest)
     return await asyncio.wait_for(acceptor.code, 5), group
 
 
-async def test_an_acceptor_without_the_key_gets_no_bond(world: World) -> None:
-    stranger = GroupKey.generate()
-    code, group = await outcome(world, lambda node, link: said(node, link, stranger, node))
+async def test_acceptor_without_key_is_refused(world: World) -> None:
+    outsider = GroupKey.generate()
+    code, group = await outcome(
+        world, lambda node, link: handshake_reply(node, link, outsider, node)
+    )
     assert code == CloseReason.INVALID_PROOF
     assert group.bonds().is_empty
     await group.close()
 
 
-async def test_no_signature_is_checked_for_an_acceptor_without_the_key(
+async def test_no_signature_is_checked_for_acceptor_without_key(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It may send hundreds of entries, again and again: they would hold up the loop for seconds."""
+    """It could send hundreds of entries repeatedly, and verifying them would stall the loop."""
     decoded: list[bytes] = []
     decode = SignedPeerEntry.decode
 
@@ -94,7 +96,7 @@ async def test_no_signature_is_checked_for_an_acceptor_without_the_key(
 
 
 @pytest.mark.parametrize("good", [True, False])
-async def test_entries_that_come_with_the_answer_are_taken_one_a_turn(
+async def test_entries_in_handshake_reply_are_learned_or_close_link(
     world: World, good: bool
 ) -> None:
     third = await world.node()
@@ -103,12 +105,12 @@ async def test_entries_that_come_with_the_answer_are_taken_one_a_turn(
     world.entries.pop(third.peer)
 
     def answer(node: FakeNode, link: Link) -> bytes:
-        end = end_codec.decode(said(node, link, KEY, node))
+        end = end_codec.decode(handshake_reply(node, link, KEY, node))
         bonds = (entry,) if good else (b"no entry",)
         return end_codec.encode(msgspec.structs.replace(end, bonds=bonds))
 
     honest, other = await world.node(), await world.node()
-    acceptor = FalseAcceptor(other, answer)
+    acceptor = FakeAcceptor(other, answer)
     group = join(honest)
     if good:
         await until(lambda: third.peer in world.entries, 5)
@@ -118,7 +120,7 @@ async def test_entries_that_come_with_the_answer_are_taken_one_a_turn(
     await group.close()
 
 
-async def test_an_answer_brings_no_more_entries_than_fit(world: World) -> None:
+async def test_handshake_reply_is_limited_to_frame_size(world: World) -> None:
     node = await world.node()
     arrived: list[Link] = []
     node._handlers[PROTOCOL] = arrived.append
@@ -129,35 +131,37 @@ async def test_an_answer_brings_no_more_entries_than_fit(world: World) -> None:
     assert 10 < len(end.bonds) < MAX_HANDSHAKE // 60_000
 
 
-async def test_an_acceptor_with_another_peers_entry_gets_no_bond(world: World) -> None:
+async def test_acceptor_with_entry_of_another_peer_is_refused(world: World) -> None:
     third = await world.node()
-    code, group = await outcome(world, lambda node, link: said(node, link, KEY, third))
+    code, group = await outcome(world, lambda node, link: handshake_reply(node, link, KEY, third))
     assert code == CloseReason.INVALID_HANDSHAKE
     assert group.bonds().is_empty
     await group.close()
 
 
-async def test_the_planted_bug_that_does_not_check_the_acceptor_bonds_with_anybody(
+async def test_planted_bug_without_proof_check_admits_acceptor_without_key(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def accept_all(*args: Any, **more: Any) -> None:
-        """The bug."""
+        """Check nothing."""
 
     monkeypatch.setattr(Handshake, "check", accept_all)
-    honest, false = await world.node(), await world.node()
-    FalseAcceptor(false, lambda node, link: said(node, link, GroupKey.generate(), node))
+    honest, impostor = await world.node(), await world.node()
+    FakeAcceptor(
+        impostor, lambda node, link: handshake_reply(node, link, GroupKey.generate(), node)
+    )
     async with join(honest) as group:
-        while not group.bonds().contains_peer(false.peer):
+        while not group.bonds().contains_peer(impostor.peer):
             await group.bonds().changed()
 
 
-async def test_one_stranger_that_stalls_does_not_keep_others_out(world: World) -> None:
-    """Its oldest half-open handshakes make room for its own new ones, and never for nobody's."""
+async def test_stalled_handshakes_of_one_peer_do_not_block_others(world: World) -> None:
+    """A peer's new links evict only its own oldest half-open links."""
     node, other = await world.node(), await world.node()
     async with join(node) as group:
         await group.when().online()
-        stranger = await world.node()
-        links = [await stranger.dial(node.transport.address, node.peer, 1.0) for _ in range(300)]
+        outsider = await world.node()
+        links = [await outsider.dial(node.transport.address, node.peer, 1.0) for _ in range(300)]
         assert await closed(links[0]) == CloseReason.TOO_MANY
         assert not links[-1].closed
         async with join(other) as second:
@@ -165,7 +169,7 @@ async def test_one_stranger_that_stalls_does_not_keep_others_out(world: World) -
                 await second.bonds().changed()
 
 
-async def test_many_strangers_that_stall_make_room_for_the_newest(world: World) -> None:
+async def test_oldest_half_open_link_is_closed_at_total_limit(world: World) -> None:
     node = await world.node()
     async with join(node) as group:
         await group.when().online()

@@ -1,4 +1,4 @@
-"""Real nodes over TLS that say they are in a group, and are dialled for it."""
+"""Handshakes over TLS with a real node that falsely lists the group."""
 
 from __future__ import annotations
 
@@ -22,67 +22,65 @@ pytestmark = pytest.mark.usefixtures("short_claim_timeout")
 KEY = GroupKey.generate()
 FAST = ConsensusConfig(heartbeat_interval=0.1, election_timeout=0.4, bootstrap_delay=0.1)
 
-Answer = Callable[[Network, Link, bytes], None]
+Reply = Callable[[Network, Link, bytes], None]
 
 
 @asynccontextmanager
-async def dialling(answer: Answer) -> AsyncGenerator[tuple[Group[Any, Any, Any], Network], None]:
-    """A node in a group, and a false one that it dials, which answers a handshake in its own way."""
-    async with Network("false") as honest, Network("false", bootstrap=honest.addresses) as false:
+async def dialling(answer: Reply) -> AsyncGenerator[tuple[Group[Any, Any, Any], Network], None]:
+    """Yield a group and an impostor that it dials, which replies to handshakes with ``answer``."""
+    async with Network("false") as honest, Network("false", bootstrap=honest.addresses) as impostor:
 
         def accept(link: Link) -> None:
-            def heard(frame: bytes) -> None:
-                answer(false, link, frame)
+            def on_frame(frame: bytes) -> None:
+                answer(impostor, link, frame)
 
-            link.on_frame = heard
+            link.on_frame = on_frame
 
-        false.register(PROTOCOL, accept)
+        impostor.register(PROTOCOL, accept)
         group_id = GroupConfig(KEY, FAST, Counter().signature()).group_id
-        false.discovery().add_groups(group_id)
+        impostor.discovery().add_groups(group_id)
         builder = honest.groups().with_key(KEY).with_state_machine(Counter())
         async with builder.with_consensus_config(FAST).join() as group:
             await group.when().leader_elected()
-            yield group, false
+            yield group, impostor
 
 
 def reflect(node: Network, link: Link, frame: bytes) -> None:
-    """Proves the key with what the other side has just proven it with."""
+    """Send the initiator's own proof back to it."""
     proof = start_codec.decode(frame).proof
     entry = node.discovery().catalog().local()
     link.send(end_codec.encode(HandshakeEnd(proof, entry.raw)))
 
 
-async def test_a_proof_that_comes_back_proves_nothing() -> None:
+async def test_reflected_proof_is_refused() -> None:
     async with dialling(reflect) as (group, _):
         await until(lambda: group.bonds().refused["INVALID_PROOF"])
         assert group.bonds().is_empty
         assert (await group.execute(Counter.Increment(1))).result == 1
 
 
-async def test_it_would_if_the_proof_did_not_say_whose_it_is(
+async def test_planted_bug_without_role_in_proof_accepts_reflection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The planted bug: both sides prove the same."""
+    """With the bug, both sides compute the same proof."""
     real = GroupKey.proof
 
     def same(self: GroupKey, *, by_initiator: bool, **more: Any) -> bytes:
         return real(self, by_initiator=True, **more)
 
     monkeypatch.setattr(GroupKey, "proof", same)
-    async with dialling(reflect) as (group, false):
-        await until(lambda: group.bonds().contains_peer(false.peer))
+    async with dialling(reflect) as (group, impostor):
+        await until(lambda: group.bonds().contains_peer(impostor.peer))
 
 
-async def test_who_never_answers_is_given_up_and_holds_nothing_up(
+async def test_silent_acceptor_times_out_without_blocking_group(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(mesh, "HANDSHAKE_TIMEOUT", 0.1)
-    begun: list[Link] = []
-    async with dialling(lambda _, link, __: begun.append(link)) as (group, _):
-        await until(lambda: begun)
+    links: list[Link] = []
+    async with dialling(lambda _, link, __: links.append(link)) as (group, _):
+        await until(lambda: links)
         assert (await group.execute(Counter.Increment(1))).result == 1
-        await until(
-            lambda: len(begun) > 1
-        )  # it is tried again, like anybody who may have been slow
-        assert begun[0].closed
+        await until(lambda: len(links) > 1)  # It is retried, like any slow peer.
+        assert links[0].closed
         assert group.bonds().is_empty

@@ -1,4 +1,4 @@
-"""Both sides may dial, and more than once: which link stays."""
+"""Which link survives when both peers dial, or one dials twice."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.groups.fakes import World
 from tests.waiting import leave_time, turns, until
 
 
-async def test_when_both_dial_at_once_one_link_stays(world: World) -> None:
+async def test_simultaneous_dials_leave_one_bond(world: World) -> None:
     for _ in range(10):
         nodes = [await world.node() for _ in range(3)]
         groups = [join(node) for node in nodes]
@@ -31,16 +31,16 @@ async def test_when_both_dial_at_once_one_link_stays(world: World) -> None:
         await asyncio.gather(*(group.close() for group in groups))
 
 
-async def test_a_peer_whose_address_swallows_packets_gets_in_at_once(
+async def test_incoming_link_is_accepted_while_own_dial_hangs(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It can dial though it cannot be dialled. A dial that waits for nothing must not keep it out."""
+    """The peer can dial out but cannot be dialled. This node's pending dial must not block it."""
     low, high = sorted([await world.node(), await world.node()], key=lambda node: node.peer)
     dialled = asyncio.Event()
 
     async def swallowed(address: str, peer: PeerId, timeout: float) -> Link:
         dialled.set()
-        await asyncio.sleep(timeout)  # as a dial that nobody answers
+        await asyncio.sleep(timeout)  # Simulates dropped packets.
         raise DialError("no answer")
 
     monkeypatch.setattr(low, "dial", swallowed)
@@ -53,7 +53,7 @@ async def test_a_peer_whose_address_swallows_packets_gets_in_at_once(
     await asyncio.gather(*(group.close() for group in groups))
 
 
-async def test_a_dial_that_is_answered_late_gives_way_to_the_bond_there_is(
+async def test_late_dial_is_closed_when_bond_exists(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     low, high = sorted([await world.node(), await world.node()], key=lambda node: node.peer)
@@ -76,25 +76,25 @@ async def test_a_dial_that_is_answered_late_gives_way_to_the_bond_there_is(
     await asyncio.gather(*(group.close() for group in groups))
 
 
-async def test_a_peer_that_lost_its_end_gets_a_new_bond(
+async def test_new_link_replaces_bond_older_than_handshake_timeout(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would not dial if it were bonded, so an older bond of ours gives way."""
+    """A peer that dials again has lost its end of the bond."""
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
-        stranger, first = await dial(world, node)
-        first.send(start(stranger, first))
+        outsider, first = await dial(world, node)
+        first.send(start(outsider, first))
         await first.receive(1.0)
-        again = await stranger.dial(node.transport.address, node.peer, 1.0)
-        again.send(start(stranger, again))
-        assert await closed(again) == CloseReason.ALREADY_BONDED  # it may be our own dial crossing
-        old = group.bonds().get(stranger.peer)
+        again = await outsider.dial(node.transport.address, node.peer, 1.0)
+        again.send(start(outsider, again))
+        assert await closed(again) == CloseReason.ALREADY_BONDED  # The dials may have crossed.
+        old = group.bonds().get(outsider.peer)
         assert old is not None
         monkeypatch.setattr("mosaik.groups.bonds.mesh.HANDSHAKE_TIMEOUT", 0.0)
-        later = await stranger.dial(node.transport.address, node.peer, 1.0)
-        later.send(start(stranger, later))
+        later = await outsider.dial(node.transport.address, node.peer, 1.0)
+        later.send(start(outsider, later))
         await later.receive(1.0)
         assert (await old.terminated()).code == CloseReason.ALREADY_BONDED
-        assert group.bonds().get(stranger.peer) is not old
+        assert group.bonds().get(outsider.peer) is not old
         assert len(group.bonds()) == 1

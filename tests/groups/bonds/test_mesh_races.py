@@ -1,4 +1,4 @@
-"""Bonds that end in the very turn in which they are formed, or another one is, or the group ends."""
+"""Bonds that end in the same turn in which a bond is formed or the group ends."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from mosaik.groups.bonds.wire import PROTOCOL, RepairRequest, bond_codec
 from mosaik.groups.runtime.driver import Driver
 from mosaik.transport import CloseReason, Link
 from tests.groups.bonds.test_bond import GROUP, join, start
-from tests.groups.bonds.test_handshake import said
+from tests.groups.bonds.test_handshake import handshake_reply
 from tests.groups.fakes import KEY, FakeNode, World
 from tests.waiting import until
 
@@ -22,18 +22,18 @@ def _ignore(frame: bytes) -> None:
     del frame
 
 
-def answers(node: FakeNode, then: Callable[[Link], None]) -> list[Link]:
-    """A node that is in the group, and whose bonds the test ends; the links on which it was dialled."""
+def serve_handshakes(node: FakeNode, then: Callable[[Link], None]) -> list[Link]:
+    """Make ``node`` list the group and call ``then`` on each handshake. Return its incoming links."""
     dialled: list[Link] = []
 
     def accept(link: Link) -> None:
-        def heard(frame: bytes) -> None:
+        def received(frame: bytes) -> None:
             del frame
             link.on_frame = _ignore
             then(link)
 
         dialled.append(link)
-        link.on_frame = heard
+        link.on_frame = received
 
     node._handlers[PROTOCOL] = accept
     node.add_group(GROUP.group_id)
@@ -41,11 +41,11 @@ def answers(node: FakeNode, then: Callable[[Link], None]) -> list[Link]:
 
 
 def agree(node: FakeNode, link: Link) -> None:
-    """Answers a handshake as a member does."""
-    link.send(said(node, link, KEY, node))
+    """Reply to a handshake as a member does."""
+    link.send(handshake_reply(node, link, KEY, node))
 
 
-async def test_a_member_that_is_lost_in_the_turn_in_which_it_agrees_is_dialled_again(
+async def test_peer_is_redialled_when_bond_ends_in_turn_of_its_handshake(
     world: World,
 ) -> None:
     node, other = await world.node(), await world.node()
@@ -54,17 +54,17 @@ async def test_a_member_that_is_lost_in_the_turn_in_which_it_agrees_is_dialled_a
         agree(other, link)
         link.close(CloseReason.TIMEOUT, "planted by the test")
 
-    dialled = answers(other, leave)
+    dialled = serve_handshakes(other, leave)
     async with join(node):
         await until(lambda: len(dialled) > 3)
 
 
-async def test_what_was_said_on_a_bond_is_not_heard_after_the_next_one_began(
+async def test_message_on_replaced_bond_is_dropped(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Both dial. The answer, a message, the end of that link and the other handshake come together."""
+    """Both sides dial. A reply, a message, that link's end and the other handshake arrive together."""
     other, node = sorted([await world.node(), await world.node()], key=lambda each: each.peer)
-    formed, heard = list[Bond](), list[BondEvent]()
+    formed, received = list[Bond](), list[BondEvent]()
     bonded, received = Driver.on_bonded, Driver.on_message
 
     def note_bond(replica: Driver, bond: Bond) -> None:
@@ -72,7 +72,7 @@ async def test_what_was_said_on_a_bond_is_not_heard_after_the_next_one_began(
         bonded(replica, bond)
 
     def note_message(replica: Driver, bond: Bond, message: BondEvent) -> None:
-        heard.append(message)
+        received.append(message)
         received(replica, bond, message)
 
     monkeypatch.setattr(Driver, "on_bonded", note_bond)
@@ -89,14 +89,14 @@ async def test_what_was_said_on_a_bond_is_not_heard_after_the_next_one_began(
     async with join(node) as group:
         await group.when().online()
         links.append(await other.dial(node.transport.address, node.peer, 1.0))
-        answers(other, cross)
+        serve_handshakes(other, cross)
         await until(lambda: len(formed) > 1)
-        await asyncio.sleep(0)  # lets the loop hand on what was read with it
-        assert RepairRequest(77) not in heard
+        await asyncio.sleep(0)  # Let the loop deliver the rest of that read.
+        assert RepairRequest(77) not in received
 
 
-async def test_a_group_that_ended_forms_no_bond_any_more(world: World) -> None:
-    """The other side has agreed, and the search hears of its end one turn later."""
+async def test_stopped_mesh_forms_no_bond(world: World) -> None:
+    """The handshake completes one turn before the search is cancelled."""
     node, other = await world.node(), await world.node()
     other._handlers[PROTOCOL] = lambda _: None
     group = join(node)

@@ -1,4 +1,4 @@
-"""A crowd of strangers says that it is in the group: members find each other all the same."""
+"""Members still bond when many unverified peers list the group."""
 
 from __future__ import annotations
 
@@ -18,26 +18,26 @@ from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("short_claim_timeout")
 
-#: An address where somebody takes connections and says nothing.
+#: An address that accepts connections and never replies.
 SILENCE = "memory: silence"
 
 
-class Patient:
-    """Dials as its node does, except that the silent address takes all the time that there is."""
+class DialRecorder:
+    """A wrapper that records a node's dials. Dials to `SILENCE` hang until their timeout."""
 
     def __init__(self, node: FakeNode) -> None:
         self.now = 0
-        self.most = 0
+        self.peak = 0
         self.dialled: set[PeerId] = set()
         self._dial = node.dial
-        node.dial = self.dial  # type: ignore[method-assign]  # it watches what the node dials
+        node.dial = self.dial  # type: ignore[method-assign]  # records the dials
 
     async def dial(self, address: str, peer: PeerId, timeout: float) -> Link:
         self.dialled.add(peer)
         if address != SILENCE:
             return await self._dial(address, peer, timeout)
         self.now += 1
-        self.most = max(self.most, self.now)
+        self.peak = max(self.peak, self.now)
         try:
             async with asyncio.timeout(timeout):
                 await asyncio.Event().wait()
@@ -46,14 +46,14 @@ class Patient:
             self.now -= 1
 
 
-def crowd(
+def publish_fake_members(
     world: World,
     size: int,
     *addresses: str,
     group: Digest = GROUP.group_id,
     tickets: tuple[Ticket, ...] = (),
 ) -> None:
-    """So many keys, each of which lists the group."""
+    """Publish ``size`` entries with new identities that all list the group."""
     now = int(time.time() * 1000)
     for _ in range(size):
         secret = SecretKey.generate()
@@ -68,7 +68,7 @@ def crowd(
         world.put(entry.sign(secret))
 
 
-async def until_busy(dials: Patient) -> None:
+async def until_busy(dials: DialRecorder) -> None:
     await until(lambda: dials.now >= MAX_ATTEMPTS, 5)
 
 
@@ -76,26 +76,26 @@ async def close(*groups: AnyGroup) -> None:
     await asyncio.gather(*(group.close() for group in groups))
 
 
-async def test_strangers_are_dialled_a_few_at_a_time(world: World) -> None:
+async def test_concurrent_dials_to_unverified_peers_are_limited(world: World) -> None:
     node = await world.node()
-    dials = Patient(node)
-    crowd(world, 200, SILENCE)
+    dials = DialRecorder(node)
+    publish_fake_members(world, 200, SILENCE)
     group = join(node)
     await until_busy(dials)
-    crowd(world, 50, SILENCE)
+    publish_fake_members(world, 50, SILENCE)
     await group.when().online()
-    assert dials.most == MAX_ATTEMPTS
+    assert dials.peak == MAX_ATTEMPTS
     await close(group)
     assert dials.now == 0
 
 
-async def test_a_member_is_found_again_however_many_strangers_there_are(world: World) -> None:
-    """It does not wait for a turn: it had a bond."""
+async def test_known_peer_is_redialled_despite_many_unverified_peers(world: World) -> None:
+    """A peer that has had a bond does not wait for the search."""
     nodes = [await world.node(), await world.node()]
-    dials = [Patient(node) for node in nodes]
+    dials = [DialRecorder(node) for node in nodes]
     groups = [join(node) for node in nodes]
     await bonded(*groups)
-    crowd(world, 200, SILENCE)
+    publish_fake_members(world, 200, SILENCE)
     await asyncio.gather(*map(until_busy, dials))
     bond = groups[0].bonds().get(nodes[1].peer)
     assert bond is not None
@@ -104,15 +104,15 @@ async def test_a_member_is_found_again_however_many_strangers_there_are(world: W
     await close(*groups)
 
 
-async def test_who_comes_through_one_member_finds_them_all(
+async def test_new_node_reaches_all_members_through_one_neighbour(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Discovery has a link with that one, who has bonds with the others."""
+    """Discovery is connected to one member, which reports its bonds with the others."""
     nodes = [await world.node() for _ in range(3)]
-    dials = [Patient(node) for node in nodes]
+    dials = [DialRecorder(node) for node in nodes]
     groups = [join(node) for node in nodes[:2]]
     await bonded(*groups)
-    crowd(world, 1000, SILENCE)
+    publish_fake_members(world, 1000, SILENCE)
     await asyncio.gather(*map(until_busy, dials[:2]))
     monkeypatch.setattr(nodes[2], "neighbours", lambda: (nodes[0].peer,))
     groups.append(join(nodes[2]))
@@ -120,16 +120,16 @@ async def test_who_comes_through_one_member_finds_them_all(
     await close(*groups)
 
 
-async def test_quick_refusals_are_not_dialled_as_fast_as_the_machine_can(world: World) -> None:
+async def test_search_pauses_after_immediate_dial_failures(world: World) -> None:
     node = await world.node()
-    dials = Patient(node)
-    crowd(
-        world, 100, "memory:nobody"
-    )  # more would take so long to look through that nobody is dialled fast
+    dials = DialRecorder(node)
+    publish_fake_members(
+        world, 100, "memory:absent"
+    )  # With more entries, the scan alone would slow the dials down.
     async with join(node) as group:
         await group.when().online()
         dials.dialled.clear()
         began = time.monotonic()
         await until(lambda: len(dials.dialled) > 2 * MAX_ATTEMPTS)
-        # Somebody had the third turn of a row then, so that two rests have passed.
+        # Some slot has made its third attempt by now, so two delays have passed.
         assert time.monotonic() - began >= 2 * FAILURE_DELAY

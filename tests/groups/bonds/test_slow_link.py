@@ -1,4 +1,4 @@
-"""Groups whose commands are long for their link."""
+"""Large commands on a slow link."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from mosaik.machines import Map
 from mosaik.testing.processes.ports import free_ports
 from mosaik.transport.connection import CHUNK, Connection
 
-#: Bytes that a link carries in a second.
+#: The link's bandwidth in bytes per second.
 RATE = 4 * 1024 * 1024
-#: A command takes many times as long as a leader may be silent, and as a bond may.
+#: Sending this takes several times the election timeout and the bond timeout.
 LONG = "x" * (2 * RATE)
 CONFIG = ConsensusConfig(
     bootstrap_expect=2,
@@ -28,7 +28,7 @@ CONFIG = ConsensusConfig(
 
 
 def _slowly(connection: Connection) -> None:
-    """In the place of `Connection._schedule`, which writes at once."""
+    """Replace `Connection._schedule` with a version that limits the bandwidth."""
     if not connection._scheduled and not connection._paused:
         connection._scheduled = True
         wait = min(connection._out_size, CHUNK) / RATE
@@ -41,13 +41,13 @@ def _slowly(connection: Connection) -> None:
     [(True, [LONG]), (False, [LONG]), (False, [LONG[: 64 * 1024]] * 128)],
     ids=["one of the leader's", "one of a follower's", "many of a follower's"],
 )
-async def test_long_commands_on_a_slow_link_cost_no_leader_and_are_waited_for(
+async def test_large_commands_on_slow_link_succeed_without_election(
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
     by_leader: bool,
     commands: list[str],
 ) -> None:
-    """Who does not take a part of it for a sign of life ends the bond, and begins anew without end."""
+    """Progress on a large frame must count as liveness, or the bond would end and resend forever."""
     caplog.set_level(logging.INFO, "mosaik.groups")
     monkeypatch.setattr(Connection, "_schedule", _slowly)
     key = GroupKey.from_secret("a long command and a slow link")
@@ -67,10 +67,10 @@ async def test_long_commands_on_a_slow_link_cost_no_leader_and_are_waited_for(
         await asyncio.gather(*(group.when().online() for group in groups))
         leader = next(group for group in groups if group.is_leader)
         async with asyncio.timeout(20):
-            giver = next(group for group in groups if group.is_leader is by_leader)
+            submitter = next(group for group in groups if group.is_leader is by_leader)
             inserts = [Map.Insert(f"long {n}", each) for n, each in enumerate(commands)]
-            await asyncio.gather(*(giver.execute(insert) for insert in inserts))
+            await asyncio.gather(*(submitter.execute(insert) for insert in inserts))
             await asyncio.gather(*(group.query(Map.Get("long 0")) for group in groups))
         assert leader.is_leader
         assert leader.log_position.term == 1
-        assert "fell silent" not in caplog.text
+        assert "missed too many heartbeats" not in caplog.text

@@ -1,4 +1,4 @@
-"""A pipeline whose leader and log are played by the test."""
+"""A harness for `ProposalPipeline` in which the test plays the leader and the log."""
 
 from __future__ import annotations
 
@@ -11,37 +11,37 @@ from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
 from mosaik.groups.runtime.request import WriteRequest
 from mosaik.primitives.entry import Entry, EntryKind, seal
 
-__all__ = ["A1", "B2", "Leader", "Scene", "outcome"]
+__all__ = ["A1", "B2", "FakeLeader", "PipelineHarness", "outcome"]
 
 A1: Final = LeaderTerm(b"a", 1, b"h")
 B2: Final = LeaderTerm(b"b", 2, b"h")
 
 
-class Leader:
-    """Takes flights; the test says what becomes of them."""
+class FakeLeader:
+    """A dispatcher that records the batches. The test decides how they are answered."""
 
     def __init__(self) -> None:
-        self.flights: list[tuple[LeaderTerm, int, list[bytes]]] = []
+        self.batches: list[tuple[LeaderTerm, int, list[bytes]]] = []
         self.reachable = True
 
     def dispatch(self, leadership: LeaderTerm, token: int, payloads: Sequence[bytes]) -> bool:
         if self.reachable:
-            self.flights.append((leadership, token, list(payloads)))
+            self.batches.append((leadership, token, list(payloads)))
         return self.reachable
 
     @property
     def token(self) -> int:
-        return self.flights[-1][1]
+        return self.batches[-1][1]
 
 
-class Scene:
-    """A pipeline and what the caller sees of it."""
+class PipelineHarness:
+    """A pipeline with shorthands for submitting, replying and applying."""
 
     def __init__(self, kind: type[ProposalPipeline] = ProposalPipeline) -> None:
-        self.leader = Leader()
+        self.leader = FakeLeader()
         self.pipeline = kind(self.leader, timeout=2.0)
 
-    def give(self, *names: str, many: bool = False, feed: bool = False) -> Pending[Any]:
+    def submit(self, *names: str, many: bool = False, feed: bool = False) -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
         payloads = [name.encode() for name in names]
         call = WriteRequest(list(names), payloads, pending, many=many or len(names) > 1, feed=feed)
@@ -50,19 +50,19 @@ class Scene:
 
     def send(self, leadership: LeaderTerm | None = A1, now: float = 0.0) -> int:
         self.pipeline.advance(leadership, now)
-        return self.leader.token if self.leader.flights else 0
+        return self.leader.token if self.leader.batches else 0
 
-    def _handed_to(self, token: int) -> bytes:
-        """Whom a flight was handed to, and who answers."""
-        return next(leadership.peer for leadership, of, _ in self.leader.flights if of == token)
+    def _recipient(self, token: int) -> bytes:
+        """Return the peer that a batch was sent to."""
+        return next(leadership.peer for leadership, of, _ in self.leader.batches if of == token)
 
     def accepted(self, token: int, *, first: int, term: int, applied: int) -> None:
-        self.pipeline.on_accepted(self._handed_to(token), token, first, term, applied)
+        self.pipeline.on_accepted(self._recipient(token), token, first, term, applied)
 
     def refused(self, token: int, reason: str, *, retry: bool = False) -> None:
-        self.pipeline.on_refused(self._handed_to(token), token, reason, retry=retry)
+        self.pipeline.on_refused(self._recipient(token), token, reason, retry=retry)
 
-    def land(self, first: int, *terms: int) -> None:
+    def apply(self, first: int, *terms: int) -> None:
         entries: list[Entry[Any]] = [
             seal(EntryKind.COMMAND, first + offset, term, 0, b"", 0)
             for offset, term in enumerate(terms)
@@ -71,7 +71,7 @@ class Scene:
 
 
 def outcome(pending: Pending[Any]) -> Any:
-    """What the caller sees: a value, the error's type, or None while it waits."""
+    """Return the result, the type of the error, or None while the future is pending."""
     if not pending.done():
         return None
     error = pending.exception()

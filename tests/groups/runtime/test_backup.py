@@ -1,4 +1,4 @@
-"""A backup of a running node holds all that was acknowledged, or there is none."""
+"""An online backup either holds every acknowledged command or fails."""
 
 from __future__ import annotations
 
@@ -20,38 +20,38 @@ from tests.waiting import until
 
 
 def last_of(path: Path) -> int:
-    """The last index that a backup holds."""
+    """Return the last index in a backup."""
     return max(piece[-1].index for piece in read_backup(path) if isinstance(piece, list))
 
 
-async def test_who_was_away_learns_first_what_is_committed(world: World, tmp_path: Path) -> None:
+async def test_backup_on_lagging_node_catches_up_first(world: World, tmp_path: Path) -> None:
     nodes, _, groups = await formed(world)
-    away = next(i for i, group in enumerate(groups) if not group.is_leader)
-    given = groups[away - 1]
-    world.hub.isolate(nodes[away].peer)
-    await asyncio.gather(*(given.execute(Counter.Increment(1)) for _ in range(100)))
-    last = await given.execute(Counter.Increment(1))
-    backup = asyncio.create_task(groups[away].backup(tmp_path / "backup"))
+    lagging = next(i for i, group in enumerate(groups) if not group.is_leader)
+    writer = groups[lagging - 1]
+    world.hub.isolate(nodes[lagging].peer)
+    await asyncio.gather(*(writer.execute(Counter.Increment(1)) for _ in range(100)))
+    last = await writer.execute(Counter.Increment(1))
+    backup = asyncio.create_task(groups[lagging].backup(tmp_path / "backup"))
     world.hub.heal()
     await backup
     assert last_of(tmp_path / "backup") >= last
     await close_all(groups)
 
 
-async def test_what_was_applied_is_in_it_though_the_store_was_opened_again(
+async def test_backup_includes_applied_entries_when_core_commit_index_lags(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The machine was kept, and its new core is told the commits one after the other."""
+    """After the store is reopened, the machine keeps its state while the new core relearns commits."""
     _, _, groups = await formed(world)
     last = await groups[0].execute(Counter.Increment(1))
     learn = online_backup._wait_for_catch_up
 
-    async def told_one(running: RunningGroup) -> None:
+    async def rewind_commit_index(running: RunningGroup) -> None:
         await learn(running)
         assert running.driver.view is not None
         running.driver.view = msgspec.structs.replace(running.driver.view, applicable_index=1)
 
-    monkeypatch.setattr(online_backup, "_wait_for_catch_up", told_one)
+    monkeypatch.setattr(online_backup, "_wait_for_catch_up", rewind_commit_index)
     await groups[0].backup(tmp_path / "backup")
     assert last_of(tmp_path / "backup") >= last
     await close_all(groups)
@@ -59,10 +59,10 @@ async def test_what_was_applied_is_in_it_though_the_store_was_opened_again(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("restarted", [False, True])
-async def test_who_hears_no_leader_makes_none(
+async def test_backup_fails_without_reachable_leader(
     world: World, tmp_path: Path, restarted: bool
 ) -> None:
-    """What is committed here need not be all; and after a restart it does not know even that."""
+    """The node's commit index may be stale, and after a restart it has none."""
     nodes, _, groups = await formed(world)
     await groups[0].execute(Counter.Increment(1))
     world.hub.isolate(nodes[0].peer)
@@ -70,7 +70,7 @@ async def test_who_hears_no_leader_makes_none(
         groups[0]._running._on_storage_error(StoragePoisoned("planted by the test"))
         await until(lambda: groups[0]._driver.view is None)
         await until(lambda: groups[0]._driver.view is not None)
-    with pytest.raises(StorageUnavailable, match="could not learn"):
+    with pytest.raises(StorageUnavailable, match="did not catch up"):
         await groups[0].backup(tmp_path / "backup")
     assert not (tmp_path / "backup").exists()
     world.hub.heal()
@@ -78,8 +78,10 @@ async def test_who_hears_no_leader_makes_none(
 
 
 @pytest.mark.slow
-async def test_a_leader_who_has_committed_nothing_makes_none(world: World, tmp_path: Path) -> None:
-    """An only voter leads at once after a restart. On a full disk its term's first entry is not written."""
+async def test_backup_fails_on_leader_without_commit_in_its_term(
+    world: World, tmp_path: Path
+) -> None:
+    """A sole voter leads at once after a restart, but a full disk blocks its term's first entry."""
     store = FakeStore()
     group = join(await world.node(), store)
     await group.when().online()
@@ -87,7 +89,7 @@ async def test_a_leader_who_has_committed_nothing_makes_none(world: World, tmp_p
     full = Fault(store, StorageFull, times=10_000)
     group._running._on_storage_error(StoragePoisoned("planted by the test"))
     await full.hit.wait()
-    with pytest.raises(StorageUnavailable, match="could not learn"):
+    with pytest.raises(StorageUnavailable, match="did not catch up"):
         await group.backup(tmp_path / "backup")
     full.left = 0
     await group.backup(tmp_path / "backup")

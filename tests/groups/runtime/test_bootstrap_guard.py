@@ -1,4 +1,4 @@
-"""A node without a log never bootstraps a second group beside the one that it was meant to join."""
+"""A node without a log never bootstraps a second cluster beside the one that it should join."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ class Nodes:
         return group
 
     async def running(self, config: ConsensusConfig | None = None, **more: Any) -> AnyGroup:
-        """A group of one node that has counted to 7; the node is `first`."""
+        """Start a one-node group and count to 7. Its node becomes `first`."""
         self.first = await self.start(ticket=more.get("requires", b""))
         group = self.join(self.first, config, **more)
         await group.when().online()
@@ -174,7 +174,7 @@ async def test_two_nodes_without_log_and_other_parameters_both_fail(nodes: Nodes
     assert (await refusal(two)).differences == {"query_timeout": ("5.0 s", "1.0 s")}
 
 
-async def test_nodes_with_logs_go_on_and_new_node_joins_its_own_group(
+async def test_nodes_with_logs_keep_running_and_new_node_joins_its_own_group(
     nodes: Nodes, caplog: pytest.LogCaptureFixture
 ) -> None:
     ours = await nodes.running()
@@ -215,28 +215,28 @@ async def test_same_key_with_other_machine_bootstraps_independently(nodes: Nodes
 
 
 async def test_peer_without_key_cannot_stop_bootstrap_or_read_components(nodes: Nodes) -> None:
-    """It lists a group of the family, and answers with the components of a real one."""
+    """The peer lists a group of the family, and replies with the components of a real one."""
     ours = GroupConfig(KEY, fast(), Counter().signature())
     claimed = GroupConfig(KEY, fast(query_timeout=5), Counter().signature())
-    stranger = await nodes.start()
+    outsider = await nodes.start()
     dialled: list[Link] = []
 
     def answer(link: Link) -> None:
         dialled.append(link)
         link.send(comparison_codec.encode(Comparison(bytes(32), dict(claimed.components))))
 
-    stranger.register(PROTOCOL, answer)
-    stranger.discovery().add_groups(claimed.group_id)
-    network = await nodes.start(stranger)
+    outsider.register(PROTOCOL, answer)
+    outsider.discovery().add_groups(claimed.group_id)
+    network = await nodes.start(outsider)
     await nodes.join(network).when().online()
     assert b"heartbeat" not in await dialled[0].receive(5)
     with pytest.raises(LinkClosed):
         await dialled[0].receive(5)
 
-    link = await stranger.transport.dial(network.addresses[0], PROTOCOL)
+    link = await outsider.transport.dial(network.addresses[0], PROTOCOL)
     claimed.key = GroupKey.generate()
-    handshake = Handshake(claimed, stranger.peer, stranger.network_id, ours.group_id)
-    handshake.start(link, stranger.discovery().catalog().local())
+    handshake = Handshake(claimed, outsider.peer, outsider.network_id, ours.group_id)
+    handshake.start(link, outsider.discovery().catalog().local())
     with pytest.raises(LinkClosed) as closed:
         await link.receive(5)
     assert closed.value.code == CloseReason.INVALID_PROOF
@@ -265,7 +265,7 @@ async def test_new_node_waits_for_peer_that_is_opening_its_store(
     store, opened = FakeStore(), threading.Event()
     await (await nodes.running(store=store)).close()
     log = store.log
-    monkeypatch.setattr(store, "log", lambda *given: opened.wait(20) and log(*given))  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType]  # passed on as they are
+    monkeypatch.setattr(store, "log", lambda *arguments: opened.wait(20) and log(*arguments))  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType]  # passed on as they are
     nodes.join(nodes.first, store=store)
     late = nodes.join(await nodes.start(nodes.first))
     await leave_time(LONG_ENOUGH)

@@ -1,4 +1,4 @@
-"""What a command may carry, what is refused when it is given, and what a leader refuses of others."""
+"""Validation of commands, at the call and on the leader."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.groups.fakes import FAST, KEY, FakeStore, World, fast
 from tests.groups.test_group import close_all, formed, join
 
 
-async def test_a_command_that_cannot_be_encoded_is_refused_at_the_call(world: World) -> None:
+async def test_invalid_command_is_refused_at_call(world: World) -> None:
     node = await world.node()
     async with join(node) as group:
         await group.when().online()
@@ -28,7 +28,7 @@ async def test_a_command_that_cannot_be_encoded_is_refused_at_the_call(world: Wo
         with pytest.raises(CodecError, match="not a command of Counter"):
             group.execute(wrong)
         with pytest.raises(CodecError):
-            group.execute(Counter.Increment(object()))  # type: ignore[arg-type]  # that is the test
+            group.execute(Counter.Increment(object()))  # type: ignore[arg-type]  # deliberately invalid
         with pytest.raises(CodecError):
             group.execute(Counter.Increment(2**80))
         with pytest.raises(NoCommands):
@@ -36,7 +36,7 @@ async def test_a_command_that_cannot_be_encoded_is_refused_at_the_call(world: Wo
         assert (await group.execute(Counter.Increment(1))).result == 1
 
 
-async def test_a_command_that_is_too_long_is_refused_at_the_call(world: World) -> None:
+async def test_oversized_command_is_refused_at_call(world: World) -> None:
     node = await world.node()
     machine: Map[str, str] = Map(str, str)
     stage = node.groups.with_key(KEY).with_state_machine(machine).with_consensus_config(FAST)
@@ -45,19 +45,19 @@ async def test_a_command_that_is_too_long_is_refused_at_the_call(world: World) -
             group.execute(Map.Insert("k", "v" * MAX_ENTRY_SIZE))
 
 
-async def test_what_the_caller_changes_after_the_call_does_not_reach_the_log(world: World) -> None:
-    """However late a command's turn comes in a long batch."""
+async def test_mutation_after_call_does_not_reach_log(world: World) -> None:
+    """This holds even for the last command of a long batch, which is validated later."""
     node = await world.node()
     machine: Map[int, list[int]] = Map(int, list[int])
     stage = node.groups.with_key(KEY).with_state_machine(machine).with_consensus_config(FAST)
     async with stage.with_log_storage(FakeStore()).join() as group:
         await group.when().online()
         value = [1]
-        given = group.execute_many(
+        pending = group.execute_many(
             [Map.Insert(key, value) for key in range(3 * VALIDATED_PER_TURN)]
         )
         value.append(2)
-        await given
+        await pending
         assert await group.query(Map.Get(3 * VALIDATED_PER_TURN - 1)) == [1]
 
 
@@ -65,7 +65,7 @@ ANYTHING: Any = Any
 
 
 class _Order(msgspec.Struct, frozen=True):
-    """What all orders have."""
+    """The base class of orders."""
 
 
 class _Place(_Order, frozen=True):
@@ -82,8 +82,8 @@ class _Signed(_Note):
     by: str
 
 
-class Taking(Counter):
-    """Takes commands of another type."""
+class TypedCounter(Counter):
+    """A counter with another command type."""
 
     def __init__(self, of: Any) -> None:
         super().__init__()
@@ -98,41 +98,51 @@ class Taking(Counter):
 
 
 @pytest.mark.parametrize(
-    ("machine", "good", "wrong", "why"),
+    ("machine", "good", "wrong", "reason"),
     [
         (Counter(), Counter.Increment(), Counter.Value(), "a _Value would arrive as a _Increment"),
-        (Taking(_Order), _Order(), _Place("tea"), "a _Place would arrive as a _Order"),
-        (Taking(_Note), _Note("tea"), _Signed("tea", "ann"), "a _Signed would arrive as a _Note"),
+        (TypedCounter(_Order), _Order(), _Place("tea"), "a _Place would arrive as a _Order"),
+        (
+            TypedCounter(_Note),
+            _Note("tea"),
+            _Signed("tea", "ann"),
+            "a _Signed would arrive as a _Note",
+        ),
     ],
 )
 @pytest.mark.parametrize("before", [0, VALIDATED_PER_TURN])
-async def test_what_would_arrive_as_something_else_is_refused(
-    world: World, machine: StateMachine[Any, Any, Any], good: Any, wrong: Any, why: str, before: int
+async def test_command_that_would_decode_as_other_type_is_refused(
+    world: World,
+    machine: StateMachine[Any, Any, Any],
+    good: Any,
+    wrong: Any,
+    reason: str,
+    before: int,
 ) -> None:
-    """A replica would apply what is left of it, and it would be acknowledged."""
+    """Otherwise replicas would apply and acknowledge a different command."""
     node = await world.node()
     stage = node.groups.with_key(KEY).with_state_machine(machine).with_consensus_config(FAST)
     async with stage.with_log_storage(FakeStore()).join() as group:
         await group.when().online()
-        with pytest.raises(CodecError, match=f"is not a command of .*{why}"):
+        with pytest.raises(CodecError, match=f"is not a command of .*{reason}"):
             await group.execute_many([good] * before + [wrong])
         assert group.committed == group.log_position.index
 
 
-class _Met(msgspec.Struct, frozen=True):
+class _PeerNote(msgspec.Struct, frozen=True):
     peer: PeerId
-    told: object = None
+    note: object = None
 
 
-class Meetings(StateMachine[_Met, None, dict[PeerId, object]]):
-    """Whom it has met, and what they told."""
+class PeerNotes(StateMachine[_PeerNote, None, dict[PeerId, object]]):
+    """A machine that stores one note per peer."""
 
     def __init__(self) -> None:
-        self.met: dict[PeerId, object] = {}
+        self.notes: dict[PeerId, object] = {}
 
     @property
     def command_type(self) -> Any:
-        return _Met
+        return _PeerNote
 
     @property
     def query_type(self) -> Any:
@@ -143,27 +153,27 @@ class Meetings(StateMachine[_Met, None, dict[PeerId, object]]):
         return dict[PeerId, object]
 
     def signature(self) -> Digest:
-        return Digest("tests.Meetings")
+        return Digest("tests.PeerNotes")
 
-    def apply(self, command: _Met, context: ApplyContext) -> dict[PeerId, object]:
+    def apply(self, command: _PeerNote, context: ApplyContext) -> dict[PeerId, object]:
         assert type(command.peer) is PeerId
-        self.met[command.peer] = command.told
-        return dict(self.met)
+        self.notes[command.peer] = command.note
+        return dict(self.notes)
 
     def query(self, query: None) -> dict[PeerId, object]:
-        return self.met
+        return self.notes
 
     def reset(self) -> None:
-        self.met.clear()
+        self.notes.clear()
 
 
-async def test_an_identifier_in_a_command_arrives_as_one_at_every_replica(world: World) -> None:
-    """Identifiers are bytes to msgspec but for a hook, which every encoding and decoding must have."""
+async def test_peer_id_in_command_keeps_its_type_on_every_replica(world: World) -> None:
+    """msgspec sees ids as bytes unless every encoder and decoder has the hook for them."""
     nodes = [await world.node() for _ in range(2)]
     config = fast(bootstrap_expect=2)
     groups = [
         node.groups.with_key(KEY)
-        .with_state_machine(Meetings())
+        .with_state_machine(PeerNotes())
         .with_log_storage(FakeStore())
         .with_consensus_config(config)
         .join()
@@ -173,18 +183,16 @@ async def test_an_identifier_in_a_command_arrives_as_one_at_every_replica(world:
     expected: dict[PeerId, object] = {}
     for group, node in zip(groups, nodes, strict=True):
         expected[node.peer] = ["at", 7]
-        assert (await group.execute(_Met(node.peer, ["at", 7]))).result == expected
+        assert (await group.execute(_PeerNote(node.peer, ["at", 7]))).result == expected
     assert await groups[0].query(None) == await groups[1].query(None) == expected
     with pytest.raises(CodecError, match="PosixPath is unsupported"):
-        groups[0].execute(_Met(nodes[0].peer, Path("a")))
+        groups[0].execute(_PeerNote(nodes[0].peer, Path("a")))
     await asyncio.gather(*(group.close() for group in groups))
 
 
 @pytest.mark.parametrize("levels", [MAX_NESTING, 400, 986, 5000])
-async def test_a_command_that_stands_too_deep_in_itself_is_refused_at_the_call(
-    world: World, levels: int
-) -> None:
-    """Replicas decode at another depth of the stack than callers, and so would end at it."""
+async def test_deeply_nested_command_is_refused_at_call(world: World, levels: int) -> None:
+    """Replicas decode at another stack depth than the caller, and could hit the recursion limit."""
     node = await world.node()
     machine: Map[str, Any] = Map(str, ANYTHING)
     stage = node.groups.with_key(KEY).with_state_machine(machine).with_consensus_config(FAST)
@@ -200,14 +208,14 @@ async def test_a_command_that_stands_too_deep_in_itself_is_refused_at_the_call(
         assert (await group.execute(Map.Insert("k", deep))).result is None
 
 
-async def test_a_forwarded_payload_that_is_no_command_is_refused_by_the_leader(
+async def test_leader_refuses_invalid_forwarded_payload(
     world: World,
 ) -> None:
-    """Whatever a member encoded: what is in the log no replica gets past."""
+    """The leader must not trust the sender: an invalid entry would stop every replica."""
     _, groups = await formed(world)
     follower = next(group for group in groups if not group.is_leader)
     for wrong in (b"\xa5hello", b"\x91" * 600 + b"\x01", b"\xc1\x02" + bytes(30)):
-        with pytest.raises(Offline, match="not done: "):
+        with pytest.raises(Offline, match="not applied: "):
             await follower._propose_payload(None, wrong)
     assert (await follower.execute(Counter.Increment(1))).result == 1
     await close_all(groups)

@@ -1,4 +1,4 @@
-"""What becomes of calls when a replica's life in a history ends, as consensus tells the driver."""
+"""What the driver does with pending requests when the core discards its log."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ from tests.waiting import until
 ME = Replica(b"p" * 32, b"s" * 16, 0)
 
 
-class Script:
-    """Stands where consensus does, and has one step's effects at a time."""
+class ScriptedCore:
+    """A fake consensus core whose next step's effects the test supplies."""
 
     def __init__(self) -> None:
         self.log: list[Entry[Any]] = []
@@ -70,8 +70,8 @@ class Script:
         return effects
 
 
-class Stage:
-    """A replica over a script."""
+class DriverHarness:
+    """A driver over a scripted core."""
 
     def __init__(self) -> None:
         machine = Counter()
@@ -87,17 +87,17 @@ class Stage:
             on_fatal=self.failed.append,
             on_left=lambda: None,
         )
-        self.core = Script()
+        self.core = ScriptedCore()
         self.driver.attach(cast("Consensus", self.core), cast("Any", None))
 
-    async def plays(self, then: Callable[[Effects, Sequence[Input]], None]) -> None:
-        """Has the next step come to this."""
+    async def run_step(self, then: Callable[[Effects, Sequence[Input]], None]) -> None:
+        """Run one step, in which ``then`` fills in the effects."""
         self.core.then = then
         self.driver._core_due = 0.0
         self.driver.wake()
         await until(lambda: self.core.then is None)
 
-    def asks(self) -> asyncio.Future[int]:
+    def submit_query(self) -> asyncio.Future[int]:
         answer: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self.driver.reads.submit(Counter.Value(), cast("Any", answer))
         self.driver.wake()
@@ -113,10 +113,10 @@ def increments(count: int) -> list[Entry[Any]]:
     return entries
 
 
-async def test_a_read_of_a_history_that_ended_is_not_answered_from_the_next() -> None:
-    """Its index is one of the old log; the new log reaches it in the middle of its past."""
-    stage = Stage()
-    answer = stage.asks()
+async def test_read_index_of_ended_cluster_is_not_used_in_next_cluster() -> None:
+    """The index refers to the old log. In the new log it would give a stale state."""
+    harness = DriverHarness()
+    answer = harness.submit_query()
 
     def confirm(effects: Effects, inputs: Sequence[Input]) -> None:
         effects.results = [
@@ -127,39 +127,39 @@ async def test_a_read_of_a_history_that_ended_is_not_answered_from_the_next() ->
         effects.reset_machine = True
         effects.events = [Event(EventKind.ABANDONED, "into another")]
 
-    await stage.plays(confirm)
+    await harness.run_step(confirm)
     assert not answer.done()
-    await stage.plays(abandon)
-    with pytest.raises(QueryOffline, match="the history ended"):
+    await harness.run_step(abandon)
+    with pytest.raises(QueryOffline, match="the cluster ended"):
         await answer
-    stage.core.log, stage.core.applicable = increments(9), 5
-    await stage.plays(lambda effects, inputs: None)
-    assert stage.driver.applier.applied == 5
+    harness.core.log, harness.core.applicable = increments(9), 5
+    await harness.run_step(lambda effects, inputs: None)
+    assert harness.driver.applier.applied == 5
 
 
 @pytest.mark.parametrize(
-    ("notices", "outcome", "why"),
+    ("notices", "outcome", "message"),
     [
         ([], Offline, "this node found no leader to join, or its"),
         ([EventKind.ABANDONED], Offline, "this node found no leader to join, or its"),
-        ([EventKind.CLUSTER_LOST], ClusterLost, "ended in flight"),
+        ([EventKind.CLUSTER_LOST], ClusterLost, "lost while the command was in flight"),
     ],
 )
-async def test_only_a_lost_history_leaves_commands_in_doubt(
-    notices: list[EventKind], outcome: type[MosaikError], why: str
+async def test_pending_command_is_offline_unless_cluster_was_lost(
+    notices: list[EventKind], outcome: type[MosaikError], message: str
 ) -> None:
-    """An attempt that failed, and a history that was dissolved, never held one."""
-    stage = Stage()
+    """A failed bootstrap and an abandoned cluster never held a command."""
+    harness = DriverHarness()
     pending: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     call = WriteRequest([1], [b"x"], cast("Any", pending), many=False, feed=False)
-    stage.driver.pipeline.submit(call)
+    harness.driver.pipeline.submit(call)
 
     def end(effects: Effects, _: Sequence[Input]) -> None:
         effects.reset_machine = True
         effects.events = [Event(notice) for notice in notices]
 
-    await stage.plays(lambda effects, inputs: None)
-    await stage.plays(end)
-    with pytest.raises(outcome, match=why):
+    await harness.run_step(lambda effects, inputs: None)
+    await harness.run_step(end)
+    with pytest.raises(outcome, match=message):
         await pending
-    assert not stage.failed
+    assert not harness.failed

@@ -1,4 +1,4 @@
-"""Unhappy ends: a bug, a full disk, a failed store, a handle closed while another is made."""
+"""How a group ends or recovers: after bugs, machine errors, store failures and concurrent closes."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ from tests.waiting import turns, until
 
 
 @pytest.mark.parametrize("where", ["in the core", "in the driver"])
-async def test_a_bug_ends_the_replica_at_once(
+async def test_internal_error_ends_group_at_once(
     world: World, monkeypatch: pytest.MonkeyPatch, where: str
 ) -> None:
-    """A core that stopped halfway through a step must not be stepped again, nor go on leading."""
+    """A core that stopped halfway through a step must not step again or keep leading."""
     node = await world.node()
     group = join(node)
     await group.when().online()
@@ -50,7 +50,7 @@ async def test_a_bug_ends_the_replica_at_once(
     else:
         monkeypatch.setattr(Driver, "_send", broken)
         monkeypatch.setattr(Driver, "_perform_effects", broken)
-    with pytest.raises(GroupTerminated) as error:  # and not: "certainly not done"
+    with pytest.raises(GroupTerminated) as error:  # Not `Offline`: the command may have been sent.
         await group.execute(Counter.Increment(1))
     assert isinstance(error.value.__cause__, InternalError)
     with pytest.raises(GroupTerminated):
@@ -59,7 +59,7 @@ async def test_a_bug_ends_the_replica_at_once(
     await group.close()
 
 
-async def test_a_group_that_ends_while_its_store_is_away_does_not_open_it_again(
+async def test_group_that_ends_during_backoff_does_not_reopen_store(
     world: World,
 ) -> None:
     group = join(await world.node())
@@ -72,8 +72,8 @@ async def test_a_group_that_ends_while_its_store_is_away_does_not_open_it_again(
     assert running.task.done()
 
 
-def test_an_interrupted_replica_does_not_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ctrl-C comes between a step and the write that it asked for. The loop is run on, as in a notebook."""
+def test_keyboard_interrupt_during_step_ends_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Ctrl-C arrives between a step and its write. The loop then runs again, as in a notebook."""
     loop = asyncio.new_event_loop()
     world = World()
 
@@ -86,27 +86,27 @@ def test_an_interrupted_replica_does_not_go_on(monkeypatch: pytest.MonkeyPatch) 
         await group.when().online()
         return group
 
-    async def give(group: CounterGroup) -> None:
+    async def submit(group: CounterGroup) -> None:
         await group.execute(Counter.Increment(1))
 
     group = loop.run_until_complete(begin())
     monkeypatch.setattr(Driver, "_perform_effects", interrupted)
     with pytest.raises(KeyboardInterrupt):
-        loop.run_until_complete(give(group))
+        loop.run_until_complete(submit(group))
     with pytest.raises(GroupTerminated) as error:
-        loop.run_until_complete(give(group))
+        loop.run_until_complete(submit(group))
     assert isinstance(error.value.__cause__, InternalError)
     loop.run_until_complete(world.close())
     loop.close()
 
 
 @pytest.mark.slow_variants
-@pytest.mark.parametrize("whose", ["ours", "the machine's", "the machine's, and no `Exception`"])
+@pytest.mark.parametrize("origin", ["mosaik", "machine", "machine cancelled"])
 @pytest.mark.parametrize("replayed", [False, True])
-async def test_an_error_in_a_later_turn_of_applying_ends_the_group(
-    world: World, monkeypatch: pytest.MonkeyPatch, whose: str, replayed: bool
+async def test_error_in_later_apply_turn_ends_group(
+    world: World, monkeypatch: pytest.MonkeyPatch, origin: str, replayed: bool
 ) -> None:
-    """What is applied in many turns, or after reads from the store, is under the same guard as the first."""
+    """Later turns, and turns after a read from the store, are guarded like the first."""
     monkeypatch.setattr(applier, "SLICE", 0.0)
     node, store = await world.node(), FakeStore()
     group = join(node, store, fast(bootstrap_expect=1))
@@ -117,7 +117,7 @@ async def test_an_error_in_a_later_turn_of_applying_ends_the_group(
     once: list[int] = []
     landed, apply = ProposalPipeline.on_applied, Counter.apply
 
-    def our_bug(
+    def mosaik_bug(
         pipeline: ProposalPipeline, entries: Sequence[Entry[Any]], results: Sequence[Any]
     ) -> None:
         if entries[-1].index > 500 and not once:
@@ -125,15 +125,17 @@ async def test_an_error_in_a_later_turn_of_applying_ends_the_group(
             raise IndexError("planted by the test")
         landed(pipeline, entries, results)
 
-    def its_bug(machine: Counter, command: Any, context: ApplyContext) -> int:
+    def machine_bug(machine: Counter, command: Any, context: ApplyContext) -> int:
         if context.cursor.index > 500:
-            raise (asyncio.CancelledError if "no" in whose else IndexError)("planted by the test")
+            raise (asyncio.CancelledError if "cancelled" in origin else IndexError)(
+                "planted by the test"
+            )
         return apply(machine, command, context)
 
-    if whose == "ours":
-        monkeypatch.setattr(ProposalPipeline, "on_applied", our_bug)
+    if origin == "mosaik":
+        monkeypatch.setattr(ProposalPipeline, "on_applied", mosaik_bug)
     else:
-        monkeypatch.setattr(Counter, "apply", its_bug)
+        monkeypatch.setattr(Counter, "apply", machine_bug)
     if replayed:
         group = join(node, store, fast(bootstrap_expect=1))
     waiting = group.when().committed().reaches(10_000)
@@ -145,16 +147,16 @@ async def test_an_error_in_a_later_turn_of_applying_ends_the_group(
 
     with pytest.raises(GroupTerminated) as error:
         await asyncio.wait_for(use(), 5)
-    assert isinstance(error.value.__cause__, InternalError if whose == "ours" else ApplyError)
+    assert isinstance(error.value.__cause__, InternalError if origin == "mosaik" else ApplyError)
     with pytest.raises(GroupTerminated):
         await waiting
     await group.close()
 
 
-async def test_a_machine_that_fails_at_every_start_is_named_at_every_call(
+async def test_machine_error_is_reported_before_store_has_closed(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Until its store has closed the group is not gone; nobody may be told meanwhile to try again."""
+    """Callers must not be told to retry while the store is still closing."""
     node, store = await world.node(), FakeStore()
     group = join(node, store, fast(bootstrap_expect=1))
     await group.when().online()
@@ -176,19 +178,19 @@ async def test_a_machine_that_fails_at_every_start_is_named_at_every_call(
     group = join(node, store, fast(bootstrap_expect=1))
     await failed.wait()
 
-    async def give() -> None:
+    async def submit() -> None:
         await group.execute(Counter.Increment(1))
 
-    told = asyncio.create_task(give())
-    await asyncio.wait([told], timeout=5)
+    submission = asyncio.create_task(submit())
+    await asyncio.wait([submission], timeout=5)
     closed.set()
     with pytest.raises(GroupTerminated) as error:
-        await told
+        await submission
     assert isinstance(error.value.__cause__, ApplyError)
     await group.close()
 
 
-async def test_a_log_that_could_not_be_forgotten_is_not_called_forgotten(
+async def test_leave_raises_when_log_cannot_be_deleted(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, _, groups = await formed(world)
@@ -204,7 +206,7 @@ async def test_a_log_that_could_not_be_forgotten_is_not_called_forgotten(
     await close_all(groups)
 
 
-async def test_a_removal_that_the_store_interrupted_may_have_happened(world: World) -> None:
+async def test_leave_interrupted_by_store_failure_is_outcome_unknown(world: World) -> None:
     _, stores, groups = await formed(world)
     other = next(i for i, group in enumerate(groups) if not group.is_leader)
     stores[other].gate.clear()
@@ -220,17 +222,17 @@ async def test_a_removal_that_the_store_interrupted_may_have_happened(world: Wor
     await close_all(groups)
 
 
-async def test_a_machine_that_fails_beside_its_store_ends_the_group_once(
+async def test_machine_error_stays_cause_when_closing_store_fails(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Closing the store fails, too, and must not be taken for the reason: it would be opened again."""
+    """If the store's error counted as the cause, the store would be reopened."""
     closed: list[OpenedLog] = []
     close = OpenedLog.close
 
     async def failing(opened: OpenedLog) -> None:
         await close(opened)
         closed.append(opened)
-        raise StorageFull("no room for the watermark")
+        raise StorageFull("no space for the watermark")
 
     monkeypatch.setattr(OpenedLog, "close", failing)
 
@@ -248,7 +250,7 @@ async def test_a_machine_that_fails_beside_its_store_ends_the_group_once(
     assert len(closed) == 1
 
 
-async def test_a_full_disk_is_told_to_callers(world: World) -> None:
+async def test_commands_fail_with_reason_while_disk_is_full(world: World) -> None:
     node = await world.node()
     store = FakeStore()
     group = join(node, store, fast(forward_timeout=0.3))
@@ -263,11 +265,11 @@ async def test_a_full_disk_is_told_to_callers(world: World) -> None:
         await group.execute(Counter.Increment(1))
     full.left = 0
     await group.when().online()
-    assert (await group.execute(Counter.Increment(1))).result == 2  # the unknown one was done
+    assert (await group.execute(Counter.Increment(1))).result == 2  # The unknown one was applied.
     await group.close()
 
 
-async def test_a_quorum_that_was_lost_before_the_store_failed_is_reported_back(
+async def test_quorum_restored_resolves_after_store_was_reopened(
     world: World,
 ) -> None:
     nodes, _, groups = await formed(world)
@@ -283,23 +285,23 @@ async def test_a_quorum_that_was_lost_before_the_store_failed_is_reported_back(
     await close_all(groups)
 
 
-async def test_joining_while_the_last_handle_closes_gives_one_that_lives(world: World) -> None:
+async def test_join_while_last_handle_closes_starts_new_run(world: World) -> None:
     nodes, stores, groups = await formed(world)
     leader = next(i for i, group in enumerate(groups) if group.is_leader)
     closing = asyncio.ensure_future(groups[leader].close())
     await turns()
-    again = join(nodes[leader], stores[leader], fast(bootstrap_expect=3))
+    second = join(nodes[leader], stores[leader], fast(bootstrap_expect=3))
     await closing
-    groups[leader] = again
-    await again.when().online()
-    assert (await again.execute(Counter.Increment(1))).result == 1
+    groups[leader] = second
+    await second.when().online()
+    assert (await second.execute(Counter.Increment(1))).result == 1
     await close_all(groups)
 
 
-async def test_a_machine_that_is_joined_again_holds_nothing_twice(world: World) -> None:
-    """The log is applied from its start each time, to a machine that remembers the last time."""
+async def test_rejoin_resets_machine_before_replay(world: World) -> None:
+    """Each run replays the whole log into a machine that still holds the previous run's state."""
     node, counter = await world.node(), Counter()
-    counter.apply(Counter.Increment(100), ApplyContext(Cursor(), 0, b""))  # before anybody joined
+    counter.apply(Counter.Increment(100), ApplyContext(Cursor(), 0, b""))  # Before any join.
     stage = node.groups.with_key(KEY).with_state_machine(counter).with_log_storage(FakeStore())
     builder = stage.with_consensus_config(fast(bootstrap_expect=1))
     for expected in (5, 10, 15):
@@ -308,7 +310,7 @@ async def test_a_machine_that_is_joined_again_holds_nothing_twice(world: World) 
             assert (await group.execute(Counter.Increment(5))).result == expected
 
 
-async def test_a_machine_that_cannot_be_emptied_is_named(world: World) -> None:
+async def test_error_in_reset_ends_group_and_names_machine(world: World) -> None:
     class Stubborn(Counter):
         def reset(self) -> None:
             raise LookupError("planted by the test")
@@ -319,42 +321,42 @@ async def test_a_machine_that_cannot_be_emptied_is_named(world: World) -> None:
             await group.when().online()
 
 
-async def test_closing_waits_for_the_end_however_often_it_is_asked(world: World) -> None:
+async def test_second_close_waits_for_end_after_first_was_cancelled(world: World) -> None:
     _, stores, groups = await formed(world)
     leader = next(i for i, group in enumerate(groups) if group.is_leader)
     stores[leader].gate.clear()
-    given = groups[leader].feed(Counter.Increment(1))
+    pending = groups[leader].feed(Counter.Increment(1))
     first = asyncio.ensure_future(groups[leader].close())
     await turns()
     first.cancel()
     await asyncio.wait([first])
-    again = asyncio.ensure_future(groups[leader].close())
+    second = asyncio.ensure_future(groups[leader].close())
     await turns(10)
-    assert not again.done(), "the store is still open"
+    assert not second.done(), "the store is still open"
     stores[leader].gate.set()
-    await again
+    await second
     assert groups[leader]._running.task.done()
-    await asyncio.gather(given, return_exceptions=True)
+    await asyncio.gather(pending, return_exceptions=True)
     await close_all(groups)
 
 
 @pytest.mark.slow
-async def test_a_departure_that_was_given_up_ends_the_group_when_it_comes(world: World) -> None:
+async def test_leave_that_timed_out_ends_group_when_removal_commits(world: World) -> None:
     nodes, stores, groups = await formed(world)
     leaving = next(i for i, group in enumerate(groups) if not group.is_leader)
     group = groups[leaving]
     session = await group.session()
     world.hub.isolate(nodes[leaving].peer)
-    with pytest.raises(OutcomeUnknown, match="leave: no answer"):
+    with pytest.raises(OutcomeUnknown, match="leave: no reply"):
         await group.leave()
     world.hub.heal()
 
     async def repeat(call: Callable[[], Awaitable[object]]) -> None:
-        while True:  # a held command may be applied before the removal is
+        while True:  # A held command may be applied before the removal.
             await call()
 
     for call in (lambda: session.execute(Counter.Increment(1)), group.session):
-        with pytest.raises(GroupTerminated, match="it was left"):
+        with pytest.raises(GroupTerminated, match="the node left it"):
             async with asyncio.timeout(10):
                 await repeat(call)
     await group.close()
@@ -362,10 +364,10 @@ async def test_a_departure_that_was_given_up_ends_the_group_when_it_comes(world:
     await close_all(groups)
 
 
-async def test_nothing_is_written_to_a_log_that_is_being_retired(
+async def test_driver_stops_before_log_is_deleted(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Another group may share the store, and the transaction."""
+    """A write to the deleted log could fail a transaction that another group shares."""
     running: list[bool] = []
     retire = OpenedLog.retire
 

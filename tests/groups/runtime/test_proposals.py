@@ -1,4 +1,4 @@
-"""Order and outcome of commands, with the leader and the log played by the test."""
+"""The order and outcome of commands in the proposal pipeline."""
 
 from __future__ import annotations
 
@@ -20,225 +20,223 @@ from mosaik.groups.runtime.proposals import (
 from mosaik.groups.runtime.request import VALIDATED_PER_TURN, WriteRequest
 from mosaik.primitives.entry import Entry, seal
 from mosaik.primitives.position import Applied, Index, IndexRange
-from tests.groups.runtime.pipeline_harness import A1, B2, Scene, outcome
+from tests.groups.runtime.pipeline_harness import A1, B2, PipelineHarness, outcome
 from tests.waiting import turns
 
 
-async def test_a_command_is_done_when_its_own_entry_is_applied() -> None:
-    scene = Scene()
-    one, two = scene.give("one"), scene.give("two")
-    token = scene.send()
-    assert scene.leader.flights == [(A1, token, [b"one", b"two"])]
-    scene.accepted(token, first=5, term=1, applied=4)
+async def test_command_resolves_when_its_entry_is_applied() -> None:
+    harness = PipelineHarness()
+    one, two = harness.submit("one"), harness.submit("two")
+    token = harness.send()
+    assert harness.leader.batches == [(A1, token, [b"one", b"two"])]
+    harness.accepted(token, first=5, term=1, applied=4)
     assert outcome(one) is None
-    scene.land(5, 1)
+    harness.apply(5, 1)
     assert outcome(one) == 5
     assert isinstance(one.result(), Applied)
     assert one.result().result == "r5"
     assert outcome(two) is None
-    scene.land(6, 1)
+    harness.apply(6, 1)
     assert outcome(two) == 6
-    assert len(scene.pipeline) == 0
+    assert len(harness.pipeline) == 0
 
 
-async def test_another_entry_in_its_place_is_no_success() -> None:
-    scene = Scene()
-    one, two = scene.give("one"), scene.give("two")
-    scene.accepted(scene.send(), first=5, term=1, applied=4)
-    scene.land(5, 1, 2)
+async def test_command_replaced_by_higher_term_is_offline() -> None:
+    harness = PipelineHarness()
+    one, two = harness.submit("one"), harness.submit("two")
+    harness.accepted(harness.send(), first=5, term=1, applied=4)
+    harness.apply(5, 1, 2)
     assert outcome(one) == 5
     assert outcome(two) is Offline
     assert two.exception().commands == ["two"]  # type: ignore[union-attr]  # it is an `Offline`
 
 
-async def test_the_planted_bug_that_trusts_the_index_reports_a_false_success() -> None:
+async def test_planted_bug_ignoring_term_reports_false_success() -> None:
     class TrustsTheIndex(ProposalPipeline):
         def on_applied(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
             same = [seal(e.kind, e.index, 1, 0, b"", 0) for e in entries]
             super().on_applied(same, results)
 
-    scene = Scene(TrustsTheIndex)
-    one = scene.give("one")
-    scene.accepted(scene.send(), first=5, term=1, applied=4)
-    scene.land(5, 2)  # somebody else's command
+    harness = PipelineHarness(TrustsTheIndex)
+    one = harness.submit("one")
+    harness.accepted(harness.send(), first=5, term=1, applied=4)
+    harness.apply(5, 2)  # Another leader's entry.
     assert outcome(one) == 5
 
 
-async def test_an_entry_of_an_older_term_in_its_place_is_no_success() -> None:
-    scene = Scene()
-    one = scene.give("one")
-    scene.accepted(scene.send(B2), first=5, term=2, applied=4)
-    scene.land(5, 1)
+async def test_command_replaced_by_lower_term_is_offline() -> None:
+    harness = PipelineHarness()
+    one = harness.submit("one")
+    harness.accepted(harness.send(B2), first=5, term=2, applied=4)
+    harness.apply(5, 1)
     assert outcome(one) is Offline
 
 
 @pytest.mark.parametrize(
     ("first", "term"), [(4, 1), (5, 2)], ids=["at an index that was applied", "of another term"]
 )
-async def test_an_answer_that_comes_too_late_to_tell_leaves_the_outcome_unknown(
-    first: int, term: int
-) -> None:
-    scene = Scene()
-    one, behind = scene.give("one"), scene.give("behind")
-    token = scene.send()
-    scene.accepted(token, first=first, term=term, applied=4)
-    scene.land(5, 1, 1)
+async def test_late_reply_makes_outcome_unknown(first: int, term: int) -> None:
+    harness = PipelineHarness()
+    one, behind = harness.submit("one"), harness.submit("behind")
+    token = harness.send()
+    harness.accepted(token, first=first, term=term, applied=4)
+    harness.apply(5, 1, 1)
     assert (outcome(one), outcome(behind)) == (OutcomeUnknown, OutcomeUnknown)
 
 
-async def test_the_planted_bug_that_takes_a_late_answer_denies_what_was_done() -> None:
-    """It may have been applied before the answer came; to say "certainly not done" would be a lie."""
+async def test_planted_bug_accepting_late_reply_rejects_applied_command() -> None:
+    """The command may have been applied before the reply arrived, so `Offline` would be false."""
 
     class Hasty(ProposalPipeline):
         def on_accepted(self, peer: bytes, token: int, first: int, term: int, applied: int) -> None:
             super().on_accepted(peer, token, first, term, applied=first - 1)
 
-    scene = Scene(Hasty)
-    one = scene.give("one")
-    scene.accepted(scene.send(), first=4, term=1, applied=4)
-    scene.land(5, 1)
+    harness = PipelineHarness(Hasty)
+    one = harness.submit("one")
+    harness.accepted(harness.send(), first=4, term=1, applied=4)
+    harness.apply(5, 1)
     assert outcome(one) is Offline
 
 
-async def test_who_was_not_asked_does_not_answer() -> None:
-    """Tokens are easily guessed: a member that does not lead could say that another's entry is ours."""
-    scene = Scene()
-    one = scene.give("one")
-    token = scene.send()
-    scene.pipeline.on_accepted(b"somebody else", token, 3, 1, 2)
-    scene.pipeline.on_refused(b"somebody else", token, "no")
-    scene.land(3, 1)
+async def test_reply_from_peer_other_than_leader_is_ignored() -> None:
+    """Tokens are easy to guess. Any member could otherwise claim that another entry is this command."""
+    harness = PipelineHarness()
+    one = harness.submit("one")
+    token = harness.send()
+    harness.pipeline.on_accepted(b"another peer", token, 3, 1, 2)
+    harness.pipeline.on_refused(b"another peer", token, "no")
+    harness.apply(3, 1)
     assert outcome(one) is None
-    scene.accepted(token, first=4, term=1, applied=3)
-    scene.land(4, 1)
+    harness.accepted(token, first=4, term=1, applied=3)
+    harness.apply(4, 1)
     assert outcome(one) == 4
 
 
-async def test_entries_before_it_change_nothing() -> None:
-    scene = Scene()
-    one = scene.give("one")
-    scene.accepted(scene.send(B2), first=5, term=2, applied=2)
-    scene.land(3, 1, 2)
+async def test_earlier_entries_do_not_decide_command() -> None:
+    harness = PipelineHarness()
+    one = harness.submit("one")
+    harness.accepted(harness.send(B2), first=5, term=2, applied=2)
+    harness.apply(3, 1, 2)
     assert outcome(one) is None
-    scene.land(5, 2)
+    harness.apply(5, 2)
     assert outcome(one) == 5
 
 
-async def test_a_refused_command_comes_back_and_so_does_all_behind_it() -> None:
-    scene = Scene()
-    one = scene.give("one")
-    first = scene.send()
-    two = scene.give("two")
-    second = scene.send()
-    three = scene.give("three")
-    scene.refused(first, "not the leader")
+async def test_refusal_rejects_command_and_all_queued_behind_it() -> None:
+    harness = PipelineHarness()
+    one = harness.submit("one")
+    first = harness.send()
+    two = harness.submit("two")
+    second = harness.send()
+    three = harness.submit("three")
+    harness.refused(first, "not the leader")
     assert outcome(one) is Offline
-    assert outcome(three) is Offline  # was given before the failure was known
+    assert outcome(three) is Offline  # It was submitted before the refusal arrived.
     assert outcome(two) is None
-    scene.refused(second, "not the leader")
+    harness.refused(second, "not the leader")
     assert outcome(two) is Offline
 
 
-async def test_a_leader_that_accepts_behind_a_refusal_gives_no_success() -> None:
-    """A leader refuses while it hands over, and may go on leading in the same term."""
-    scene = Scene()
-    one = scene.give("one")
-    first = scene.send()
-    two = scene.give("two")
-    second = scene.send()
-    scene.refused(first, "leadership is being handed over")
-    scene.accepted(second, first=5, term=1, applied=4)
-    scene.land(5, 1)
+async def test_batch_accepted_after_refusal_is_outcome_unknown() -> None:
+    """A leader refuses commands during a transfer. If that fails, it keeps leading in the same term."""
+    harness = PipelineHarness()
+    one = harness.submit("one")
+    first = harness.send()
+    two = harness.submit("two")
+    second = harness.send()
+    harness.refused(first, "leadership is being transferred")
+    harness.accepted(second, first=5, term=1, applied=4)
+    harness.apply(5, 1)
     assert outcome(one) is Offline
     assert outcome(two) is OutcomeUnknown
 
 
-async def test_a_refusal_that_overtakes_an_acceptance_concerns_only_what_is_behind_it() -> None:
-    """A leader refuses at once what he has no room for, or cannot read, while earlier commands wait."""
-    scene = Scene()
+async def test_refusal_that_overtakes_acceptance_fails_only_later_commands() -> None:
+    """A leader refuses excess or invalid batches at once, while earlier ones are still queued."""
+    harness = PipelineHarness()
     calls, tokens = list[Pending[Any]](), list[int]()
     for name in ("one", "two", "three"):
-        calls.append(scene.give(name))
-        tokens.append(scene.send())
-    scene.refused(tokens[1], "too much to do")
+        calls.append(harness.submit(name))
+        tokens.append(harness.send())
+    harness.refused(tokens[1], "overloaded")
     assert [outcome(call) for call in calls] == [None, Offline, None]
     for first, at in enumerate((0, 2), 5):
-        scene.accepted(tokens[at], first=first, term=1, applied=4)
-    scene.land(5, 1, 1)
+        harness.accepted(tokens[at], first=first, term=1, applied=4)
+    harness.apply(5, 1, 1)
     assert [outcome(call) for call in calls] == [5, Offline, OutcomeUnknown]
 
 
-async def test_what_is_given_behind_a_command_that_must_fail_fails_with_it() -> None:
-    """Else whoever gives the first one again would have them done in the other order."""
-    scene = Scene()
-    scene.give("one")
-    refused = scene.send()
-    two = scene.give("two")
-    doomed = scene.send()
-    scene.refused(refused, "leadership is being handed over")
-    three = scene.give("three")
-    scene.send()
-    assert len(scene.leader.flights) == 2, "it waits"
-    scene.accepted(doomed, first=5, term=1, applied=4)
+async def test_command_submitted_behind_failing_batch_fails_too() -> None:
+    """Otherwise a retry of the first command would be applied after the later one."""
+    harness = PipelineHarness()
+    harness.submit("one")
+    refused = harness.send()
+    two = harness.submit("two")
+    failing = harness.send()
+    harness.refused(refused, "leadership is being transferred")
+    three = harness.submit("three")
+    harness.send()
+    assert len(harness.leader.batches) == 2, "the third command is not sent"
+    harness.accepted(failing, first=5, term=1, applied=4)
     assert (outcome(two), outcome(three)) == (OutcomeUnknown, Offline)
-    four = scene.give("four")
-    scene.accepted(scene.send(), first=6, term=1, applied=5)
-    scene.land(6, 1)
+    four = harness.submit("four")
+    harness.accepted(harness.send(), first=6, term=1, applied=5)
+    harness.apply(6, 1)
     assert outcome(four) == 6
 
 
-async def test_the_planted_bug_without_dooming_breaks_the_order_of_calls() -> None:
-    class DoomsNothing(ProposalPipeline):
+async def test_planted_bug_not_failing_later_batches_breaks_order() -> None:
+    class FailsNothingLater(ProposalPipeline):
         def _fail_later(self, failed: object, reason: str) -> None:
-            """The bug."""
+            """Fail nothing."""
 
-    scene = Scene(DoomsNothing)
-    one = scene.give("one")
-    first = scene.send()
-    two = scene.give("two")
-    second = scene.send()
-    scene.refused(first, "leadership is being handed over")
-    scene.accepted(second, first=5, term=1, applied=4)
-    scene.land(5, 1)
+    harness = PipelineHarness(FailsNothingLater)
+    one = harness.submit("one")
+    first = harness.send()
+    two = harness.submit("two")
+    second = harness.send()
+    harness.refused(first, "leadership is being transferred")
+    harness.accepted(second, first=5, term=1, applied=4)
+    harness.apply(5, 1)
     assert (outcome(one), outcome(two)) == (Offline, 5)
 
 
-async def test_a_new_leader_gets_nothing_until_the_old_one_s_flights_are_decided() -> None:
-    scene = Scene()
-    one = scene.give("one")
-    scene.accepted(scene.send(A1), first=5, term=1, applied=4)
-    two = scene.give("two")
-    scene.send(B2)
-    assert len(scene.leader.flights) == 1
-    scene.land(5, 1)
-    scene.send(B2)
+async def test_new_leader_gets_no_batch_until_old_batches_are_decided() -> None:
+    harness = PipelineHarness()
+    one = harness.submit("one")
+    harness.accepted(harness.send(A1), first=5, term=1, applied=4)
+    two = harness.submit("two")
+    harness.send(B2)
+    assert len(harness.leader.batches) == 1
+    harness.apply(5, 1)
+    harness.send(B2)
     assert (outcome(one), outcome(two)) == (5, None)
-    assert scene.leader.flights[-1][0] == B2
+    assert harness.leader.batches[-1][0] == B2
 
 
-async def test_what_was_given_before_a_failure_fails_with_it() -> None:
-    scene = Scene()
-    scene.give("one")
-    scene.accepted(scene.send(A1), first=5, term=1, applied=4)
-    two = scene.give("two")
-    scene.send(B2)
-    scene.land(5, 2)
+async def test_queued_command_fails_when_earlier_one_is_replaced() -> None:
+    harness = PipelineHarness()
+    harness.submit("one")
+    harness.accepted(harness.send(A1), first=5, term=1, applied=4)
+    two = harness.submit("two")
+    harness.send(B2)
+    harness.apply(5, 2)
     assert outcome(two) is Offline
-    assert len(scene.leader.flights) == 1
+    assert len(harness.leader.batches) == 1
 
 
-async def test_a_broken_link_decides_only_what_was_not_answered() -> None:
-    scene = Scene()
-    one = scene.give("one")
-    scene.accepted(scene.send(), first=5, term=1, applied=4)
-    two = scene.give("two")
-    scene.send()
-    three = scene.give("three")
-    scene.pipeline.on_disconnected(b"somebody else")
+async def test_broken_link_fails_only_unanswered_and_queued_commands() -> None:
+    harness = PipelineHarness()
+    one = harness.submit("one")
+    harness.accepted(harness.send(), first=5, term=1, applied=4)
+    two = harness.submit("two")
+    harness.send()
+    three = harness.submit("three")
+    harness.pipeline.on_disconnected(b"another peer")
     assert outcome(two) is None
-    scene.pipeline.on_disconnected(b"a")
+    harness.pipeline.on_disconnected(b"a")
     assert (outcome(one), outcome(two), outcome(three)) == (None, OutcomeUnknown, Offline)
-    scene.land(5, 1)
+    harness.apply(5, 1)
     assert outcome(one) == 5
 
 
@@ -246,74 +244,76 @@ async def test_a_broken_link_decides_only_what_was_not_answered() -> None:
 async def test_command_without_a_reachable_leader_is_offline_after_the_timeout(
     leadership: LeaderTerm | None,
 ) -> None:
-    scene = Scene()
-    scene.leader.reachable = False
-    one, now = scene.give("one"), 10.0
+    harness = PipelineHarness()
+    harness.leader.reachable = False
+    one, now = harness.submit("one"), 10.0
     while outcome(one) is None:
-        while scene.pipeline.advance(leadership, now):
+        while harness.pipeline.advance(leadership, now):
             pass
-        last, now = now, scene.pipeline.deadline
+        last, now = now, harness.pipeline.deadline
         assert last < now
         assert (outcome(one) is Offline) == (last == 12.0)
-    assert scene.leader.flights == []
-    assert len(scene.pipeline) == 0
+    assert harness.leader.batches == []
+    assert len(harness.pipeline) == 0
 
 
-async def test_feed_is_answered_when_the_leader_has_appended() -> None:
-    scene = Scene()
-    one, many = scene.give("one", feed=True), scene.give("two", "three", feed=True)
-    scene.accepted(scene.send(), first=5, term=1, applied=4)
+async def test_feed_resolves_when_leader_has_appended() -> None:
+    harness = PipelineHarness()
+    one, many = harness.submit("one", feed=True), harness.submit("two", "three", feed=True)
+    harness.accepted(harness.send(), first=5, term=1, applied=4)
     assert (outcome(one), outcome(many)) == (Index(5), IndexRange(6, 7))
 
 
-async def test_a_batch_is_answered_with_its_range_and_results() -> None:
-    scene = Scene()
-    batch = scene.give("one", "two", "three")
-    scene.accepted(scene.send(), first=5, term=1, applied=4)
-    scene.land(5, 1, 1)
+async def test_execute_many_resolves_to_range_and_results() -> None:
+    harness = PipelineHarness()
+    batch = harness.submit("one", "two", "three")
+    harness.accepted(harness.send(), first=5, term=1, applied=4)
+    harness.apply(5, 1, 1)
     assert outcome(batch) is None
-    scene.land(7, 1)
+    harness.apply(7, 1)
     assert outcome(batch) == IndexRange(5, 7)
     assert isinstance(batch.result(), AppliedRange)
     assert batch.result().results == ["r5", "r6", "r7"]
 
 
-async def test_a_batch_of_which_a_part_is_done_is_not_called_undone() -> None:
-    scene = Scene()
-    batch = scene.give("one", "two", "three")
-    scene.accepted(scene.send(), first=5, term=1, applied=4)
-    scene.land(5, 1, 2)
+async def test_partly_applied_request_is_outcome_unknown() -> None:
+    harness = PipelineHarness()
+    batch = harness.submit("one", "two", "three")
+    harness.accepted(harness.send(), first=5, term=1, applied=4)
+    harness.apply(5, 1, 2)
     assert outcome(batch) is OutcomeUnknown
 
 
-async def test_a_batch_of_which_a_slice_is_accepted_is_not_called_undone() -> None:
-    scene = Scene()
-    batch = scene.give(*[f"c{n}" for n in range(MAX_BATCH_COMMANDS + 1)])
-    first = scene.send()
-    second = scene.send()
-    scene.accepted(first, first=5, term=1, applied=4)
-    scene.refused(second, "no")
+async def test_partly_accepted_request_is_outcome_unknown() -> None:
+    harness = PipelineHarness()
+    batch = harness.submit(*[f"c{n}" for n in range(MAX_BATCH_COMMANDS + 1)])
+    first = harness.send()
+    second = harness.send()
+    harness.accepted(first, first=5, term=1, applied=4)
+    harness.refused(second, "no")
     assert outcome(batch) is OutcomeUnknown
 
 
-async def test_a_batch_is_not_called_undone_while_a_slice_of_it_is_unanswered() -> None:
-    scene = Scene()
-    batch = scene.give(*[f"c{n}" for n in range(3 * MAX_BATCH_COMMANDS)])
-    first, second = scene.send(), scene.send()
-    scene.refused(first, "leadership is being handed over")
-    scene.accepted(second, first=5, term=1, applied=4)
+async def test_refused_request_with_unanswered_slice_is_outcome_unknown() -> None:
+    harness = PipelineHarness()
+    batch = harness.submit(*[f"c{n}" for n in range(3 * MAX_BATCH_COMMANDS)])
+    first, second = harness.send(), harness.send()
+    harness.refused(first, "leadership is being transferred")
+    harness.accepted(second, first=5, term=1, applied=4)
     assert outcome(batch) is OutcomeUnknown
 
 
-async def test_a_batch_that_is_refused_as_a_whole_comes_back_as_a_whole() -> None:
-    scene = Scene()
-    batch = scene.give(*[f"c{n}" for n in range(MAX_BATCH_COMMANDS)])
-    scene.refused(scene.send(), "no")
+async def test_wholly_refused_request_is_offline() -> None:
+    harness = PipelineHarness()
+    batch = harness.submit(*[f"c{n}" for n in range(MAX_BATCH_COMMANDS)])
+    harness.refused(harness.send(), "no")
     assert outcome(batch) is Offline
 
 
-def put_long(scene: Scene, commands: list[str], validated: list[str]) -> Pending[Any]:
-    """Gives a batch of which only the first commands are proven; ``validated`` takes down the rest."""
+def submit_long(
+    harness: PipelineHarness, commands: list[str], validated: list[str]
+) -> Pending[Any]:
+    """Submit a partly validated request. ``validated`` collects the commands validated later."""
     pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
 
     def validate(some: Sequence[str], payloads: Sequence[bytes]) -> None:
@@ -323,95 +323,93 @@ def put_long(scene: Scene, commands: list[str], validated: list[str]) -> Pending
         validated.extend(some)
 
     payloads = [each.encode() for each in commands]
-    scene.pipeline.submit(
+    harness.pipeline.submit(
         WriteRequest(commands, payloads, pending, many=True, feed=False, validate=validate)
     )
     return pending
 
 
-async def test_a_long_batch_is_proven_in_turns_of_its_own_and_keeps_its_place() -> None:
-    scene = Scene()
+async def test_long_request_is_validated_over_several_turns_and_keeps_order() -> None:
+    harness = PipelineHarness()
     commands, validated = [f"c{n}" for n in range(3 * VALIDATED_PER_TURN)], list[str]()
-    scene.give("before")
-    put_long(scene, commands, validated)
-    scene.give("after")
+    harness.submit("before")
+    submit_long(harness, commands, validated)
+    harness.submit("after")
     progress = [0]
-    while scene.pipeline.advance(A1, 0.0):
+    while harness.pipeline.advance(A1, 0.0):
         progress.append(len(validated))
         if len(validated) < 2 * VALIDATED_PER_TURN:
-            assert len(scene.leader.flights) == 1, "none is sent before all are proven"
+            assert len(harness.leader.batches) == 1, "nothing is sent before all are validated"
     assert max(b - a for a, b in pairwise(progress)) == VALIDATED_PER_TURN
-    sent = [payload for _, _, payloads in scene.leader.flights for payload in payloads]
+    sent = [payload for _, _, payloads in harness.leader.batches for payload in payloads]
     assert sent == [b"before", *(each.encode() for each in commands), b"after"]
 
 
-async def test_a_long_batch_with_a_bad_command_leaves_none_done_nor_what_was_given_after_it() -> (
-    None
-):
-    scene = Scene()
-    before = scene.give("before")
-    batch = put_long(scene, [f"c{n}" for n in range(2 * VALIDATED_PER_TURN)] + ["bad"], [])
-    after = scene.give("after")
-    while scene.pipeline.advance(A1, 0.0):
+async def test_invalid_command_rejects_long_request_and_later_ones() -> None:
+    harness = PipelineHarness()
+    before = harness.submit("before")
+    batch = submit_long(harness, [f"c{n}" for n in range(2 * VALIDATED_PER_TURN)] + ["bad"], [])
+    after = harness.submit("after")
+    while harness.pipeline.advance(A1, 0.0):
         pass
     assert (outcome(before), outcome(batch), outcome(after)) == (None, CodecError, Offline)
-    assert [payloads for _, _, payloads in scene.leader.flights] == [[b"before"]]
-    assert len(scene.pipeline) == 1
+    assert [payloads for _, _, payloads in harness.leader.batches] == [[b"before"]]
+    assert len(harness.pipeline) == 1
 
 
 @pytest.mark.parametrize(("count", "size"), [(MAX_BATCH_COMMANDS, 1), (6, MAX_BATCH_BYTES // 10)])
-async def test_a_batch_that_goes_into_one_flight_is_not_divided(count: int, size: int) -> None:
-    scene = Scene()
+async def test_request_that_fits_one_batch_is_not_split(count: int, size: int) -> None:
+    harness = PipelineHarness()
     for _ in range(5):
-        scene.give("x" * size)
+        harness.submit("x" * size)
     batch = ["y" * size] * count
-    scene.give(*batch)
-    scene.give("after")
-    while scene.pipeline.advance(A1, 0.0):
+    harness.submit(*batch)
+    harness.submit("after")
+    while harness.pipeline.advance(A1, 0.0):
         pass
-    assert [len(payloads) for _, _, payloads in scene.leader.flights][:2] in (
+    assert [len(payloads) for _, _, payloads in harness.leader.batches][:2] in (
         [5, count],
         [5, count + 1],
     )
 
 
-async def test_a_dissolved_history_hands_everything_back() -> None:
-    scene = Scene()
-    one = scene.give("one")
-    scene.accepted(scene.send(), first=5, term=1, applied=4)
-    two = scene.give("two")
-    scene.pipeline.reject_all("abandoned")
+async def test_reject_all_makes_every_command_offline() -> None:
+    harness = PipelineHarness()
+    one = harness.submit("one")
+    harness.accepted(harness.send(), first=5, term=1, applied=4)
+    two = harness.submit("two")
+    harness.pipeline.reject_all("abandoned")
     assert (outcome(one), outcome(two)) == (Offline, Offline)
 
 
-async def test_an_ended_group_answers_everybody() -> None:
-    scene = Scene()
-    one = scene.give("one")
-    scene.send()
-    two = scene.give("two")
-    scene.pipeline.fail_all(lambda: GroupTerminated("over"))
+async def test_fail_all_raises_error_for_every_command() -> None:
+    harness = PipelineHarness()
+    one = harness.submit("one")
+    harness.send()
+    two = harness.submit("two")
+    harness.pipeline.fail_all(lambda: GroupTerminated("over"))
     assert (outcome(one), outcome(two)) == (GroupTerminated, GroupTerminated)
-    assert len(scene.pipeline) == 0
+    assert len(harness.pipeline) == 0
 
 
-async def test_a_caller_that_gave_up_waiting_disturbs_nobody() -> None:
-    scene = Scene()
-    one, two = scene.give("one"), scene.give("two")
-    scene.accepted(scene.send(), first=5, term=1, applied=4)
+async def test_cancelled_request_does_not_affect_others() -> None:
+    harness = PipelineHarness()
+    one, two = harness.submit("one"), harness.submit("two")
+    harness.accepted(harness.send(), first=5, term=1, applied=4)
     one.cancel()
-    scene.land(5, 1, 1)
+    harness.apply(5, 1, 1)
     assert outcome(two) == 6
 
 
 async def test_pending_can_be_awaited_as_a_task_and_as_a_future() -> None:
-    scene = Scene()
-    one, two = scene.give("one"), scene.give("two")
+    harness = PipelineHarness()
+    one, two = harness.submit("one"), harness.submit("two")
     task = asyncio.create_task(one)
-    scene.accepted(scene.send(), first=5, term=1, applied=4)
-    scene.land(5, 1, 1)
+    harness.accepted(harness.send(), first=5, term=1, applied=4)
+    harness.apply(5, 1, 1)
     assert await task == 5
     assert await asyncio.wait_for(two, 1) == 6
-    abandoned = scene.give("three")
+    abandoned = harness.submit("three")
     waiting = asyncio.create_task(abandoned)
     await turns()
     waiting.cancel()

@@ -1,4 +1,4 @@
-"""Strong queries: answered by a state that has applied what the leader confirmed, or not at all."""
+"""Strong queries run only on a state that has applied the confirmed read index."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from mosaik.groups.results import Pending
 from mosaik.groups.runtime.reads import ReadQueue
 
 
-class Scene:
+class ReadHarness:
     def __init__(self, kind: type[ReadQueue] = ReadQueue) -> None:
         self.state = 0
-        self.later: list[Callable[[], None]] = []
-        self.reads = kind(self.answer, timeout=2.0, call_soon=self.later.append)
+        self.scheduled: list[Callable[[], None]] = []
+        self.reads = kind(self.evaluate, timeout=2.0, call_soon=self.scheduled.append)
 
-    def answer(self, query: Any) -> Any:
+    def evaluate(self, query: Any) -> Any:
         if query == "bad":
             raise KeyError(query)
         if query == "slow":
@@ -29,128 +29,130 @@ class Scene:
             return next(iter(()))
         return self.state
 
-    def ask(self, query: str = "?") -> Pending[Any]:
+    def submit(self, query: str = "?") -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
         self.reads.submit(query, pending)
         return pending
 
 
-async def test_an_answer_waits_for_the_confirmed_index() -> None:
-    scene = Scene()
-    one = scene.ask()
-    scene.reads.start_round(1, now=0.0, leadership="a")
-    scene.reads.on_applied(100)
-    assert not one.done()  # not confirmed yet
-    scene.reads.on_confirmed(1, index=5, applied=4)
-    assert not one.done()  # confirmed, and not applied yet
-    scene.state = 42
-    scene.reads.on_applied(5)
+async def test_query_waits_until_read_index_is_applied() -> None:
+    harness = ReadHarness()
+    one = harness.submit()
+    harness.reads.start_round(1, now=0.0, leadership="a")
+    harness.reads.on_applied(100)
+    assert not one.done()  # Not confirmed yet.
+    harness.reads.on_confirmed(1, index=5, applied=4)
+    assert not one.done()  # Confirmed, but not applied yet.
+    harness.state = 42
+    harness.reads.on_applied(5)
     assert one.result() == 42
 
 
-async def test_the_planted_bug_that_answers_before_it_applied_is_stale() -> None:
+async def test_planted_bug_ignoring_read_index_returns_stale_result() -> None:
     class Hasty(ReadQueue):
         def on_confirmed(self, token: int, index: int, applied: int) -> None:
             super().on_confirmed(token, 0, applied)
 
-    scene = Scene(Hasty)
-    one = scene.ask()
-    scene.reads.start_round(1, now=0.0, leadership="a")
-    scene.reads.on_confirmed(1, index=5, applied=4)
-    assert one.result() == 0  # what was acknowledged at 5 is missing
+    harness = ReadHarness(Hasty)
+    one = harness.submit()
+    harness.reads.start_round(1, now=0.0, leadership="a")
+    harness.reads.on_confirmed(1, index=5, applied=4)
+    assert one.result() == 0  # The command acknowledged at index 5 is missing.
 
 
-async def test_batches_are_confirmed_each_for_itself() -> None:
-    scene = Scene()
-    one, two = scene.ask(), scene.ask()
-    scene.reads.start_round(1, now=0.0, leadership="a")
-    three = scene.ask()
-    scene.reads.start_round(2, now=1.0, leadership="a")
-    scene.reads.on_refused(1, "no leader")
-    scene.reads.on_confirmed(2, index=0, applied=0)
+async def test_rounds_are_confirmed_independently() -> None:
+    harness = ReadHarness()
+    one, two = harness.submit(), harness.submit()
+    harness.reads.start_round(1, now=0.0, leadership="a")
+    three = harness.submit()
+    harness.reads.start_round(2, now=1.0, leadership="a")
+    harness.reads.on_refused(1, "no leader")
+    harness.reads.on_confirmed(2, index=0, applied=0)
     assert three.result() == 0
     assert not one.done()
-    scene.reads.expire(2.0)
+    harness.reads.expire(2.0)
     assert isinstance(one.exception(), QueryOffline)
     assert isinstance(two.exception(), QueryOffline)
     assert "no leader" in str(one.exception())
 
 
-async def test_refused_query_is_asked_again_and_waits_for_the_new_index() -> None:
-    scene = Scene()
-    one = scene.ask()
-    scene.reads.start_round(1, now=10.0, leadership="a")
-    assert scene.reads.due("a") == float("inf")
-    scene.reads.on_refused(1, "does not lead")
-    assert scene.reads.due(None) == float("inf")
-    assert scene.reads.due("b") < 10.0 < scene.reads.due("a") < 10.1
-    scene.reads.start_round(2, now=10.0, leadership="b")
-    scene.reads.on_confirmed(2, index=7, applied=6)
+async def test_refused_query_is_retried_and_waits_for_new_index() -> None:
+    harness = ReadHarness()
+    one = harness.submit()
+    harness.reads.start_round(1, now=10.0, leadership="a")
+    assert harness.reads.due("a") == float("inf")
+    harness.reads.on_refused(1, "does not lead")
+    assert harness.reads.due(None) == float("inf")
+    assert harness.reads.due("b") < 10.0 < harness.reads.due("a") < 10.1
+    harness.reads.start_round(2, now=10.0, leadership="b")
+    harness.reads.on_confirmed(2, index=7, applied=6)
     assert not one.done()
-    scene.state = 42
-    scene.reads.on_applied(7)
+    harness.state = 42
+    harness.reads.on_applied(7)
     assert one.result() == 42
 
 
-async def test_patience_ends() -> None:
-    scene = Scene()
-    one = scene.ask("what")
-    scene.reads.start_round(1, now=10.0, leadership="a")
-    assert scene.reads.deadline == 12.0
-    scene.reads.expire(11.9)
+async def test_query_fails_after_timeout() -> None:
+    harness = ReadHarness()
+    one = harness.submit("what")
+    harness.reads.start_round(1, now=10.0, leadership="a")
+    assert harness.reads.deadline == 12.0
+    harness.reads.expire(11.9)
     assert not one.done()
-    scene.reads.expire(12.0)
+    harness.reads.expire(12.0)
     error = one.exception()
     assert isinstance(error, QueryOffline)
     assert error.query == "what"
-    scene.reads.on_confirmed(1, index=0, applied=0)  # too late, and harmless
+    harness.reads.on_confirmed(1, index=0, applied=0)  # A late confirmation is ignored.
 
 
-async def test_a_query_that_raises_fails_its_caller_only() -> None:
-    scene = Scene()
-    bad, good = scene.ask("bad"), scene.ask()
-    scene.reads.start_round(1, now=0.0, leadership="a")
-    scene.reads.on_confirmed(1, index=0, applied=0)
+async def test_error_in_query_fails_only_its_caller() -> None:
+    harness = ReadHarness()
+    bad, good = harness.submit("bad"), harness.submit()
+    harness.reads.start_round(1, now=0.0, leadership="a")
+    harness.reads.on_confirmed(1, index=0, applied=0)
     assert isinstance(bad.exception(), KeyError)
     assert good.result() == 0
 
 
-async def test_a_query_for_which_nothing_is_left_fails_its_caller_only() -> None:
-    """No future takes a StopIteration; raised out of the replica's own turn it would end the group."""
-    scene = Scene()
-    empty, good = scene.ask("nothing left"), scene.ask()
-    scene.reads.start_round(1, now=0.0, leadership="a")
-    scene.reads.on_confirmed(1, index=0, applied=0)
+async def test_stop_iteration_in_query_fails_only_its_caller() -> None:
+    """A future rejects StopIteration. That error, raised in the driver's turn, would end the group."""
+    harness = ReadHarness()
+    empty, good = harness.submit("nothing left"), harness.submit()
+    harness.reads.start_round(1, now=0.0, leadership="a")
+    harness.reads.on_confirmed(1, index=0, applied=0)
     error = empty.exception()
     assert isinstance(error, RuntimeError)
     assert isinstance(error.__cause__, StopIteration)
     assert good.result() == 0
 
 
-async def test_the_end_answers_everybody() -> None:
-    scene = Scene()
-    one = scene.ask()
-    scene.reads.start_round(1, now=0.0, leadership="a")
-    two = scene.ask()
-    scene.reads.fail_all(lambda: GroupTerminated("over"))
+async def test_fail_all_raises_error_for_every_query() -> None:
+    harness = ReadHarness()
+    one = harness.submit()
+    harness.reads.start_round(1, now=0.0, leadership="a")
+    two = harness.submit()
+    harness.reads.fail_all(lambda: GroupTerminated("over"))
     assert isinstance(one.exception(), GroupTerminated)
     assert isinstance(two.exception(), GroupTerminated)
 
 
-async def test_slow_answers_do_not_hold_up_the_loop_together() -> None:
-    """And what waits is not answered by a machine that has begun anew meanwhile."""
-    scene = Scene()
-    asked = [scene.ask("slow") for _ in range(3)]
-    scene.reads.start_round(1, now=0.0, leadership="a")
-    scene.reads.on_confirmed(1, 5, 5)
-    assert [each.done() for each in asked] == [True, False, False]
-    scene.reads.on_applied(6)
-    assert [each.done() for each in asked] == [True, False, False], "this turn has had its slow one"
-    assert len(scene.later) == 1, "it is asked for once"
-    scene.later.pop()()
-    assert [each.done() for each in asked] == [True, True, False]
-    scene.reads.on_machine_reset()
-    scene.later.pop()()
-    assert not asked[2].done()
-    scene.reads.on_applied(5)
-    assert asked[2].done()
+async def test_slow_queries_are_spread_over_turns() -> None:
+    """A query that is still waiting must not run on a machine that was reset meanwhile."""
+    harness = ReadHarness()
+    queries = [harness.submit("slow") for _ in range(3)]
+    harness.reads.start_round(1, now=0.0, leadership="a")
+    harness.reads.on_confirmed(1, 5, 5)
+    assert [each.done() for each in queries] == [True, False, False]
+    harness.reads.on_applied(6)
+    assert [each.done() for each in queries] == [True, False, False], (
+        "this turn's time slice is used up"
+    )
+    assert len(harness.scheduled) == 1, "the continuation is scheduled once"
+    harness.scheduled.pop()()
+    assert [each.done() for each in queries] == [True, True, False]
+    harness.reads.on_machine_reset()
+    harness.scheduled.pop()()
+    assert not queries[2].done()
+    harness.reads.on_applied(5)
+    assert queries[2].done()

@@ -43,17 +43,17 @@ async def test_online_after_a_restart_of_all_nodes_includes_the_replay(
     await close_all(groups)
 
 
-@pytest.mark.parametrize("who", ["new member", "observer", "restarted observer"])
+@pytest.mark.parametrize("role", ["new member", "observer", "restarted observer"])
 async def test_online_includes_the_backlog_and_resolves_under_steady_writes(
-    world: World, who: str
+    world: World, role: str
 ) -> None:
     config = fast(**TIMEOUTS)
     leader = join(await world.node(), config=config)
     await leader.when().online()
     node, store = await world.node(), FakeStore()
-    if "observer" in who:
+    if "observer" in role:
         config = config.with_leadership(Observer())
-    if "restarted" in who:
+    if "restarted" in role:
         async with join(node, store, config) as earlier:
             await earlier.when().online()
     await leader.execute_many([ONE] * COMMANDS)
@@ -63,7 +63,7 @@ async def test_online_includes_the_backlog_and_resolves_under_steady_writes(
         while not seen.done():
             await leader.execute(Counter.Increment(0))
     assert seen.result() == COMMANDS
-    assert who == "new member" or not late.when().voter().done()
+    assert role == "new member" or not late.when().voter().done()
     await close_all([late, leader])
 
 
@@ -71,7 +71,7 @@ async def test_inspect_reports_offline_until_the_log_is_applied(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def stalled(target: int, began: float | None = None) -> None:
-        """Applies nothing."""
+        """Apply nothing."""
 
     group = join(await world.node())
     with monkeypatch.context() as patch:

@@ -1,4 +1,4 @@
-"""What callers see when a history ends: it was dissolved, or a majority forgot it."""
+"""What callers see when a cluster is abandoned or lost, or a shared store fails."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from tests.waiting import until
 pytestmark = pytest.mark.usefixtures("short_claim_timeout")
 
 
-async def test_a_history_without_commands_gives_way_to_one_with(world: World) -> None:
-    """Two nodes that began apart meet: the one that holds nothing joins the other."""
+async def test_empty_cluster_is_abandoned_for_cluster_with_commands(world: World) -> None:
+    """Two nodes bootstrap separately and then meet. The one without commands joins the other."""
     nodes = [await world.node(), await world.node()]
     world.hub.separate(nodes[0].peer, nodes[1].peer)
     groups = [join(node) for node in nodes]
@@ -33,10 +33,10 @@ async def test_a_history_without_commands_gives_way_to_one_with(world: World) ->
     await close_all(groups)
 
 
-async def test_two_histories_with_commands_stay_apart(
+async def test_two_clusters_with_commands_stay_separate(
     world: World, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Neither may be given up, so each goes on for itself and says so."""
+    """Neither can be abandoned, so both keep running and log the divergence."""
     nodes = [await world.node(), await world.node()]
     world.hub.separate(nodes[0].peer, nodes[1].peer)
     groups = [join(node) for node in nodes]
@@ -50,8 +50,8 @@ async def test_two_histories_with_commands_stay_apart(
     await close_all(groups)
 
 
-async def test_when_a_majority_forgot_the_rest_refuses_writes(world: World) -> None:
-    """In memory, two of three restart: what they acknowledged cannot be vouched for any more."""
+async def test_survivor_refuses_writes_after_volatile_majority_restarts(world: World) -> None:
+    """Two of three in-memory voters restart, so acknowledged commands may be lost."""
     nodes = [await world.node(durable=False) for _ in range(3)]
     config = fast(bootstrap_expect=3)
     groups = [join(node, FakeStore(durable=False), config) for node in nodes]
@@ -71,8 +71,8 @@ async def test_when_a_majority_forgot_the_rest_refuses_writes(world: World) -> N
     await close_all([survivor, *again])
 
 
-async def test_a_poisoned_store_concerns_every_group_in_it(world: World) -> None:
-    """The one that wrote nothing lets go of it too, or the other could never open it again."""
+async def test_poisoned_store_is_reopened_by_every_group_in_it(world: World) -> None:
+    """The idle group must release the store too, or the other could never reopen it."""
     node = await world.node()
     store = FakeStore()
     one = join(node, store)

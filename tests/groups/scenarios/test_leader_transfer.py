@@ -18,13 +18,13 @@ from tests.groups.fakes import FakeStore, World, fast
 from tests.groups.test_group import CounterGroup, close_all, join, settle
 from tests.waiting import turns, until
 
-#: Timeouts are long, so that no election happens but the planned one.
+#: Long timeouts ensure that the planned election is the only one.
 CONFIG = fast(bootstrap_expect=3, election_timeout=5.0, forward_timeout=10.0, query_timeout=10.0)
 ONE = Counter.Increment(1)
 
 
 async def cluster(world: World, *, durable: bool = True) -> list[CounterGroup]:
-    """The leader, two followers and an observer."""
+    """Return the leader, two followers and an observer."""
     groups = [join(await world.node(), FakeStore(durable=durable), CONFIG) for _ in range(3)]
     await settle(groups)
     groups.sort(key=lambda group: not group.is_leader)
@@ -37,7 +37,7 @@ async def cluster(world: World, *, durable: bool = True) -> list[CounterGroup]:
 
 
 async def submit_until(stop: asyncio.Event, group: CounterGroup) -> int:
-    """Submits all kinds of calls, one in each turn of the event loop; returns the number of commands."""
+    """Submit every kind of call, one per turn of the event loop. Return the number of commands."""
     session, count = await group.session(), 0
     kinds: list[tuple[int, Callable[[], Any]]] = [
         (1, lambda: group.execute(ONE)),
@@ -76,7 +76,7 @@ async def test_leader_change_under_load_applies_every_command_once(world: World,
     await asyncio.gather(*own)
     total = 700 + sum(await writers)
     for group in staying:
-        await group.execute(Counter.Increment(0))  # follows this node's fed commands
+        await group.execute(Counter.Increment(0))  # Waits for this node's fed commands.
     assert await groups[3].query(Counter.Value()) == total
     await close_all(groups)
 
@@ -84,7 +84,7 @@ async def test_leader_change_under_load_applies_every_command_once(world: World,
 def delay(
     monkeypatch: pytest.MonkeyPatch, receiver: CounterGroup, sender: CounterGroup
 ) -> list[Callable[[], None]]:
-    """Delays all messages from one node to another; the list gets a function that delivers each."""
+    """Hold back all messages from one node to another. Return a live list of delivery functions."""
     receive, delayed = receiver._driver.on_message, list[Callable[[], None]]()
 
     def received(bond: Bond, message: BondEvent) -> None:
@@ -109,7 +109,7 @@ async def test_command_that_a_closing_leader_never_read_is_applied_once(
     await close_all(groups)
 
 
-async def test_command_succeeds_when_the_new_leader_s_commit_overtakes_the_answer(
+async def test_command_succeeds_when_commit_of_new_leader_overtakes_reply(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     groups = await cluster(world)
@@ -143,7 +143,7 @@ async def test_closing_the_node_while_a_handle_closes_completes_the_transfer(
     await close_all(groups)
 
 
-async def test_call_during_the_node_s_shutdown_is_rejected_at_once(world: World) -> None:
+async def test_call_during_node_shutdown_is_rejected_at_once(world: World) -> None:
     node = await world.node()
     group = join(node)
     await group.when().online()
@@ -164,7 +164,7 @@ def drop(handles: list[CounterGroup]) -> None:
 
 
 @pytest.mark.parametrize("threaded", [False, True], ids=["on the loop", "in a thread"])
-async def test_dropping_the_leader_s_last_handle_transfers_leadership(
+async def test_dropping_last_handle_of_leader_transfers_leadership(
     world: World, threaded: bool
 ) -> None:
     groups = await cluster(world)
@@ -206,7 +206,7 @@ async def test_handles_of_one_running_group_are_equal(world: World) -> None:
     handles = [second]
     del second
     drop(handles)
-    await first.when().online()  # one handle keeps it running
+    await first.when().online()  # One handle keeps it running.
     await close_all([first, elsewhere])
     later: Group[Any, Any, Any] = join(node, store)
     assert later != first

@@ -1,4 +1,4 @@
-"""A group whose leader changes under load answers as one server would that does one thing at a time."""
+"""A group stays linearizable while its leader changes under load."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ def join(node: FakeNode) -> AnyGroup:
 
 
 class Recorder:
-    """Clients of a group, and what they saw.
+    """Concurrent clients of a group, and the history of their operations.
 
     Attributes:
-        history: of all of them.
-        changes: when each change of leaders began and ended, on the history's clock.
-        stop: set when they have done enough.
+        history: The operations of all clients.
+        changes: The start and end of each leader change, on the history's clock.
+        stop: Set when the clients should finish.
     """
 
     def __init__(self, groups: list[AnyGroup], seed: int) -> None:
@@ -78,7 +78,7 @@ class Recorder:
                 self.history.mark_unknown(operation)
             except MosaikError:
                 self.history.discard(operation)
-                await asyncio.sleep(0.005)  # nobody to ask; not to spin while there is none
+                await asyncio.sleep(0.005)  # Avoid spinning while there is no leader.
             else:
                 self.history.end(operation, found)
 
@@ -86,7 +86,7 @@ class Recorder:
         return len(self.history) >= count
 
     async def run(self, world: World, nodes: list[FakeNode]) -> list[Operation]:
-        """Works until the leader has changed often enough: it hands over, or is cut off."""
+        """Run the clients through several leader changes, alternating transfer and isolation."""
         async with asyncio.timeout(30), asyncio.TaskGroup() as tasks:
             for number in range(CLIENTS):
                 tasks.create_task(self.client(number))
@@ -120,15 +120,15 @@ async def recorded(world: World, seed: int) -> tuple[list[Operation], list[tuple
 
 
 @pytest.mark.parametrize("seed", range(2))
-async def test_every_history_has_an_order(world: World, seed: int) -> None:
+async def test_history_with_leader_changes_is_linearizable(world: World, seed: int) -> None:
     operations, changes = await recorded(world, seed)
     print(f"{len(operations)} operations, {sum(e.ended is None for e in operations)} unknown")
     assert_not_vacuous(operations, changes, is_read=is_read, is_exchange=is_exchange)
     assert_linearizable_and_stale_read_caught(operations)
 
 
-async def test_the_planted_bug_that_reads_from_its_own_copy_is_found(world: World) -> None:
-    """A strong read that is answered like a weak one."""
+async def test_planted_bug_with_local_strong_reads_is_detected(world: World) -> None:
+    """With the bug, a strong query is served like a weak one."""
     query: Callable[..., Any] = getattr(Group, "query")  # noqa: B009 - its type has parameters
 
     def weak(self: AnyGroup, asked: Any, _consistency: Any = None) -> Any:
@@ -140,4 +140,4 @@ async def test_the_planted_bug_that_reads_from_its_own_copy_is_found(world: Worl
             operations, _ = await recorded(world, seed + 10)
         if check_linearizable(operations, MapModel()):
             return
-    raise AssertionError("five histories of stale reads, and none was found")
+    raise AssertionError("no stale read was detected in five histories")

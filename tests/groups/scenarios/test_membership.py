@@ -1,4 +1,4 @@
-"""Replacing voters that said goodbye, and durable and volatile groups, through the public API."""
+"""Replacement of voters that shut down, and groups that mix durable and volatile replicas."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.groups.fakes import KEY, FakeStore, World, fast
 from tests.groups.test_group import CounterGroup, close_all, formed, join, voters
 from tests.waiting import until
 
-#: Seconds; no test lasts long enough for this timeout to help.
+#: A timeout, in seconds, that no test reaches.
 NEVER = 3600.0
 
 

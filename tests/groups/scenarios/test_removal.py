@@ -1,4 +1,4 @@
-"""One member removes another one for good."""
+"""`Group.remove`: one member removes another permanently."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from tests.waiting import until
 
 
 def members(group: CounterGroup) -> list[bytes]:
-    """Who belongs to the group, as this node knows."""
+    """Return the members in this node's configuration."""
     view = group._driver.view
     assert view is not None
     return [member.replica.peer for member in view.configuration.members]
 
 
-async def test_a_dead_peer_can_be_removed(world: World) -> None:
+async def test_remove_takes_crashed_follower_out_of_voters(world: World) -> None:
     nodes, groups = await formed(world)
     victim = next(i for i, group in enumerate(groups) if not group.is_leader)
     rest = [group for i, group in enumerate(groups) if i != victim]
@@ -29,8 +29,8 @@ async def test_a_dead_peer_can_be_removed(world: World) -> None:
     await close_all(groups)
 
 
-async def test_a_member_that_is_behind_removes_whom_it_has_not_heard_of(world: World) -> None:
-    """By its own configuration that one is nobody yet, and another one might be whom he was before."""
+async def test_remove_on_lagging_node_catches_up_first(world: World) -> None:
+    """The node's stale configuration does not list the peer yet."""
     nodes, groups = await formed(world)
     leader = next(group for group in groups if group.is_leader)
     behind = next(i for i, group in enumerate(groups) if not group.is_leader)
@@ -46,8 +46,8 @@ async def test_a_member_that_is_behind_removes_whom_it_has_not_heard_of(world: W
     await close_all([*groups, joined])
 
 
-async def test_a_leader_that_has_just_died_can_be_removed_at_once(world: World) -> None:
-    """The others still believe in it, and have to elect another one first."""
+async def test_remove_of_just_crashed_leader_waits_for_election(world: World) -> None:
+    """The others still consider it the leader, and must elect another one first."""
     nodes, groups = await formed(world)
     dead = next(i for i, group in enumerate(groups) if group.is_leader)
     rest = [group for i, group in enumerate(groups) if i != dead]
@@ -58,10 +58,10 @@ async def test_a_leader_that_has_just_died_can_be_removed_at_once(world: World) 
     await close_all(groups)
 
 
-async def test_who_would_remove_himself_is_told_to_leave(world: World) -> None:
+async def test_remove_of_own_node_is_refused_with_hint(world: World) -> None:
     nodes, groups = await formed(world)
     other = next(i for i, group in enumerate(groups) if not group.is_leader)
-    with pytest.raises(GroupError, match=r"by leave\(\)"):
+    with pytest.raises(GroupError, match=r"use leave\(\)"):
         await groups[other].remove(nodes[other].peer)
     await groups[other].execute(Counter.Increment(1))
     assert len(voters(groups[other])) == 3

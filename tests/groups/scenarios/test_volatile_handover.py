@@ -1,4 +1,4 @@
-"""What a group keeps when a node that closes held it in memory."""
+"""A volatile voter that closes passes the group's state on to a durable replica."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ from tests.groups.test_group import join, voters
 from tests.waiting import until
 
 
-async def test_the_only_voter_waits_for_a_disk_that_is_just_starting_again(world: World) -> None:
-    """Both are restarted one after the other, as for a new version."""
+async def test_closing_sole_volatile_voter_waits_for_restarting_durable_learner(
+    world: World,
+) -> None:
+    """Both nodes restart one after the other, as in a rolling upgrade."""
     first, second, disk = await world.node(durable=False), await world.node(), FakeStore()
     config = fast(election_timeout=1.0)
     memory = join(first, FakeStore(durable=False), config)

@@ -1,4 +1,4 @@
-"""Groups on real links and real stores: what was acknowledged is there after a new start."""
+"""Groups on real links and stores keep acknowledged commands across restarts."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def join(
     )
 
 
-async def test_what_was_acknowledged_is_found_again(backend: str, tmp_path: Path) -> None:
+async def test_acknowledged_commands_survive_restart(backend: str, tmp_path: Path) -> None:
     for start in range(3):
         async with Network("test", data_dir=tmp_path) as network, join(network, backend) as group:
             await group.when().online()
@@ -59,7 +59,7 @@ async def test_two_groups_share_one_store(backend: str, tmp_path: Path) -> None:
                 await group.close()
 
 
-async def test_a_changed_parameter_never_starts_an_empty_log(backend: str, tmp_path: Path) -> None:
+async def test_join_with_changed_parameter_is_refused(backend: str, tmp_path: Path) -> None:
     async with Network("test", data_dir=tmp_path) as network:
         async with join(network, backend) as group:
             await group.when().online()
@@ -88,7 +88,7 @@ async def test_join_is_refused_after_the_backend_was_changed(
             await another_group.when().online()
 
 
-async def test_another_node_s_store_is_refused(tmp_path: Path) -> None:
+async def test_store_of_another_node_is_refused(tmp_path: Path) -> None:
     pytest.importorskip("lmdb")
     url = f"lmdb://{tmp_path}/store"
     async with Network("test", data_dir=tmp_path / "one") as one, join(one, url) as group:
@@ -103,7 +103,7 @@ async def test_another_node_s_store_is_refused(tmp_path: Path) -> None:
         assert isinstance(ended.value.__cause__, StorageMismatch)
 
 
-async def test_a_misspelt_store_says_what_there_is(tmp_path: Path) -> None:
+async def test_unknown_backend_error_lists_known_ones(tmp_path: Path) -> None:
     async with Network("test", data_dir=tmp_path) as network, join(network, "lmbd") as group:
         with pytest.raises(GroupTerminated, match="lmdb") as ended:
             await group.when().online()

@@ -1,4 +1,4 @@
-"""Entries that were acknowledged and rot: a replica gets them back from its peers, and counts no sooner."""
+"""A replica repairs corrupt acknowledged entries from its peers before it takes part again."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ COMMANDS = 12
 
 
 class Engine(DiskEngine):
-    """On a store that does not outlive its process a node leaves when it closes."""
+    """An engine that claims durability. On a volatile store, a node would leave when it closes."""
 
     def describe(self) -> Description:
         return replace(super().describe(), capabilities=frozenset({Capability.KILL_SAFE}))
@@ -53,7 +53,7 @@ class Site:
         self.store.close()
 
     def flip(self, index: int) -> None:
-        """Changes a bit of the row that holds an entry."""
+        """Flip a bit in the segment that holds an entry."""
         [log] = {log for log, first in self.disk.cache if first > 0}
         first = max(at for each, at in self.disk.cache if each == log and at <= index)
         blob = bytearray(self.disk.cache[log, first])
@@ -62,8 +62,8 @@ class Site:
         self.disk.cache[log, first] = bytes(blob)
 
 
-async def counted(world: World, path: Path, members: int) -> list[Site]:
-    """Nodes that have counted to `COMMANDS`, and have stopped."""
+async def stopped_sites(world: World, path: Path, members: int) -> list[Site]:
+    """Return stopped nodes that have counted to `COMMANDS`."""
     sites = [Site(await world.node(), path / str(n), members) for n in range(members)]
     groups = [site.join() for site in sites]
     await settle(groups)
@@ -74,8 +74,8 @@ async def counted(world: World, path: Path, members: int) -> list[Site]:
     return sites
 
 
-async def count_on(sites: list[Site]) -> int:
-    """Starts the nodes again, and requires that nothing is missing at any; answers the last index."""
+async def restart_and_check(sites: list[Site]) -> int:
+    """Restart the nodes, check that none lacks a command, and return the last index."""
     groups = [site.join() for site in sites]
     await settle(groups)
     applied = await groups[0].execute(Counter.Increment(1))
@@ -86,17 +86,19 @@ async def count_on(sites: list[Site]) -> int:
     return applied
 
 
-async def test_two_of_three_get_back_what_rotted(world: World, tmp_path: Path) -> None:
-    """Whoever of the two went last has what the third one lacks."""
-    sites = await counted(world, tmp_path, 3)
+async def test_two_of_three_replicas_repair_different_corrupt_entries(
+    world: World, tmp_path: Path
+) -> None:
+    """The third replica alone may lack entries that only the corrupt two have."""
+    sites = await stopped_sites(world, tmp_path, 3)
     sites[0].flip(5)
     sites[1].flip(9)
-    applied = await count_on(sites)
+    applied = await restart_and_check(sites)
     logs: list[object] = []
     for site in sites:
         store = open_disk(site.disk, site.path, peer=site.node.peer)
-        [whose] = store.logs()
-        log = store.log(whose)
+        [log_identity] = store.logs()
+        log = store.log(log_identity)
         assert log.suspect is None
         logs.append(log.get_range(1, applied))
         store.close()
@@ -104,13 +106,12 @@ async def test_two_of_three_get_back_what_rotted(world: World, tmp_path: Path) -
 
 
 @pytest.mark.slow
-async def test_it_waits_for_others_who_lack_something_too(
+async def test_repair_keeps_waiting_while_no_peer_participates(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Machines start one after the other. To go on without the entry would help nobody before there is one
-    that is whole; afterwards these two could never elect anybody."""
+    """The nodes start one after another. If the first gave up early, neither could ever be elected."""
     monkeypatch.setattr(repair_fetch, "PEER_WAIT", 1.0)
-    sites = (await counted(world, tmp_path, 3))[:2]
+    sites = (await stopped_sites(world, tmp_path, 3))[:2]
     sites[0].flip(5)
     sites[1].flip(9)
     first = sites[0].join()
@@ -123,10 +124,10 @@ async def test_it_waits_for_others_who_lack_something_too(
 
 
 @pytest.mark.slow
-async def test_who_goes_on_without_an_entry_still_lends_what_lies_behind_it(
+async def test_replica_that_gave_up_still_serves_entries_after_corrupt_one(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The third one is whole, and was away when these were committed: it lacks nothing that it knows of."""
+    """The third replica is intact, but was offline when these entries were committed."""
     monkeypatch.setattr(repair_fetch, "PEER_WAIT", 0.5)
     sites = [Site(await world.node(), tmp_path / str(n), 3) for n in range(3)]
     groups = [site.join() for site in sites]
@@ -141,7 +142,7 @@ async def test_who_goes_on_without_an_entry_still_lends_what_lies_behind_it(
     sites[0].flip(last - 5)
     sites[1].flip(last - 1)
     first, third = sites[0].join(), sites[2].join()
-    await until(lambda: first._driver.view is not None)  # it has given up, and goes on without
+    await until(lambda: first._driver.view is not None)  # It has given up the repair.
     second = sites[1].join()
     for group in (first, second, third):
         await group.when().online()
@@ -149,40 +150,40 @@ async def test_who_goes_on_without_an_entry_still_lends_what_lies_behind_it(
     await close_all([first, second, third])
 
 
-async def test_what_nobody_gives_back_a_leader_supplies(
+async def test_leader_resends_entries_when_repair_fails(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def keep(*_: object) -> None:
-        """Gives nothing."""
+    def serve_nothing(*_: object) -> None:
+        """Serve nothing."""
 
     monkeypatch.setattr(repair_fetch, "PEER_WAIT", 0.1)
-    monkeypatch.setattr(RepairFetcher, "_serve", keep)
-    sites = await counted(world, tmp_path, 3)
+    monkeypatch.setattr(RepairFetcher, "_serve", serve_nothing)
+    sites = await stopped_sites(world, tmp_path, 3)
     sites[0].flip(5)
-    await count_on(sites)
+    await restart_and_check(sites)
 
 
-async def test_what_is_damaged_before_it_comes_back_with_an_entry(
+async def test_repair_includes_earlier_corrupt_entries(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Whoever reads the newest configuration first meets the later one of two first."""
+    """Recovery reads the newest configuration first, so it can meet the later corruption first."""
     before = lifecycle.RunningGroup._try_repair
 
-    async def from_behind(group: lifecycle.RunningGroup, index: int) -> bool:
+    async def repair_next_index(group: lifecycle.RunningGroup, index: int) -> bool:
         return await before(group, index + 1)
 
-    monkeypatch.setattr(lifecycle.RunningGroup, "_try_repair", from_behind)
-    sites = await counted(world, tmp_path, 3)
+    monkeypatch.setattr(lifecycle.RunningGroup, "_try_repair", repair_next_index)
+    sites = await stopped_sites(world, tmp_path, 3)
     sites[0].flip(5)
     sites[0].flip(6)
-    await count_on(sites)
-    assert "entry 6 is there again" in caplog.text
+    await restart_and_check(sites)
+    assert "entry 6 was repaired" in caplog.text
 
 
-async def test_what_came_back_a_moment_too_late_is_there(
+async def test_repair_that_finishes_after_timeout_is_kept(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The entry was written when its group had just given up waiting for it."""
+    """The entry is written just after the group has given up waiting for it."""
     before = lifecycle.RunningGroup._try_repair
 
     async def late(group: lifecycle.RunningGroup, index: int) -> bool:
@@ -190,32 +191,34 @@ async def test_what_came_back_a_moment_too_late_is_there(
         return False
 
     monkeypatch.setattr(lifecycle.RunningGroup, "_try_repair", late)
-    sites = await counted(world, tmp_path, 3)
+    sites = await stopped_sites(world, tmp_path, 3)
     sites[0].flip(5)
-    await count_on(sites)
+    await restart_and_check(sites)
 
 
-async def test_one_that_is_alone_ends_and_keeps_its_log(
+async def test_sole_replica_with_corrupt_entry_ends_group(
     world: World,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     monkeypatch.setattr(repair_fetch, "MAX_WAIT", 0.1)
-    [site] = await counted(world, tmp_path, 1)
+    [site] = await stopped_sites(world, tmp_path, 1)
     site.flip(5)
     group = site.join()
     with pytest.raises(GroupTerminated, match="entry 5") as ended:
         await group.when().online()
     assert isinstance(ended.value.__cause__, CorruptEntry)
-    assert caplog.text.count("asking the others") == 1, "it ends as soon as nobody can help"
+    assert caplog.text.count("requesting it from the other members") == 1, (
+        "the repair is tried once"
+    )
     await site.close(group)
 
 
-async def test_an_only_voter_cuts_nothing_that_was_acknowledged(
+async def test_sole_voter_does_not_truncate_acknowledged_entries(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The configuration before the newest had another voter, who would have supplied it."""
+    """An earlier configuration had a second voter, which can no longer resend the entry."""
     monkeypatch.setattr(repair_fetch, "MAX_WAIT", 0.1)
     sites = [Site(await world.node(), tmp_path / str(n), 2) for n in range(2)]
     first, second = [site.join() for site in sites]
@@ -233,34 +236,34 @@ async def test_an_only_voter_cuts_nothing_that_was_acknowledged(
 
 
 @pytest.mark.slow_variants
-@pytest.mark.parametrize("given_back", [False, True])
-async def test_a_disk_that_keeps_nothing_ends_the_group(
-    world: World, monkeypatch: pytest.MonkeyPatch, given_back: bool
+@pytest.mark.parametrize("is_repaired", [False, True])
+async def test_group_ends_when_entry_is_corrupt_at_every_opening(
+    world: World, monkeypatch: pytest.MonkeyPatch, is_repaired: bool
 ) -> None:
     opened: list[CorruptEntry | None] = []
 
     async def open_log(*arguments: object) -> None:
         opened.append(cast("CorruptEntry | None", arguments[-1]))
-        raise CorruptEntry(5, "it rots as soon as it is written")
+        raise CorruptEntry(5, "the disk loses every write")
 
-    async def borrow(*_: object) -> None:
-        """Somebody gives it, and it is written."""
+    async def fetch_and_repair(*_: object) -> None:
+        """Pretend that a peer supplied the entry."""
 
     monkeypatch.setattr(repair_fetch, "MAX_WAIT", 0.01)
     monkeypatch.setattr(lifecycle, "open_log", open_log)
-    if given_back:
-        monkeypatch.setattr(repair, "_fetch_and_repair", borrow)
+    if is_repaired:
+        monkeypatch.setattr(repair, "_fetch_and_repair", fetch_and_repair)
     group = join(await world.node())
     with pytest.raises(GroupTerminated):
         await group.when().online()
-    whole = 1 + given_back  # what was given back is expected there, once
-    assert opened[:whole] == [None] * whole
-    assert None not in opened[whole:], "from then on it is done without"
-    assert len(opened) == lifecycle.MAX_FAILURES + given_back
+    intact_openings = 1 + is_repaired  # After a repair, the log is opened once more as if intact.
+    assert opened[:intact_openings] == [None] * intact_openings
+    assert None not in opened[intact_openings:], "later openings skip the corrupt entry"
+    assert len(opened) == lifecycle.MAX_FAILURES + is_repaired
     await group.close()
 
 
-async def test_who_gives_what_does_not_fit_is_not_asked_at_once_again() -> None:
+async def test_fetcher_does_not_repeat_request_at_once_after_response() -> None:
     asked: list[object] = []
 
     class Member:
@@ -268,51 +271,51 @@ async def test_who_gives_what_does_not_fit_is_not_asked_at_once_again() -> None:
 
         def send(self, message: object) -> None:
             asked.append(message)
-            kept.on_message(cast("Bond", self), RepairResponse(3, join_sealed(entries(4)[2:])))
+            fetcher.on_message(cast("Bond", self), RepairResponse(3, join_sealed(entries(4)[2:])))
 
     member = Member()
-    kept = RepairFetcher(cast("Bonds", [member]), lambda: False)
-    async with contextlib.aclosing(kept.fetch(3)) as lent:
-        assert [entry.index for entry in await anext(lent)] == [3, 4]
+    fetcher = RepairFetcher(cast("Bonds", [member]), lambda: False)
+    async with contextlib.aclosing(fetcher.fetch(3)) as responses:
+        assert [entry.index for entry in await anext(responses)] == [3, 4]
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.05):
-                await anext(lent)
+                await anext(responses)
     assert asked == [RepairRequest(3)]
 
 
-@pytest.mark.parametrize("takes_part", [True, False])
-async def test_who_has_no_log_yet_cannot_be_what_one_goes_on_with(
-    monkeypatch: pytest.MonkeyPatch, takes_part: bool
+@pytest.mark.parametrize("is_participating", [True, False])
+async def test_fetcher_gives_up_early_only_if_peer_participates(
+    monkeypatch: pytest.MonkeyPatch, is_participating: bool
 ) -> None:
-    """Nobody gives the entry back. A newcomer could not lead in the place of those who are still to come."""
+    """No peer has the entry. A peer without a log cannot lead, so it is no reason to give up."""
     monkeypatch.setattr(repair_fetch, "PEER_WAIT", 0.05)
     monkeypatch.setattr(repair_fetch, "_RESEND_INTERVAL", 0.02)
 
     class Member:
-        """Says what it is told to another one's loans."""
+        """A bond that delivers its messages to the other side's fetcher."""
 
         is_terminated = False
-        hears: RepairFetcher
-        speaks: Member
+        receiver: RepairFetcher
+        sender: Member
 
         def send(self, message: RepairRequest | RepairResponse) -> None:
-            self.hears.on_message(cast("Bond", self.speaks), message)
+            self.receiver.on_message(cast("Bond", self.sender), message)
 
-    here, there = Member(), Member()
-    here.speaks, there.speaks = there, here
-    lacks = there.hears = RepairFetcher(cast("Bonds", [here]), lambda: False)
-    here.hears = RepairFetcher(cast("Bonds", [there]), lambda: takes_part)
-    asking = asyncio.ensure_future(anext(lacks.fetch(3)))
-    given_up = asyncio.ensure_future(lacks.wait_until_timeout())
-    await asyncio.wait([given_up], timeout=5.0 if takes_part else 0.3)
-    assert given_up.done() == takes_part
-    for task in (asking, given_up):
+    local, remote = Member(), Member()
+    local.sender, remote.sender = remote, local
+    requester = remote.receiver = RepairFetcher(cast("Bonds", [local]), lambda: False)
+    local.receiver = RepairFetcher(cast("Bonds", [remote]), lambda: is_participating)
+    fetch_task = asyncio.ensure_future(anext(requester.fetch(3)))
+    timeout_task = asyncio.ensure_future(requester.wait_until_timeout())
+    await asyncio.wait([timeout_task], timeout=5.0 if is_participating else 0.3)
+    assert timeout_task.done() == is_participating
+    for task in (fetch_task, timeout_task):
         task.cancel()
-    await asyncio.wait([asking, given_up])
+    await asyncio.wait([fetch_task, timeout_task])
 
 
-def test_a_lost_vote_is_nothing_that_peers_could_supply(tmp_path: Path) -> None:
-    """It is no entry, and has the index 0."""
+def test_corrupt_metadata_cannot_be_marked_faulty(tmp_path: Path) -> None:
+    """Corrupt metadata is reported with index 0, and no peer can restore a lost vote."""
     store = open_disk(Disk(), tmp_path)
     assert not open._mark_faulty(store, identity(), CorruptEntry(0, "a vote is lost"))
     store.close()

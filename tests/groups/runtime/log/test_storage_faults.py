@@ -1,4 +1,4 @@
-"""What a replica does when its store fails: nothing more is acknowledged, and it starts from the disk."""
+"""After a store failure, a replica acknowledges nothing more and restarts from what is on disk."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def formed(
 
 
 class Fault:
-    """Fails the next ``times`` batches that hold entries."""
+    """A fault that fails the next ``times`` batches that hold entries."""
 
     def __init__(
         self, store: FakeStore, error: Callable[[str], StorageError], times: int = 1
@@ -70,7 +70,7 @@ class Fault:
         return self.error("planted by the test")
 
 
-async def test_a_leader_whose_write_fails_steps_aside_and_comes_back(world: World) -> None:
+async def test_leader_reopens_store_after_failed_write_and_keeps_bonds(world: World) -> None:
     _, stores, groups = await formed(world)
     leader = next(i for i, group in enumerate(groups) if group.is_leader)
     await groups[leader].execute(Counter.Increment(1))
@@ -81,9 +81,10 @@ async def test_a_leader_whose_write_fails_steps_aside_and_comes_back(world: Worl
     )
     await settle(groups)
     assert stores[leader].openings == 2
-    assert list(groups[leader].bonds()) == bonds  # they stayed
+    assert list(groups[leader].bonds()) == bonds  # The same bonds.
     values = {await group.query(Counter.Value()) for group in groups}
-    # The followers may have committed it without this disk; whatever was said of it must be true.
+    # The followers may have committed the command without this disk. Any reported outcome must be
+    # true.
     assert len(values) == 1
     if isinstance(outcome, OutcomeUnknown):
         assert values < {1, 2}
@@ -93,7 +94,7 @@ async def test_a_leader_whose_write_fails_steps_aside_and_comes_back(world: Worl
     await close_all(groups)
 
 
-async def test_nothing_is_acknowledged_by_an_opening_after_its_failure(world: World) -> None:
+async def test_command_in_failed_write_is_not_acknowledged(world: World) -> None:
     node = await world.node()
     store = FakeStore()
     group = join(node, store)
@@ -101,15 +102,15 @@ async def test_nothing_is_acknowledged_by_an_opening_after_its_failure(world: Wo
     fault = Fault(store, StoragePoisoned)
     lost = group.execute(Counter.Increment(100))
     await fault.hit.wait()
-    with pytest.raises(Offline):  # the next term's first entry lies where it would have been
+    with pytest.raises(Offline):  # The next term's first entry takes its index.
         await lost
     await group.when().online()
     assert store.openings == 2
-    assert (await group.execute(Counter.Increment(1))).result == 1  # the failed write is not in it
+    assert (await group.execute(Counter.Increment(1))).result == 1  # Without the failed write.
     await group.close()
 
 
-async def test_the_planted_bug_that_goes_on_in_memory_acknowledges_what_no_disk_holds(
+async def test_planted_bug_ignoring_write_error_acknowledges_unstored_command(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = await world.node()
@@ -123,12 +124,12 @@ async def test_the_planted_bug_that_goes_on_in_memory_acknowledges_what_no_disk_
     monkeypatch.setattr(LogIO, "write", swallowing)
     Fault(store, StoragePoisoned)
     applied = await group.execute(Counter.Increment(100))
-    assert applied.result == 100  # acknowledged
-    assert all(log.get(applied) is None for log in store.opened.values())  # and nowhere
+    assert applied.result == 100  # Acknowledged,
+    assert all(log.get(applied) is None for log in store.opened.values())  # but not stored.
     await group.close()
 
 
-async def test_after_three_failures_the_group_ends_with_the_cause(world: World) -> None:
+async def test_group_ends_with_cause_after_three_store_failures(world: World) -> None:
     node = await world.node()
     store = FakeStore()
     group = join(node, store)
@@ -144,17 +145,17 @@ async def test_after_three_failures_the_group_ends_with_the_cause(world: World) 
     await group.close()
 
 
-def damaged(reason: str) -> CorruptEntry:
+def corrupt_entry(reason: str) -> CorruptEntry:
     return CorruptEntry(1, reason)
 
 
-@pytest.mark.parametrize("error", [damaged, StorageMismatch, StorageFormatTooNew, InvalidBatch])
-async def test_what_another_opening_would_only_find_again_ends_the_group_at_once(
+@pytest.mark.parametrize(
+    "error", [corrupt_entry, StorageMismatch, StorageFormatTooNew, InvalidBatch]
+)
+async def test_permanent_store_error_ends_group_without_reopening(
     world: World, monkeypatch: pytest.MonkeyPatch, error: Callable[[str], StorageError]
 ) -> None:
-    monkeypatch.setattr(
-        repair_fetch, "MAX_WAIT", 0.1
-    )  # nobody else could give back what is damaged
+    monkeypatch.setattr(repair_fetch, "MAX_WAIT", 0.1)  # There is no peer to repair from.
     node = await world.node()
     store = FakeStore()
     group = join(node, store)
@@ -170,7 +171,7 @@ async def test_what_another_opening_would_only_find_again_ends_the_group_at_once
     await group.close()
 
 
-async def test_the_planted_bug_that_hopes_serves_on_a_strangers_store(
+async def test_planted_bug_retrying_permanent_error_serves_on_mismatched_store(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lifecycle, "_PERMANENT_ERRORS", ())
@@ -179,14 +180,14 @@ async def test_the_planted_bug_that_hopes_serves_on_a_strangers_store(
     group = join(node, store)
     await group.when().online()
     Fault(store, StorageMismatch)
-    with pytest.raises(Offline):  # said by the opening after the failed one
+    with pytest.raises(Offline):  # Decided after the store is reopened.
         await asyncio.wait_for(group.execute(Counter.Increment(1)), 10)
     await asyncio.wait_for(group.when().online(), 10)
     assert store.openings == 2
     await group.close()
 
 
-async def test_a_full_disk_delays_and_loses_nothing(world: World) -> None:
+async def test_write_is_retried_while_disk_is_full(world: World) -> None:
     node = await world.node()
     store = FakeStore()
     group = join(node, store)
@@ -197,10 +198,10 @@ async def test_a_full_disk_delays_and_loses_nothing(world: World) -> None:
     await group.close()
 
 
-async def test_a_leader_without_room_lets_another_lead(world: World) -> None:
+async def test_leader_with_full_disk_transfers_leadership(world: World) -> None:
     _, stores, groups = await formed(world)
     leader = next(i for i, group in enumerate(groups) if group.is_leader)
-    # The first command also changes the hard state, for which messages wait; a later one does not.
+    # The first command also changes the hard state, which delays messages. A later one does not.
     await groups[leader].execute(Counter.Increment(1))
     full = Fault(stores[leader], StorageFull, times=1000)
     changed = groups[leader].when().leader_changed()
@@ -214,10 +215,10 @@ async def test_a_leader_without_room_lets_another_lead(world: World) -> None:
 
 
 @pytest.mark.slow
-async def test_a_store_that_is_away_is_tried_for_as_long_as_it_takes(
+async def test_transient_open_error_is_retried_without_limit(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Over a long night, and on a disk without room: neither says that anything is wrong with the store."""
+    """The backoff stays bounded over many attempts, and a full disk does not count as a failure."""
     pauses: list[float] = []
     store = FakeStore()
     group = join(await world.node(), store)
@@ -227,7 +228,7 @@ async def test_a_store_that_is_away_is_tried_for_as_long_as_it_takes(
         pauses.append(seconds)
         if len(pauses) == 1500:
             store.refuse_open = None
-        await asyncio.sleep(0)  # the turn
+        await asyncio.sleep(0)  # Yield to the event loop.
 
     monkeypatch.setattr(RunningGroup, "_back_off", pause)
     store.refuse_open = StorageFull("planted by the test")
@@ -239,13 +240,11 @@ async def test_a_store_that_is_away_is_tried_for_as_long_as_it_takes(
     await group.close()
 
 
-async def test_a_poisoned_store_is_let_go_by_any_number_of_groups(world: World) -> None:
-    """None after another on the stack, which has an end."""
+async def test_poisoned_store_is_released_by_all_groups_without_recursion(world: World) -> None:
+    """If each group notified the next, many groups would overflow the stack."""
     node, store = await world.node(), FakeStore()
     stages = [
-        node.groups.with_key(
-            GroupKey.from_secret(f"a key for tests that nobody else uses {number}")
-        )
+        node.groups.with_key(GroupKey.from_secret(f"a group key for tests {number}"))
         for number in range(20)
     ]
     groups = [
@@ -260,11 +259,11 @@ async def test_a_poisoned_store_is_let_go_by_any_number_of_groups(world: World) 
     for group in groups:
         detach = group._driver.detach
 
-        def noting(detach: Callable[[], None] = detach) -> None:
+        def record_depth(detach: Callable[[], None] = detach) -> None:
             depths.append(len(inspect.stack(0)))
             detach()
 
-        group._driver.detach = noting  # type: ignore[method-assign]  # of this one alone
+        group._driver.detach = record_depth  # type: ignore[method-assign]  # on this instance only
     groups[0]._running._on_storage_error(StoragePoisoned("planted by the test"))
     assert len(depths) == len(groups)
     assert max(depths) <= min(depths) + 2
@@ -272,10 +271,10 @@ async def test_a_poisoned_store_is_let_go_by_any_number_of_groups(world: World) 
     await close_all(groups)
 
 
-async def test_a_leader_whose_disk_hangs_lets_another_lead(
+async def test_leader_with_stalled_disk_transfers_leadership(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No error comes of it, and the others would go on with him."""
+    """A stalled write raises no error, so the leader would otherwise stay in office."""
     monkeypatch.setattr(io, "WRITE_STALL_TIMEOUT", 0.3)
     _, stores, groups = await formed(world)
     leader = next(i for i, group in enumerate(groups) if group.is_leader)
@@ -298,8 +297,8 @@ async def test_a_leader_whose_disk_hangs_lets_another_lead(
 
 
 @pytest.mark.slow
-async def test_a_leader_without_room_takes_nothing_from_others_either(world: World) -> None:
-    """Nobody else can lead here. What it took would be applied when there is room, with each repetition."""
+async def test_leader_with_full_disk_refuses_forwarded_commands(world: World) -> None:
+    """No other node can lead. Every accepted retry would be applied once the disk has space."""
     store = FakeStore()
     group = join(await world.node(), store)
     await group.when().online()
@@ -322,11 +321,11 @@ async def test_a_leader_without_room_takes_nothing_from_others_either(world: Wor
 
 
 def slow_sync(batch: WriteBatch[Any]) -> None:
-    """What a disk does that has other things to do."""
+    """Simulate a slow sync."""
     threading.Event().wait(0.1)
 
 
-async def test_a_slow_disk_holds_up_nothing_but_its_own_writes(world: World) -> None:
+async def test_slow_sync_does_not_block_event_loop(world: World) -> None:
     """The sync blocks its thread, never the event loop."""
     _, stores, groups = await formed(world, election_timeout=1.0)
     leader = next(i for i, group in enumerate(groups) if group.is_leader)
@@ -336,11 +335,11 @@ async def test_a_slow_disk_holds_up_nothing_but_its_own_writes(world: World) -> 
     waiting = asyncio.gather(*(groups[leader].execute(Counter.Increment(1)) for _ in range(500)))
     turns = 0
     while not waiting.done():
-        await asyncio.sleep(0.001)  # a timer, so that a loop that stands still is seen
+        await asyncio.sleep(0.001)  # A timer, so that a stalled loop shows.
         turns += 1
     await waiting
     assert time.monotonic() - began >= 0.1
-    assert turns >= 20  # a loop that waited for the disk would have had a few
+    assert turns >= 20  # A blocked loop would have had only a few.
     assert groups[leader].is_leader
     assert await groups[leader].query(Counter.Value(), Consistency.WEAK) == 500
     for store in stores:
@@ -348,8 +347,8 @@ async def test_a_slow_disk_holds_up_nothing_but_its_own_writes(world: World) -> 
     await close_all(groups)
 
 
-async def test_what_was_applied_is_replayed_when_the_disk_does_not_hold_it(world: World) -> None:
-    """Not even a machine that is ahead of its disk is trusted."""
+async def test_machine_is_replayed_when_store_lost_applied_entries(world: World) -> None:
+    """A machine that is ahead of its store must be reset."""
     node = await world.node()
     store = FakeStore()
     group = join(node, store)
@@ -361,7 +360,7 @@ async def test_what_was_applied_is_replayed_when_the_disk_does_not_hold_it(world
     def forget(batch: WriteBatch[Any]) -> Exception | None:
         error = fault.fail(batch)
         if error is not None:
-            del log.rows[-2:]  # what a failed sync may do
+            del log.rows[-2:]  # A failed sync may lose earlier writes.
         return error
 
     store.fail = forget
@@ -372,15 +371,15 @@ async def test_what_was_applied_is_replayed_when_the_disk_does_not_hold_it(world
     await group.close()
 
 
-async def test_a_store_that_is_out_of_reach_is_tried_until_it_is_back(
+async def test_unreachable_store_is_retried_beyond_failure_limit(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A database server restarts: that takes longer than a few failures."""
+    """A database server's restart takes longer than a few attempts."""
     monkeypatch.setattr(lifecycle, "_MAX_BACKOFF", 0.0)
     node, store, back = await world.node(), FakeStore(), asyncio.Event()
     loop, log = asyncio.get_running_loop(), store.log
 
-    def away(identity: LogIdentity, decode: Any = None) -> FakeLog:
+    def unavailable(identity: LogIdentity, decode: Any = None) -> FakeLog:
         if store.openings < 3 * lifecycle.MAX_FAILURES:
             store.openings += 1
             raise StorageUnavailable("the server restarts")
@@ -389,7 +388,7 @@ async def test_a_store_that_is_out_of_reach_is_tried_until_it_is_back(
 
     group = join(node, store)
     await group.when().online()
-    monkeypatch.setattr(store, "log", away)
+    monkeypatch.setattr(store, "log", unavailable)
     Fault(store, StoragePoisoned)
     with pytest.raises((Offline, OutcomeUnknown)):
         await group.execute(Counter.Increment(1))
@@ -399,7 +398,7 @@ async def test_a_store_that_is_out_of_reach_is_tried_until_it_is_back(
     await group.close()
 
 
-async def test_what_a_shorter_store_lacks_is_not_called_applied(world: World) -> None:
+async def test_applied_index_reverts_when_store_reopens_shorter(world: World) -> None:
     nodes, stores, groups = await formed(world)
     other = next(i for i, group in enumerate(groups) if not group.is_leader)
     last = (await groups[other].execute_many([Counter.Increment(1)] * 5)).end
@@ -413,10 +412,10 @@ async def test_what_a_shorter_store_lacks_is_not_called_applied(world: World) ->
     await close_all(groups)
 
 
-async def test_a_store_that_comes_back_empty_answers_for_nothing_that_was_given_before(
+async def test_pending_command_is_outcome_unknown_after_store_reopens_empty(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next history has the same terms and indices, and another command where this one was accepted."""
+    """The next cluster reuses the terms and indices, with another command at this one's position."""
     node = await world.node(durable=False)
     stage = node.groups.with_key(KEY).with_state_machine(Counter())
     group = stage.with_consensus_config(ConsensusConfig(bootstrap_delay=0.1)).join()
@@ -440,8 +439,10 @@ async def test_a_store_that_comes_back_empty_answers_for_nothing_that_was_given_
     await group.close()
 
 
-async def test_a_newcomer_does_not_call_undone_what_its_leader_took(world: World) -> None:
-    """Its first write of entries fails, and then no leader can be reached: it gives up the history."""
+async def test_accepted_command_is_outcome_unknown_when_new_member_loses_its_log(
+    world: World,
+) -> None:
+    """The member's first write of entries fails. No leader is reachable, so it abandons the cluster."""
     config = fast(forward_timeout=3.0)
     leader = await world.node()
     first = join(leader, FakeStore(), config)
@@ -459,13 +460,13 @@ async def test_a_newcomer_does_not_call_undone_what_its_leader_took(world: World
     store.fail = fail
     second = join(newcomer, store, config)
     await until(lambda: second.leader is not None)
-    given = second.execute(Counter.Increment(100))
+    pending = second.execute(Counter.Increment(100))
     await until(writing.is_set)
     await until(lambda: first._running.machine.query(Counter.Value()) == 100)
     world.hub.separate(leader.peer, newcomer.peer)
     committed.set()
     with pytest.raises(OutcomeUnknown):
-        await given
+        await pending
     assert await first.query(Counter.Value()) == 100
     world.hub.heal()
     await close_all([first, second])

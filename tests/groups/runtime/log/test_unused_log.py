@@ -40,7 +40,7 @@ async def failure(group: AnyGroup) -> BaseException | None:
 
 
 async def refused_node(nodes: Nodes, directory: Path, store: Any) -> Network:
-    """Start a group that counts to 7, and a node that the group's settings refuse."""
+    """Start a group that counts to 7, and a node that is refused for its other settings."""
     await nodes.running()
     network = await nodes.start(nodes.first, identity=None, data_dir=directory)
     group = nodes.join(network, WRONG, store=store)
@@ -101,7 +101,7 @@ async def test_empty_log_that_was_used_still_refuses_other_parameters(
         [identity] = store.logs()
         log = store.log(identity)
         store.commit([(log, WriteBatch(hard_state=HardState(term=1, store=log.hard_state.store)))])
-        if past == "erased":  # as consensus does when it becomes a new replica
+        if past == "erased":  # As the core does when it becomes a new replica.
             fresh = HardState(store=next_store_id(log.hard_state.store, bytes(8)))
             store.commit([(log, WriteBatch(hard_state=fresh, reset_to=LogId()))])
     if past == "reset":

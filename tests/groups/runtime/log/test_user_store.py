@@ -35,7 +35,7 @@ async def increment(group: Group[Any, Any, Any], by: int = 1) -> Any:
     return (await group.execute(Counter.Increment(by))).result
 
 
-async def test_two_groups_share_an_instance_and_find_their_logs_again(tmp_path: Path) -> None:
+async def test_two_groups_share_storage_instance_across_restarts(tmp_path: Path) -> None:
     store = Journal(str(tmp_path / "journal"))
     for run in (1, 2):
         async with (
@@ -110,7 +110,9 @@ async def test_volatile_store_needs_allow_volatile() -> None:
         ),
     ],
 )
-async def test_with_log_storage_refuses_what_is_no_store(store: object, message: str) -> None:
+async def test_with_log_storage_refuses_argument_that_is_not_store(
+    store: object, message: str
+) -> None:
     async with Network("test") as network:
         with pytest.raises(ConfigError, match=message):
             join(network, store)
