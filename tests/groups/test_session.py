@@ -153,7 +153,7 @@ async def retry_after_restart(
     session = await group.session()
     id_, number = session.id, session.next_sequence
     ResultLoss(monkeypatch, times=10**9)
-    with pytest.raises(OutcomeUnknown, match="timed out. Retry with sequence=1"):
+    with pytest.raises(OutcomeUnknown, match="Retry with sequence=1 to learn"):
         await session.execute(ADD(1), timeout=0.3)
     monkeypatch.undo()
     if replayed:

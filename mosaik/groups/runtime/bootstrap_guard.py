@@ -208,6 +208,6 @@ def _too_few_nodes_message(waiting: BootstrapProgress, waited: float, own: int) 
             "in-memory nodes do not count while a durable one is present; start more durable nodes"
         )
     return (
-        f"not bootstrapped after {waited:.0f} s: {waiting.candidates} of the {waiting.expected} nodes that {setting} "
-        f"asks for have met; {hint}"
+        f"not bootstrapped after {waited:.0f} s: {waiting.candidates} of the {waiting.expected} nodes "
+        f"that {setting} asks for have met; {hint}"
     )

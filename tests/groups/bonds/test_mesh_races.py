@@ -27,13 +27,13 @@ def serve_handshakes(node: FakeNode, then: Callable[[Link], None]) -> list[Link]
     dialled: list[Link] = []
 
     def accept(link: Link) -> None:
-        def received(frame: bytes) -> None:
+        def on_frame(frame: bytes) -> None:
             del frame
             link.on_frame = _ignore
             then(link)
 
         dialled.append(link)
-        link.on_frame = received
+        link.on_frame = on_frame
 
     node._handlers[PROTOCOL] = accept
     node.add_group(GROUP.group_id)
@@ -64,16 +64,16 @@ async def test_message_on_replaced_bond_is_dropped(
 ) -> None:
     """Both sides dial. A reply, a message, that link's end and the other handshake arrive together."""
     other, node = sorted([await world.node(), await world.node()], key=lambda each: each.peer)
-    formed, received = list[Bond](), list[BondEvent]()
-    bonded, received = Driver.on_bonded, Driver.on_message
+    formed, messages = list[Bond](), list[BondEvent]()
+    on_bonded, on_message = Driver.on_bonded, Driver.on_message
 
-    def note_bond(replica: Driver, bond: Bond) -> None:
+    def note_bond(driver: Driver, bond: Bond) -> None:
         formed.append(bond)
-        bonded(replica, bond)
+        on_bonded(driver, bond)
 
-    def note_message(replica: Driver, bond: Bond, message: BondEvent) -> None:
-        received.append(message)
-        received(replica, bond, message)
+    def note_message(driver: Driver, bond: Bond, message: BondEvent) -> None:
+        messages.append(message)
+        on_message(driver, bond, message)
 
     monkeypatch.setattr(Driver, "on_bonded", note_bond)
     monkeypatch.setattr(Driver, "on_message", note_message)
@@ -92,7 +92,7 @@ async def test_message_on_replaced_bond_is_dropped(
         serve_handshakes(other, cross)
         await until(lambda: len(formed) > 1)
         await asyncio.sleep(0)  # Let the loop deliver the rest of that read.
-        assert RepairRequest(77) not in received
+        assert RepairRequest(77) not in messages
 
 
 async def test_stopped_mesh_forms_no_bond(world: World) -> None:

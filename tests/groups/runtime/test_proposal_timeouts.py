@@ -146,8 +146,8 @@ async def test_driver_reads_sockets_before_timeouts_after_loop_stall() -> None:
     world, loop, happened = World(), asyncio.get_running_loop(), list[str]()
     group = join(await world.node())
     await group.when().online()
-    replica, (ours, theirs) = group._driver, socket.socketpair()
-    real_step = replica._step
+    driver, (ours, theirs) = group._driver, socket.socketpair()
+    real_step = driver._step
 
     def step() -> None:
         happened.append("a turn")
@@ -157,11 +157,11 @@ async def test_driver_reads_sockets_before_timeouts_after_loop_stall() -> None:
         ours.recv(1)
         happened.append("a message")
 
-    replica._step = step  # type: ignore[method-assign]  # records each turn
+    driver._step = step  # type: ignore[method-assign]  # records each turn
     loop.add_reader(ours, read)
     theirs.send(b"x")
-    time.sleep(max(0.0, replica._timer_at - loop.time()) + 0.01)  # Stall the event loop.
-    replica.wake()
+    time.sleep(max(0.0, driver._timer_at - loop.time()) + 0.01)  # Stall the event loop.
+    driver.wake()
     await until(lambda: len(happened) > 1)
     assert happened[0] == "a message"
     loop.remove_reader(ours)

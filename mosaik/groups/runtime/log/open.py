@@ -33,7 +33,6 @@ from mosaik.storage import (
     Store,
     Writer,
 )
-from mosaik.storage.backends.user.builtin import native_url
 from mosaik.storage.data_dir.store_check import StoreCheck, open_unrecorded
 from mosaik.storage.store.log import EngineLog
 from mosaik.storage.store.ownership import check_supplied_log

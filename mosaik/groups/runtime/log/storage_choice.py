@@ -15,8 +15,8 @@ from mosaik.storage import (
     Storage,
     Store,
 )
+from mosaik.storage.backends.user.builtin import native_url
 from mosaik.storage.backends.user.plugin import instance_url
-from mosaik.storage.log_stores import native_url
 from mosaik.storage.protocol import require_storage
 from mosaik.storage.url import StorageURL, is_memory_url
 

@@ -133,7 +133,7 @@ def later_commands_go_on(patch: pytest.MonkeyPatch) -> None:
     """One command failed, and what was given after it is done all the same."""
 
     def drop_queue(pipeline: ProposalPipeline, why: str) -> None:
-        if "given before it" not in why:
+        if "an earlier command" not in why:
             before(pipeline, why)
 
     def doom(pipeline: ProposalPipeline, failed: object, why: str) -> None:
