@@ -35,16 +35,16 @@ class Watch(Generic[T]):
         if not self._waiters:
             return
         waiters, self._waiters = self._waiters, []
-        for wanted, pending in waiters:
+        for predicate, pending in waiters:
             if pending.done():
                 continue
-            if wanted(value):
+            if predicate(value):
                 pending.set_result(value)
             else:
-                self._waiters.append((wanted, pending))
+                self._waiters.append((predicate, pending))
 
-    def until(self, wanted: Callable[[T], bool]) -> Pending[T]:
-        """Return a future for the first value that satisfies ``wanted``, starting with the current
+    def until(self, predicate: Callable[[T], bool]) -> Pending[T]:
+        """Return a future for the first value that satisfies ``predicate``, starting with the current
         one.
 
         The future fails with `GroupTerminated` if the group ends first.
@@ -52,13 +52,13 @@ class Watch(Generic[T]):
         pending: Pending[T] = Pending(loop=asyncio.get_running_loop())
         if self._make_error is not None:
             _fail(pending, self._make_error())
-        elif wanted(self.value):
+        elif predicate(self.value):
             pending.set_result(self.value)
         else:
             if len(self._waiters) >= self._prune_at:
                 self._waiters = [each for each in self._waiters if not each[1].done()]
                 self._prune_at = max(1, 2 * len(self._waiters))
-            self._waiters.append((wanted, pending))
+            self._waiters.append((predicate, pending))
         return pending
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:

@@ -219,15 +219,15 @@ class _Joinable(_Stage, Generic[C, Q, R]):
         """
         machine = self._machine
         # Only commands cross the network, so only they must survive a round trip.
-        for what, of, require in (
+        for role, declared, require in (
             ("command", machine.command_type, require_round_trip),
             ("query", machine.query_type, require_encodable),
             ("result", machine.result_type, require_encodable),
         ):
             try:
-                require(of)
+                require(declared)
             except CodecError as error:
-                raise CodecError(f"the {what} type of {type(machine).__name__}: {error}") from error
+                raise CodecError(f"the {role} type of {type(machine).__name__}: {error}") from error
         return self._joiner.join(self._config(machine), machine, self._storage)
 
 

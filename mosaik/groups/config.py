@@ -43,11 +43,11 @@ _IN_GROUP_ID: Final = (
 )
 
 
-def _require_int(name: str, value: object, least: int, most: int) -> int:
+def _require_int(name: str, value: object, minimum: int, maximum: int) -> int:
     if isinstance(value, bool) or not isinstance(value, int):
         raise ConfigError(f"{name} must be an integer, not {value!r}")
-    if not least <= value <= most:
-        raise ConfigError(f"{name} is {value}; it must be from {least} to {most}")
+    if not minimum <= value <= maximum:
+        raise ConfigError(f"{name} is {value}; it must be from {minimum} to {maximum}")
     return value
 
 
@@ -252,10 +252,10 @@ class ConsensusConfig:
         Raises:
             ConfigError: A name is unknown, or a value is out of range.
         """
-        known = [field.name for field in fields(cls)]
+        names = [field.name for field in fields(cls)]
         for name in settings:
-            if name not in known:
-                hint = did_you_mean(name, known)
+            if name not in names:
+                hint = did_you_mean(name, names)
                 raise ConfigError(f"unknown consensus setting {name!r}; {hint}")
         leadership = settings.get("leadership")
         if isinstance(leadership, str):
@@ -390,9 +390,9 @@ class ConsensusConfigBuilder:
         return ConsensusConfig.from_mapping(dict(self._settings))
 
 
-def _require_digest(what: str, value: object) -> None:
+def _require_digest(name: str, value: object) -> None:
     if not isinstance(value, Digest):
-        raise ConfigError(f"{what} must be a Digest, such as Digest('orders 1'), not {value!r}")
+        raise ConfigError(f"{name} must be a Digest, such as Digest('orders 1'), not {value!r}")
 
 
 class GroupConfig:
@@ -439,12 +439,12 @@ class GroupConfig:
             "machine": machine.hex(),
             **tickets,
         }
-        written = [text.encode() for part in self.components.items() for text in part]
-        lengths = [len(text).to_bytes(4, "big") for text in written]
-        framed = [piece for pair in zip(lengths, written, strict=True) for piece in pair]
+        encoded = [text.encode() for part in self.components.items() for text in part]
+        lengths = [len(text).to_bytes(4, "big") for text in encoded]
+        framed = [piece for pair in zip(lengths, encoded, strict=True) for piece in pair]
         self.family = Digest.hash(_FAMILY, key.fingerprint, machine)[:_FAMILY_SIZE]
-        whole = Digest.hash(_GROUP_ID, key.fingerprint, *framed)
-        self.group_id = Digest.from_bytes(whole[:-_FAMILY_SIZE] + self.family)
+        digest = Digest.hash(_GROUP_ID, key.fingerprint, *framed)
+        self.group_id = Digest.from_bytes(digest[:-_FAMILY_SIZE] + self.family)
 
     def authorize_peer(self, entry: PeerEntry, now: float) -> Expiration:
         """Check that a peer holds an accepted ticket for every validator.

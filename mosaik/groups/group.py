@@ -322,14 +322,14 @@ class Group(Generic[C, Q, R]):
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         try:
-            wanted = Consistency(consistency)
+            level = Consistency(consistency)
         except ValueError as error:
             raise ConfigError(
                 f"unknown consistency {consistency!r}; use Consistency.STRONG or Consistency.WEAK"
             ) from error
         self._require_open()
         pending: Pending[R] = Pending(loop=self._loop)
-        if wanted is Consistency.STRONG:
+        if level is Consistency.STRONG:
             self._driver.reads.submit(query, pending)
             self._driver.wake()
         else:

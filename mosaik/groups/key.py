@@ -23,7 +23,7 @@ _SALT: Final = b"mosaik group key passphrase 1\0"
 _SCRYPT_N: Final = 2**15
 _SCRYPT_MEMORY: Final = 64 * 1024 * 1024
 _MAX_FILE: Final = 4096
-_WRITTEN: Final = re.compile(rb"[0-9a-fA-F]{64}")
+_HEX_KEY: Final = re.compile(rb"[0-9a-fA-F]{64}")
 
 
 @runtime_checkable
@@ -155,7 +155,7 @@ class GroupKey:
         text = read_secret_file(
             path, "group key", limit=_MAX_FILE, allow_group_access=allow_group_access
         ).strip()
-        if _WRITTEN.fullmatch(text) is None:
+        if _HEX_KEY.fullmatch(text) is None:
             raise ConfigError(
                 f"the group key file {path} does not hold {2 * DIGEST_SIZE} hexadecimal "
                 "digits; copy it again from another member, or create one with "

@@ -59,8 +59,8 @@ class CommittedWatcher(_Watcher[Index]):
         Returns:
             The applied index, which may be higher than ``position``.
         """
-        wanted = position.end if isinstance(position, IndexRange) else position
-        return self._watch.until(lambda index: index >= wanted)
+        target = position.end if isinstance(position, IndexRange) else position
+        return self._watch.until(lambda index: index >= target)
 
 
 class LogWatcher(_Watcher[Cursor]):
@@ -80,8 +80,8 @@ class LogWatcher(_Watcher[Cursor]):
         """
         if isinstance(position, Cursor):
             return self._watch.until(lambda last: last >= position)
-        wanted = position.end if isinstance(position, IndexRange) else position
-        return self._watch.until(lambda last: last.index >= wanted)
+        target = position.end if isinstance(position, IndexRange) else position
+        return self._watch.until(lambda last: last.index >= target)
 
 
 class When:

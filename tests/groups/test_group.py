@@ -200,10 +200,10 @@ async def test_close_transfers_leadership_and_keeps_membership(world: World) -> 
     assert len(voters(rest[0])) == 3  # The closed node keeps its vote.
     store = stores[leader].storage
     assert isinstance(store, FakeStore)
-    again = join(nodes[leader], store, fast(bootstrap_expect=3))
-    await again.when().online()
-    assert await again.query(Counter.Value()) == 4
-    await close_all([again, *rest])
+    second = join(nodes[leader], store, fast(bootstrap_expect=3))
+    await second.when().online()
+    assert await second.query(Counter.Value()) == 4
+    await close_all([second, *rest])
 
 
 async def test_leave_removes_voter_and_deletes_log(world: World) -> None:
@@ -417,9 +417,9 @@ async def test_open_failure_is_cause_of_every_later_error(world: World) -> None:
         await group.when().online()
     assert ended.value.__cause__ is store.refuse_open
     for call in (lambda: group.execute(Counter.Increment(1)), lambda: group.query(Counter.Value())):
-        with pytest.raises(GroupTerminated) as again:
+        with pytest.raises(GroupTerminated) as second:
             await call()
-        assert again.value.__cause__ is store.refuse_open
+        assert second.value.__cause__ is store.refuse_open
     await group.close()
 
 

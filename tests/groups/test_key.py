@@ -17,19 +17,19 @@ from mosaik.primitives.ids import PeerId
 
 def test_reveal_and_from_secret_are_inverse() -> None:
     key = GroupKey.generate()
-    again = GroupKey.from_secret(key.reveal())
-    assert again == key
-    assert hash(again) == hash(key)
-    assert again.fingerprint == key.fingerprint
+    restored = GroupKey.from_secret(key.reveal())
+    assert restored == key
+    assert hash(restored) == hash(key)
+    assert restored.fingerprint == key.fingerprint
     assert GroupKey.generate() != key
 
 
 def test_key_is_hidden_in_repr_and_survives_pickle() -> None:
     key = GroupKey.generate()
     secret = key.reveal()
-    for shown in (repr(key), str(key), f"{key}", f"{key!r}", repr([key]), repr({"key": key})):
-        assert secret not in shown
-        assert secret[:8] not in shown
+    for text in (repr(key), str(key), f"{key}", f"{key!r}", repr([key]), repr({"key": key})):
+        assert secret not in text
+        assert secret[:8] not in text
     assert key.fingerprint.hex() != secret
     assert pickle.loads(pickle.dumps(key)).reveal() == secret
     assert copy.copy(key) == copy.deepcopy(key) == key

@@ -34,12 +34,12 @@ async def test_leader_conditions_follow_leader_changes(state: GroupState, when: 
     assert await elected == OTHER
     assert await changed == OTHER
     assert when.leader_elected().done()
-    again = when.leader_changed()
+    second = when.leader_changed()
     state.leader.set(None)
     state.leader.set(OTHER)
-    assert not again.done()  # Neither None nor the same leader is a change.
+    assert not second.done()  # Neither None nor the same leader is a change.
     state.leader.set(ME)
-    assert await again == ME
+    assert await second == ME
     assert await mine == ME
     assert not when.is_follower().done()
     assert when.leader_is(ME).done()
@@ -96,9 +96,9 @@ async def test_conditions_raise_group_terminated_after_end(
     cause = ValueError("the reason")
 
     def error() -> GroupTerminated:
-        made = GroupTerminated("ended")
-        made.__cause__ = cause
-        return made
+        terminated = GroupTerminated("ended")
+        terminated.__cause__ = cause
+        return terminated
 
     before: Any = getattr(when, wait)()
     position = when.committed().advanced()
@@ -122,16 +122,16 @@ async def test_cancelled_waiters_are_removed(state: GroupState, when: When) -> N
 async def test_adding_waiter_takes_amortized_constant_time(
     state: GroupState, when: When, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    looked = 0
+    checks = 0
 
     def counted(pending: Pending[Any]) -> bool:
-        nonlocal looked
-        looked += 1
+        nonlocal checks
+        checks += 1
         return super(Pending, pending).done()
 
     monkeypatch.setattr(Pending, "done", counted)
     waiters = [when.online() for _ in range(1000)]
-    assert looked < 4 * len(waiters)
+    assert checks < 4 * len(waiters)
     for each in waiters:
         each.cancel()
     _ = [when.online() for _ in range(2000)]

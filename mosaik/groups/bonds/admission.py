@@ -70,10 +70,10 @@ class Admission:
         """Return the cached verdict on this entry, or None if there is no valid one. This is cheap."""
         if not self._config.auth:
             return True
-        known = self._verdicts.get(entry.entry.peer)
-        if known is None or known.entry != entry or time.time() >= known.until:
+        existing = self._verdicts.get(entry.entry.peer)
+        if existing is None or existing.entry != entry or time.time() >= existing.until:
             return None
-        return known.allowed
+        return existing.allowed
 
     def _evaluate(self, entry: SignedPeerEntry, now: float) -> _Verdict:
         try:

@@ -146,10 +146,10 @@ class Comparisons:
 def _mismatch(
     peer: PeerId, other: Digest, ours: Mapping[str, str], theirs: Mapping[str, str] | None
 ) -> GroupMismatch | None:
-    what = f"peer {peer.short} runs the same machine under the same key as group {other.short}"
+    summary = f"peer {peer.short} runs the same machine under the same key as group {other.short}"
     if theirs is None:
         return GroupMismatch(
-            f"{what}, with other parameters or ticket validators. It withholds the "
+            f"{summary}, with other parameters or ticket validators. It withholds the "
             "details because it requires a ticket that this node does not have. Give "
             "this node a valid ticket, and the same validators and parameters as that "
             "peer",
@@ -166,7 +166,7 @@ def _mismatch(
         for name, (local, remote) in differences.items()
     )
     return GroupMismatch(
-        f"{what}, but {listed}. Use the same values on every node, or another key for a separate group",
+        f"{summary}, but {listed}. Use the same values on every node, or another key for a separate group",
         peer=peer,
         differences=differences,
     )

@@ -118,10 +118,10 @@ class PeerSearch:
         try:
             while True:
                 self._awake.clear()
-                began = self._loop.time()
+                started_at = self._loop.time()
                 wait = self._start_next() if len(self._tasks) < MAX_ATTEMPTS else None
                 # Leave most of the loop's time to the members, however many candidates there are.
-                await asyncio.sleep(IDLE_FACTOR * (self._loop.time() - began))
+                await asyncio.sleep(IDLE_FACTOR * (self._loop.time() - started_at))
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(wait):
                         await self._awake.wait()

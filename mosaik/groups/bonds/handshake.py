@@ -134,23 +134,23 @@ class Handshake:
 
     def _entry_of(self, link: Link, raw: bytes) -> SignedPeerEntry:
         try:
-            theirs = SignedPeerEntry.decode(raw)
+            entry = SignedPeerEntry.decode(raw)
         except CodecError as error:
             raise HandshakeFailed(CloseReason.INVALID_HANDSHAKE, str(error)) from error
-        if theirs.entry.peer != link.remote or theirs.entry.network != self._network:
+        if entry.entry.peer != link.remote or entry.entry.network != self._network:
             raise HandshakeFailed(
                 CloseReason.INVALID_HANDSHAKE,
                 "the entry belongs to another peer or another network",
             )
-        return theirs
+        return entry
 
 
 def _fitting(entry: SignedPeerEntry, bonds: list[SignedPeerEntry]) -> tuple[bytes, ...]:
-    room = MAX_HANDSHAKE - len(entry.raw) - 1024
+    space = MAX_HANDSHAKE - len(entry.raw) - 1024
     fitting: list[bytes] = []
     for bond in bonds[:256]:
-        room -= len(bond.raw) + 8
-        if room < 0:
+        space -= len(bond.raw) + 8
+        if space < 0:
             break
         fitting.append(bond.raw)
     return tuple(fitting)

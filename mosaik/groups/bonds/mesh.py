@@ -173,8 +173,8 @@ class Mesh:
             if self._node.entry_of(peer) is None:
                 del self._known[peer]
         missing = [entry for peer in self._known if (entry := self._missing(peer)) is not None]
-        shown = [*(bond.peer() for bond in self.bonds), *missing]
-        waiting = [entry for entry in shown if self._admission.cached_verdict(entry) is None]
+        presented = [*(bond.peer() for bond in self.bonds), *missing]
+        waiting = [entry for entry in presented if self._admission.cached_verdict(entry) is None]
         if waiting:
             self._admission.allows(waiting[0])
         self._has_unchecked = len(waiting) > 1
@@ -203,11 +203,11 @@ class Mesh:
         self.bonds.refused[CloseReason.NOT_ALLOWED.name] += 1
         bond.end(CloseReason.NOT_ALLOWED, NO_TICKET)
 
-    def _newest(self, shown: SignedPeerEntry) -> SignedPeerEntry:
+    def _newest(self, presented: SignedPeerEntry) -> SignedPeerEntry:
         """Return the newer of a presented entry and the catalog's. An old one may hold a removed ticket."""
-        known = self._node.entry_of(shown.entry.peer)
-        newer = known is not None and known.entry.is_newer_than(shown.entry)
-        return known if known is not None and newer else shown
+        known = self._node.entry_of(presented.entry.peer)
+        newer = known is not None and known.entry.is_newer_than(presented.entry)
+        return known if known is not None and newer else presented
 
     def _listed(self, peer: PeerId) -> SignedPeerEntry | None:
         entry = self._node.entry_of(peer)
@@ -224,7 +224,7 @@ class Mesh:
         others = self.comparisons.pending()
         listed = {each.entry.peer for each in (*members, *others)}
         self._admission.retain([*listed, *(bond.remote for bond in self.bonds)])
-        self._disproved = {peer: was for peer, was in self._disproved.items() if peer in listed}
+        self._disproved = {peer: entry for peer, entry in self._disproved.items() if peer in listed}
         unknown = [entry for entry in members if entry.entry.peer not in self._known]
         return self._unverified([*unknown, *others])
 
@@ -404,10 +404,10 @@ class Mesh:
         a tenth of the loop's time, like those of `PeerSearch`.
         """
         loop = asyncio.get_running_loop()
-        began = loop.time()
+        started_at = loop.time()
         self._admission.allows(entry)
         ended = loop.time()
-        self._next_admission_at = ended + IDLE_FACTOR * (ended - began)
+        self._next_admission_at = ended + IDLE_FACTOR * (ended - started_at)
 
     def _resolve_duplicate(self, link: Link) -> None:
         """Decide between an incoming link and an existing link or bond; see the module docstring.

@@ -149,45 +149,45 @@ class Applier:
         self._stopped = True
         self.detach()
 
-    def advance(self, target: int, began: float | None = None) -> None:
+    def advance(self, target: int, turn_start: float | None = None) -> None:
         """Apply entries up to ``target``, over several turns if necessary.
 
         Args:
             target: The highest index that may be applied.
-            began: The ``perf_counter`` time at which this turn began, if it has already done other
+            turn_start: The ``perf_counter`` time at which this turn began, if it has already done other
                 work.
         """
         if target > self._target:
             self._target = target
         if self._target > self.applied and not self._scheduled:
-            self._guard(partial(self._run, began))
+            self._guard(partial(self._run, turn_start))
 
-    def _run(self, began: float | None = None) -> None:
+    def _run(self, turn_start: float | None = None) -> None:
         self._scheduled = False
         try:
-            self._apply_some(time.perf_counter() if began is None else began)
+            self._apply_slice(time.perf_counter() if turn_start is None else turn_start)
         except BaseException:
             # The machine may have applied a part of the chunk, which must not be applied twice.
             self.stop()
             raise
 
-    def _apply_some(self, began: float) -> None:
+    def _apply_slice(self, turn_start: float) -> None:
         while self.applied < self._target and not self._stopped:
             chunk = self._next_chunk()
             if not chunk:
                 return  # A read is in progress.
-            started = time.perf_counter()
-            results = self._apply(chunk, max(began + SLICE, started))
+            chunk_start = time.perf_counter()
+            results = self._apply(chunk, max(turn_start + SLICE, chunk_start))
             done = chunk[: len(results)]
             self._buffer = chunk[len(results) :] + self._buffer
             self.applied, self.checksum = done[-1].index, done[-1].checksum
             self._on_applied(done, results)
             now = time.perf_counter()
-            if now - started < _CHUNK_SECONDS / 2:
+            if now - chunk_start < _CHUNK_SECONDS / 2:
                 self._chunk = min(2 * self._chunk, _MAX_CHUNK)
-            elif now - started > _CHUNK_SECONDS:
+            elif now - chunk_start > _CHUNK_SECONDS:
                 self._chunk = max(1, self._chunk // 2)
-            if now - began > SLICE and self.applied < self._target:
+            if now - turn_start > SLICE and self.applied < self._target:
                 self._scheduled = True
                 self._loop.call_soon(self._guard, self._run)
                 return

@@ -58,13 +58,13 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
     log, identity = opened.storage, opened.identity
 
     def read() -> LogHeader:
-        whole = read_header(identity, log)
-        if committed >= whole.last_id.index:
-            return whole
+        header = read_header(identity, log)
+        if committed >= header.last_id.index:
+            return header
         entry = log.get(committed)
         if entry is None:
-            return truncate_header(whole, whole.last_pruned)
-        return truncate_header(whole, LogId(entry.term, entry.index, entry.checksum))
+            return truncate_header(header, header.last_pruned)
+        return truncate_header(header, LogId(entry.term, entry.index, entry.checksum))
 
     head = BackupHeader(
         made_ms=time.time_ns() // 1_000_000,

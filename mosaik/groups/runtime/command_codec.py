@@ -89,12 +89,12 @@ class CommandCodec:
         """Return True if a payload that decodes here may be nested too deeply for another node."""
         # With a bounded type, only unknown fields can be too deep, and decoding drops those. So a
         # payload that re-encodes to the same bytes needs no scan.
-        all_known = (
+        has_only_known_fields = (
             self._is_bounded
             and len(payload) > _REENCODE_THRESHOLD
             and self._codec.encode(self._codec.decode(payload)) == payload
         )
-        return not all_known and is_too_deep(payload)
+        return not has_only_known_fields and is_too_deep(payload)
 
     def _validate_one(self, command: Any, payload: bytes) -> None:
         try:
@@ -103,8 +103,8 @@ class CommandCodec:
             raise self._invalid_command(command, str(error.__cause__)) from error
 
     def _invalid_command(self, command: Any, reason: str) -> CodecError:
-        wrong = f"{_brief().repr(command):.200}"
-        return CodecError(f"{wrong} is not a command of {self._machine}: {reason}")
+        preview = f"{_brief().repr(command):.200}"
+        return CodecError(f"{preview} is not a command of {self._machine}: {reason}")
 
     def check(self, payload: bytes) -> None:
         """Raise `CodecError` unless a forwarded payload is a valid command or session entry."""

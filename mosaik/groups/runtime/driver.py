@@ -343,7 +343,11 @@ class Driver:
             log.exception("%s: ended by a bug in mosaik; please report it", self._name)
 
     def _step(self) -> None:
-        began, now, wall_ms = time.perf_counter(), self._loop.time(), time.time_ns() // 1_000_000
+        turn_start, now, wall_ms = (
+            time.perf_counter(),
+            self._loop.time(),
+            time.time_ns() // 1_000_000,
+        )
         self.reads.expire(now)
         leadership = self._leadership()
         self._collect_inputs(leadership, now)
@@ -363,7 +367,7 @@ class Driver:
         if apply_at > now:
             self._arm(apply_at)
         elif self.view is not None:
-            self.applier.advance(self.view.applicable_index, began)
+            self.applier.advance(self.view.applicable_index, turn_start)
         read_at = self.reads.due(leadership)
         if read_at <= now:
             self.wake()

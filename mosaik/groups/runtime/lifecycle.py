@@ -182,8 +182,8 @@ class RunningGroup:
             await self._serve()
         except MosaikError as error:
             # Log the traceback only if the application's own code raised.
-            began = error.__cause__ if isinstance(error, ApplyError) else None
-            log.error(ENDED, self.config, error, exc_info=began)  # noqa: TRY400 - the handles raise it
+            cause = error.__cause__ if isinstance(error, ApplyError) else None
+            log.error(ENDED, self.config, error, exc_info=cause)  # noqa: TRY400 - the handles raise it
             self._cause = error
         except Exception as error:  # Report it through the handles; this task is never awaited.
             log.exception("%s: ended by a bug in mosaik; please report it", self.config)
@@ -194,7 +194,7 @@ class RunningGroup:
     async def _serve(self) -> None:
         failures = attempts = 0
         while not self._stop.is_set():
-            began = self._loop.time()
+            started_at = self._loop.time()
             try:
                 await self._serve_once()
             except StorageError as error:
@@ -210,7 +210,7 @@ class RunningGroup:
                     self._corruption = None
                     continue
                 self._corruption = corruption
-                if self._loop.time() - began > _FAILURE_RESET_AFTER:
+                if self._loop.time() - started_at > _FAILURE_RESET_AFTER:
                     failures = attempts = 0
                 attempts += 1
                 count = "transient"
@@ -223,8 +223,8 @@ class RunningGroup:
                 await self._back_off(pause, error, count)
 
     async def _back_off(self, seconds: float, error: StorageError, count: str) -> None:
-        what = "%s: the store failed (%s): %s; reopening it in %.1f s"
-        log.error(what, self.config, count, error, seconds)
+        message = "%s: the store failed (%s): %s; reopening it in %.1f s"
+        log.error(message, self.config, count, error, seconds)
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._stop.wait(), seconds)
 
@@ -572,7 +572,7 @@ class RunningGroup:
     async def _request_change(
         self,
         request: Callable[[int], Leave | TransferLeadership],
-        what: str,
+        operation: str,
         *,
         after: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
@@ -590,7 +590,7 @@ class RunningGroup:
             answer = await asyncio.wait_for(reply, self.leader_timeout)
         except TimeoutError:
             raise OutcomeUnknown(
-                f"{what}: no reply within {self.leader_timeout:g} s; it may still happen"
+                f"{operation}: no reply within {self.leader_timeout:g} s; it may still happen"
             ) from None
         if isinstance(answer, Refused):
             if answer.reason == LAST_VOTER:
@@ -598,7 +598,7 @@ class RunningGroup:
                     "the only voter cannot leave, because that would end the cluster and "
                     "discard its data; call leave(end_cluster=True) if that is intended"
                 )
-            raise GroupError(f"{what}: {answer.reason}")
+            raise GroupError(f"{operation}: {answer.reason}")
 
 
 def _require_not_durable_member(core: Consensus) -> None:

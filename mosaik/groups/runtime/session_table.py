@@ -135,9 +135,9 @@ class SessionTable:
     def open(self, session: int, time_ms: int) -> None:
         """Open a session. Opening it again, as a retry does, keeps its state."""
         self._expire(time_ms)
-        known = self._sessions.pop(session, None) or _Session(time_ms)
-        known.last_used = time_ms
-        self._sessions[session] = known
+        existing = self._sessions.pop(session, None) or _Session(time_ms)
+        existing.last_used = time_ms
+        self._sessions[session] = existing
         while len(self._sessions) > MAX_SESSIONS:
             del self._sessions[next(iter(self._sessions))]
 
@@ -164,9 +164,9 @@ class SessionTable:
                 n: a for n, a in session.results.items() if n >= header.first_unanswered
             }
         self._sessions[header.session] = session
-        known = session.results.get(header.sequence)
-        if known is not None:
-            return _copy(known)
+        existing = session.results.get(header.sequence)
+        if existing is not None:
+            return _copy(existing)
         return (
             ResultDiscarded(session.first_unanswered)
             if header.sequence < session.first_unanswered

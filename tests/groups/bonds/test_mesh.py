@@ -86,9 +86,11 @@ async def test_new_link_replaces_bond_older_than_handshake_timeout(
         outsider, first = await dial(world, node)
         first.send(start(outsider, first))
         await first.receive(1.0)
-        again = await outsider.dial(node.transport.address, node.peer, 1.0)
-        again.send(start(outsider, again))
-        assert await closed(again) == CloseReason.ALREADY_BONDED  # The dials may have crossed.
+        second_link = await outsider.dial(node.transport.address, node.peer, 1.0)
+        second_link.send(start(outsider, second_link))
+        assert (
+            await closed(second_link) == CloseReason.ALREADY_BONDED
+        )  # The dials may have crossed.
         old = group.bonds().get(outsider.peer)
         assert old is not None
         monkeypatch.setattr("mosaik.groups.bonds.mesh.HANDSHAKE_TIMEOUT", 0.0)

@@ -63,12 +63,12 @@ async def test_survivor_refuses_writes_after_volatile_majority_restarts(world: W
     for group in groups[1:]:
         await group.close()
     world.hub.heal()
-    again = [join(node, FakeStore(durable=False), config) for node in nodes[1:]]
+    restarted = [join(node, FakeStore(durable=False), config) for node in nodes[1:]]
     await until(lambda: survivor._driver.view is not None and survivor._driver.view.lost, 10)
     with pytest.raises(ClusterLost):
         survivor.execute(Counter.Increment(1))
     assert await survivor.query(Counter.Value(), Consistency.WEAK) == 1
-    await close_all([survivor, *again])
+    await close_all([survivor, *restarted])
 
 
 async def test_poisoned_store_is_reopened_by_every_group_in_it(world: World) -> None:

@@ -192,8 +192,8 @@ async def test_group_can_be_joined_with_another_store_right_after_its_handle_was
     handles = [join(node)]
     await handles[0].when().online()
     drop(handles)
-    async with join(node) as again:
-        await again.when().online()
+    async with join(node) as second:
+        await second.when().online()
 
 
 async def test_handles_of_one_running_group_are_equal(world: World) -> None:

@@ -70,17 +70,17 @@ class Recorder:
             operation = self.history.begin(key, asked, client=number)
             try:
                 if isinstance(asked, Map.Get):
-                    found = await group.query(asked, Consistency.STRONG)
-                    known[key] = found
+                    result = await group.query(asked, Consistency.STRONG)
+                    known[key] = result
                 else:
-                    found = (await group.execute(asked)).result
+                    result = (await group.execute(asked)).result
             except OutcomeUnknown:
                 self.history.mark_unknown(operation)
             except MosaikError:
                 self.history.discard(operation)
                 await asyncio.sleep(0.005)  # Avoid spinning while there is no leader.
             else:
-                self.history.end(operation, found)
+                self.history.end(operation, result)
 
     def _has(self, count: int) -> bool:
         return len(self.history) >= count

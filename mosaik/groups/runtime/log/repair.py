@@ -35,8 +35,8 @@ async def repair(
     Returns:
         True if the entry was repaired.
     """
-    what = "%s: entry %d is corrupt; requesting it from the other members for up to %g s"
-    log.warning(what, name, index, MAX_WAIT)
+    message = "%s: entry %d is corrupt; requesting it from the other members for up to %g s"
+    log.warning(message, name, index, MAX_WAIT)
     try:
         opened = await open_store()
     except StorageError:

@@ -106,8 +106,8 @@ class RepairFetcher:
         clock = asyncio.get_running_loop().time
         end, remaining = clock() + MAX_WAIT, PEER_WAIT
         while remaining > 0 and clock() < end:
-            began = clock()
+            started_at = clock()
             await asyncio.sleep(_RESEND_INTERVAL)  # Peers respond once per interval.
             recent = clock() - _SILENT_INTERVALS * _RESEND_INTERVAL
             if any(self._last_seen.get(bond, -math.inf) >= recent for bond in self._bonds):
-                remaining -= clock() - began
+                remaining -= clock() - started_at

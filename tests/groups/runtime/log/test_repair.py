@@ -264,13 +264,13 @@ async def test_group_ends_when_entry_is_corrupt_at_every_opening(
 
 
 async def test_fetcher_does_not_repeat_request_at_once_after_response() -> None:
-    asked: list[object] = []
+    requests: list[object] = []
 
     class Member:
         is_terminated = False
 
         def send(self, message: object) -> None:
-            asked.append(message)
+            requests.append(message)
             fetcher.on_message(cast("Bond", self), RepairResponse(3, join_sealed(entries(4)[2:])))
 
     member = Member()
@@ -280,7 +280,7 @@ async def test_fetcher_does_not_repeat_request_at_once_after_response() -> None:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.05):
                 await anext(responses)
-    assert asked == [RepairRequest(3)]
+    assert requests == [RepairRequest(3)]
 
 
 @pytest.mark.parametrize("is_participating", [True, False])
