@@ -65,9 +65,8 @@ def table(
             samples = results.get((system.name, count))
             conditions = f"{system.sync} | {system.client} | {system.payload}"
             if not samples:
-                lines.append(
-                    f"| {system.name} | {count} | not run: {not_run.get(system.name, '')} | | | {conditions} |"
-                )
+                reason = not_run.get(system.name, "")
+                lines.append(f"| {system.name} | {count} | not run: {reason} | | | {conditions} |")
                 continue
             stats = summarize(samples)
             failed = f", {stats.failed} failed" if stats.failed else ""

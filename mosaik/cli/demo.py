@@ -53,8 +53,7 @@ __all__ = ["demo"]
     "--seed",
     type=click.IntRange(0),
     default=lambda: secrets.randbelow(1_000_000),
-    show_default="random",
-    help="Seed for the timing of the kills.",
+    help="Seed for the timing of the kills.  [default: random]",
 )
 @json_option
 def demo(
