@@ -30,7 +30,7 @@ plugins:
           options:
             filters: public
             merge_init_into_class: true
-            members_order: source
+            members_order: [__all__, source]
             separate_signature: true
             show_root_heading: true
             show_signature_annotations: true

@@ -29,8 +29,8 @@ def draw(
     mpl.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "mosaik"})
     figure: Any = Figure(figsize=(9, 1.7), layout="constrained")
     left, right = figure.subplots(1, 2, sharey=True)
-    _bars(left, f"Writes per second, {load} in flight (higher is better)", throughput, "{:,.0f}")
-    _bars(right, "Median latency, one in flight (lower is better)", latency, "{:.1f} ms")
+    _bars(left, f"Writes per second, {load} in flight", throughput, "{:,.0f}")
+    _bars(right, "Median latency, one write in flight", latency, "{:.1f} ms")
     left.invert_yaxis()
     figure.savefig(path, metadata={"Date": None, "Creator": None})
 
