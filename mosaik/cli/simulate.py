@@ -148,7 +148,7 @@ def _shrink(seed: int, scenario: Scenario, quorum_loss: bool) -> dict[str, dict[
     if minimized is None:
         return {}
     command = replay_command(seed, minimized.scenario, quorum_loss=quorum_loss)
-    return {"shrunk": {"replay": command, "violation": minimized.outcome.violation}}
+    return {"shrunk": {"replay": command, "violation": minimized.result.violation}}
 
 
 def _shrunk_lines(minimized: dict[str, dict[str, str]]) -> list[str]:
@@ -180,7 +180,7 @@ def _run_one(
     else:
         click.echo(f"seed {seed}: hash {result.hash:08x}, {result.steps} steps")
         for name, count in sorted(result.counts.items()):
-            click.echo(f"  {name:<26}{count:6}")
+            click.echo(f"  {name:<30}{count:6}")
         click.echo(result.violation or "no violations")
         if result.violation and not trace:
             click.echo("\n".join([f"  replay: {replay}", *_shrunk_lines(minimized)]))

@@ -111,7 +111,7 @@ def test_a_run_that_reaches_too_little_fails(missing: str) -> None:
         reached = Counter({name: 1 for name in MIN_COVERAGE if name != missing or seed})
         summary.add(SeedResult(seed, 0, 1, reached))
     assert not summary.passed
-    assert any(missing in line for line in summary.lines() if "too tame" in line)
+    assert any(missing in line for line in summary.lines() if "low coverage" in line)
 
 
 def test_a_group_that_stays_dead_is_noticed() -> None:

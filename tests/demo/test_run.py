@@ -23,12 +23,12 @@ class KillerHarness:
     def __init__(self) -> None:
         self.scheduler = Scheduler()
         loop = VirtualLoop(  # type: ignore[abstract]  # it has no sockets and no processes
-            self.scheduler, None, failed=self._failed
+            self.scheduler, None, on_error=self._failed
         )
         cluster: Any = SimpleNamespace(nodes=[], directory=Path("here"))
         group: Any = SimpleNamespace(leader=None)
         report = DemoReport(backend="sqlite", nodes=3)
-        with loop.running():
+        with loop.as_running():
             self.killer = _Killer(DemoOptions(), cluster, group, report, cast("Any", None))
             self.waiting: asyncio.Task[None] = loop.create_task(
                 self.killer._until("forty commands", lambda: self.killer._acknowledged >= COUNT)

@@ -80,7 +80,7 @@ def assert_not_vacuous(
         for each in operations
     ):
         raise Vacuous(
-            f"no operation was under way during any of {len(changes)} changes of leaders; those that were "
+            f"no operation was under way during any of {len(changes)} leader changes; those that were "
             "refused or failed do not count, so let clients work before the leader goes, and until they are "
             "answered again"
         )

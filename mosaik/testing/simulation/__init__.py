@@ -1,16 +1,22 @@
-"""Whole groups in one process, on virtual time, under faults: one function of a seed.
+"""Deterministic simulation of complete groups on virtual time, with fault injection.
 
-``mosaik simulate`` runs it from the command line. See ``docs/reference/simulator.md``.
+A run is a pure function of its seed. Call `run_seed` from Python, or run `mosaik simulate`.
+
+The package is layered. Each layer imports only from the layers below it:
+
+- `runner` runs, replays and shrinks one seed. `seeds` runs many in parallel.
+- `simulation` sequences the phases of a run. `liveness` is the final phase.
+- `faults` decides what fails and when.
+- `workload` contains the clients.
+- `world` simulates time, event loops, the network, disks and processes.
+- `checks` contains the safety properties. `scenario` contains the parameters of a run.
 """
-
-from __future__ import annotations
 
 from mosaik.testing.simulation.checks import Property, Violation
 from mosaik.testing.simulation.runner import run_seed, shrink
-from mosaik.testing.simulation.scenario import FAULTS, Scenario, draw
+from mosaik.testing.simulation.scenario import FAULTS, NetworkQuality, Scenario, draw_scenario
 from mosaik.testing.simulation.seeds import SeedResult, Summary, run_seeds
 from mosaik.testing.simulation.simulation import Simulation
-from mosaik.testing.simulation.world.network import NetworkQuality
 
 __all__ = [
     "FAULTS",
@@ -21,7 +27,7 @@ __all__ = [
     "Simulation",
     "Summary",
     "Violation",
-    "draw",
+    "draw_scenario",
     "run_seed",
     "run_seeds",
     "shrink",

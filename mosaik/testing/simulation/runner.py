@@ -1,4 +1,4 @@
-"""Seeds of whole groups: running one, and finding the least of it that still fails."""
+"""Run one seed, format the command that replays it, and shrink a failing scenario."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from dataclasses import replace
 from typing import Final, NamedTuple, TextIO
 
 from mosaik.testing.simulation.checks import Property, Violation
-from mosaik.testing.simulation.scenario import Scenario, draw
+from mosaik.testing.simulation.scenario import Scenario, draw_scenario
 from mosaik.testing.simulation.seeds import SeedResult
 from mosaik.testing.simulation.simulation import Simulation
 
 __all__ = [
     "MIN_COVERAGE",
-    "Shrunk",
+    "ShrinkResult",
     "replay_command",
     "run_quorum_loss",
     "run_seed",
@@ -24,159 +24,179 @@ __all__ = [
     "shrink",
 ]
 
-#: What must happen so often in a seed, on average.
+#: The minimum mean per seed of each coverage counter. A batch of seeds that stays below it fails.
 MIN_COVERAGE: Final = {
-    **dict.fromkeys(("elections", "truncations", "changes", "restarts", "suspect tails"), 1.0),
-    **dict.fromkeys(("in sessions", "given again"), 1.0),
-    **dict.fromkeys(("left", "told: somebody else leads", "told: a node is removed"), 0.05),
+    "elections": 1.0,
+    "truncations": 1.0,
+    "config changes": 1.0,
+    "restarts": 1.0,
+    "suspect tails": 1.0,
+    "session commands": 1.0,
+    "session retries": 1.0,
+    "leaves": 0.05,
+    "confirmed: transfer": 0.05,
+    "confirmed: removal": 0.05,
 }
 
 
 def scenario_for_seed(seed: int, *, quorum_loss: bool = False) -> Scenario:
-    """The scenario that a seed draws."""
-    return draw(random.Random(seed), quorum_loss=quorum_loss)
+    """Return the scenario that a seed draws. See `draw_scenario`."""
+    return draw_scenario(random.Random(seed), quorum_loss=quorum_loss)
 
 
 def run_seed(
     seed: int, scenario: Scenario | None = None, *, trace: TextIO | None = None
 ) -> SeedResult:
-    """Runs one seed to its end.
+    """Run one simulation to completion.
 
     Args:
-        scenario: in the place of the one that the seed draws.
-        trace: where to write what happens.
+        seed: Determines every random choice of the run.
+        scenario: Overrides the scenario that the seed draws.
+        trace: A stream that receives one line per event.
+
+    Returns:
+        The result. A property violation or an unexpected exception is reported in
+        `SeedResult.violation` and is not raised.
     """
-    return _attempt(seed, scenario, trace).outcome
+    return _run(seed, scenario, trace).result
 
 
-class _Attempt(NamedTuple):
-    """What a run came to, which rule it broke, if any, and how many seconds its storm lasted."""
+class _Run(NamedTuple):
+    """A finished run, with the details that shrinking needs."""
 
-    outcome: SeedResult
-    broken: Property | None
-    storm: float
+    result: SeedResult
+    violated: Property | None
+    fault_phase_seconds: float
 
 
-def _attempt(seed: int, scenario: Scenario | None, trace: TextIO | None = None) -> _Attempt:
+def _run(seed: int, scenario: Scenario | None, trace: TextIO | None = None) -> _Run:
     simulation = Simulation(seed, scenario, trace=trace)
-    broken: Property | None = None
-    violation = ""
+    violated: Property | None = None
+    message = ""
     try:
         simulation.run()
-    except Violation as found:
-        broken, violation = found.property, str(found)
-    except Exception as error:  # noqa: BLE001  # one seed's end, whatever it was, must not hide the others
-        last = traceback.extract_tb(error.__traceback__)[-1]
-        broken = Property.NO_BUG_REPORTED
-        violation = f"{error!r}, raised in {last.filename}:{last.lineno}"
-    if violation:
-        violation = f"after {simulation.scheduler.now:.3f} s: {violation}"
-    counts = simulation.ledger.counts
-    outcome = SeedResult(seed, simulation.hash, simulation.steps, counts, violation)
-    return _Attempt(outcome, broken, simulation.storm)
+    except Violation as violation:
+        violated, message = violation.property, str(violation)
+    except Exception as error:  # noqa: BLE001  # one failing seed must not stop the others
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        violated = Property.NO_BUG_REPORTED
+        message = f"{error!r}, raised in {frame.filename}:{frame.lineno}"
+    world = simulation.world
+    if message:
+        message = f"after {world.now:.3f} s: {message}"
+    result = SeedResult(seed, world.hash, world.steps, world.ledger.counts, message)
+    return _Run(result, violated, simulation.fault_phase_seconds)
 
 
 def run_quorum_loss(seed: int) -> SeedResult:
-    """Runs one seed whose faults destroy more than the group can stand; it must refuse."""
+    """Run one seed with a scenario that destroys data on a majority of the voters."""
     return run_seed(seed, scenario_for_seed(seed, quorum_loss=True))
 
 
 def replay_command(
     seed: int, scenario: Scenario | None = None, *, quorum_loss: bool = False
 ) -> str:
-    """How a person sees one seed's trace.
+    """Return the `mosaik simulate` command that repeats a run and prints its trace.
 
     Args:
-        scenario: the one that is run; the options say what differs from the one that the seed draws.
+        seed: The seed of the run.
+        scenario: The scenario of the run. Each difference from the seed's own becomes an option.
+        quorum_loss: Whether the run used `--quorum-loss`.
     """
     drawn = scenario_for_seed(seed, quorum_loss=quorum_loss)
     words = ["mosaik simulate", f"--seed {seed}"]
     if quorum_loss:
         words.append("--quorum-loss")
-    if scenario is not None:
-        if set(scenario.faults) != set(drawn.faults):
-            words.append("--faults '" + ",".join(scenario.faults) + "'")
-        for name in ("nodes", "joiners", "clients", "seconds"):
-            value = getattr(scenario, name)
-            if value != getattr(drawn, name):
-                words.append(f"--{name} {value!r}")  # to the last bit, or it is another run
-        if scenario != drawn:
-            # What is changed need not reach what a whole run must, unless it is said.
-            words += [f"--{name} {value}" for name, value in _goals(scenario).items() if value]
-            words += [] if len(words) > 2 + quorum_loss else ["--min-commands 0"]
+    if scenario is not None and scenario != drawn:
+        # Any override resets both minimums to zero, and one option is needed to trigger that.
+        words += _overrides(scenario, drawn) or ["--min-commands 0"]
     return " ".join([*words, "--trace"])
 
 
-def _goals(scenario: Scenario) -> dict[str, int]:
-    return {"min-commands": scenario.min_commands, "min-faults": scenario.min_faults}
+def _overrides(scenario: Scenario, drawn: Scenario) -> list[str]:
+    options: list[str] = []
+    if set(scenario.faults) != set(drawn.faults):
+        options.append("--faults '" + ",".join(scenario.faults) + "'")
+    for name in ("nodes", "joiners", "clients", "seconds"):
+        value = getattr(scenario, name)
+        if value != getattr(drawn, name):
+            options.append(f"--{name} {value!r}")  # a rounded float would give a different run
+    minimums = {"min-commands": scenario.min_commands, "min-faults": scenario.min_faults}
+    return options + [f"--{name} {value}" for name, value in minimums.items() if value]
 
 
-class Shrunk(NamedTuple):
-    """The least that was found to fail.
+class ShrinkResult(NamedTuple):
+    """The smallest failing scenario that `shrink` reached.
 
     Attributes:
-        outcome: of it.
-        tries: how many scenarios were run.
+        scenario: The reduced scenario.
+        result: The result of running it.
+        runs: Number of scenarios that were run, including the original.
     """
 
     scenario: Scenario
-    outcome: SeedResult
-    tries: int
+    result: SeedResult
+    runs: int
 
 
 def shrink(
     seed: int, scenario: Scenario, *, progress: Callable[[], object] = lambda: None
-) -> Shrunk | None:
-    """Takes away from a failing scenario what it does not need, as long as the same rule is broken.
+) -> ShrinkResult | None:
+    """Reduce a failing scenario for as long as it violates the same property.
+
+    The duration is reduced first, which makes later runs cheaper. Fault types are then removed in
+    halves, quarters and so on (delta debugging; Zeller and Hildebrandt, 2002). Joiners, clients and
+    nodes are removed last.
+
+    Args:
+        seed: The failing seed.
+        scenario: The scenario in which it fails.
+        progress: Called before each candidate scenario runs.
 
     Returns:
-        None when the scenario does not fail.
+        The smallest failing scenario, or None if `scenario` does not fail.
     """
-    best = _attempt(seed, scenario)
-    if best.broken is None:
+    best = _run(seed, scenario)
+    if best.violated is None:
         return None
-    tries, candidates, still = 1, _smaller(scenario, best.storm), None
+    runs, candidates, still_fails = 1, _candidates(scenario, best.fault_phase_seconds), None
     with suppress(StopIteration):
         while True:
-            smaller = candidates.send(still)
-            tries += 1
+            candidate = candidates.send(still_fails)
+            runs += 1
             progress()
-            found = _attempt(seed, smaller)
-            still = found.broken is best.broken
-            if still:
-                scenario, best = smaller, found
-    return Shrunk(scenario, best.outcome, tries)
+            run = _run(seed, candidate)
+            still_fails = run.violated is best.violated
+            if still_fails:
+                scenario, best = candidate, run
+    return ShrinkResult(scenario, best.result, runs)
 
 
-def _smaller(least: Scenario, storm: float) -> Generator[Scenario, bool | None, None]:
-    """Scenarios that are a little less than the least so far; is told of each whether it still fails.
-
-    What makes the next tries shorter comes first. Faults go in halves, quarters and so on, as in "delta
-    debugging" (Zeller and Hildebrandt, 2002).
-    """
-    # The same run, whose length is given: with fewer faults and clients it might never reach its goals, which
-    # is no failure of the group. If it failed for that very reason there is nothing to take away.
-    timed = replace(least, min_commands=0, min_faults=0, seconds=max(least.seconds, storm))
-    if timed != least:
+def _candidates(best: Scenario, duration: float) -> Generator[Scenario, bool | None, None]:
+    """Yield ever smaller scenarios. The caller sends back whether each one still fails."""
+    # Replace the minimums with a fixed duration. With fewer faults and clients a correct group might
+    # never reach them. If missing them was the failure, there is nothing to shrink.
+    timed = replace(best, min_commands=0, min_faults=0, seconds=max(best.seconds, duration))
+    if timed != best:
         if not (yield timed):
             return
-        least = timed
-    while least.seconds > 2 and (yield (shorter := replace(least, seconds=least.seconds / 2))):
-        least = shorter
-    part = len(least.faults)
-    while part:
-        at = 0
-        while at < len(names := list(least.faults)):
-            kept = names[:at] + names[at + part :]
-            fewer = replace(least, faults={name: least.faults[name] for name in kept})
+        best = timed
+    while best.seconds > 2 and (yield (shorter := replace(best, seconds=best.seconds / 2))):
+        best = shorter
+    chunk = len(best.faults)
+    while chunk:
+        start = 0
+        while start < len(names := list(best.faults)):
+            kept = names[:start] + names[start + chunk :]
+            fewer = replace(best, faults={name: best.faults[name] for name in kept})
             if (yield fewer):
-                least = fewer
+                best = fewer
             else:
-                at += part
-        part //= 2
-    for name, fewest in (("joiners", 0), ("clients", 1), ("nodes", 3)):
-        while (value := getattr(least, name)) > fewest:
-            less = replace(least, **{name: value - 1})
-            if not (yield less):
+                start += chunk
+        chunk //= 2
+    for name, minimum in (("joiners", 0), ("clients", 1), ("nodes", 3)):
+        while (value := getattr(best, name)) > minimum:
+            smaller = replace(best, **{name: value - 1})
+            if not (yield smaller):
                 break
-            least = less
+            best = smaller

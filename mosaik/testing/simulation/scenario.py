@@ -1,4 +1,4 @@
-"""What a simulation is given: who there is, how bad the world is, and for how long."""
+"""The parameters of a simulation run: nodes, workload, fault rates and duration."""
 
 from __future__ import annotations
 
@@ -7,11 +7,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from mosaik.testing.simulation.world.network import PERFECT, NetworkQuality
+__all__ = ["FAULTS", "RELIABLE", "NetworkQuality", "Scenario", "draw_scenario"]
 
-__all__ = ["FAULTS", "Scenario", "draw"]
-
-#: What may happen, and after how many seconds on average; a seed draws a rate of its own for each.
+#: Every fault type, with the default mean time between two occurrences in virtual seconds.
+#: The order determines what each seed draws.
 FAULTS: Final[Mapping[str, float]] = {
     "crash": 12.0,
     "crash leader": 15.0,
@@ -42,104 +41,148 @@ FAULTS: Final[Mapping[str, float]] = {
     "join": 20.0,
 }
 
-#: More than there can be.
-_ALL: Final = 99
+#: A node count that is larger than any simulated group.
+_ALL_NODES: Final = 99
+
+
+@dataclass(frozen=True)
+class NetworkQuality:
+    """The latency and the error rates of the simulated network.
+
+    Attributes:
+        delay_seconds: Minimum and maximum one-way delay.
+        loss: Fraction of Raft messages that are dropped.
+        duplicate: Fraction of Raft messages that are delivered twice.
+        reorder: Fraction of Raft messages that are delivered out of order.
+        reorder_seconds: Maximum extra delay of a reordered or duplicated message.
+    """
+
+    delay_seconds: tuple[float, float] = (0.0005, 0.005)
+    loss: float = 0.0
+    duplicate: float = 0.0
+    reorder: float = 0.0
+    reorder_seconds: float = 0.5
+
+
+#: A network that does not drop, duplicate or reorder messages.
+RELIABLE: Final = NetworkQuality()
 
 
 @dataclass(frozen=True)
 class Scenario:
-    """One run.
+    """The parameters of one run. All times are in virtual seconds.
 
     Attributes:
-        nodes: how many start together; one more if fewer than three of them would be voters.
-        joiners: at most so many join later.
-        observers: how many of these never vote.
-        volatile: how many of the last nodes keep their log in memory, and how many of the last joiners.
-            With as many as ``nodes`` the group is volatile. Otherwise it is durable, and these are learners.
-        clients: how many ask, each one thing at a time.
-        think_seconds: mean pause of a client between an answer and the next question.
-        seconds: the least virtual time that faults and load last; longer until there were enough of both.
-        commands, min_faults: how many are enough.
-        faults: by name, the mean seconds between two of the kind; one that is not named does not happen.
-        quality: of the wires, while faults last.
-        max_voters: of the group; as many as found it, if these are more, since every founder votes.
-        tail_entries: how many of the newest entries a replica keeps in memory; it reads older ones from its
-            store.
-        pieces: writes and messages hold a few entries, as if the load were large.
-        apart: at first nobody sees everybody, and any node may found a history by itself.
-        quorum_loss: the faults destroy more than the group can stand: a majority of the voters' disks. It must
-            refuse from then on.
-        corrupt_tails: it is the newest entries on these disks, so that the group may go on if nobody was told of them.
+        nodes: Number of nodes that start together. One more is added if fewer than three of them
+            would be voters.
+        joiners: Maximum number of nodes that join later.
+        observers: Number of joiners that never vote.
+        volatile_nodes: Number of initial nodes, and also of joiners, that keep their log in memory.
+            If it is at least `nodes`, the whole group is volatile. Otherwise the group is durable
+            and these nodes are learners.
+        clients: Number of clients. Each has at most one call in flight.
+        think_seconds: Mean time that a client waits between two calls.
+        seconds: Minimum duration of the fault phase. The phase continues until `min_commands` and
+            `min_faults` are reached.
+        min_commands: Number of commands that must be acknowledged during the fault phase.
+        min_faults: Number of faults that must be injected.
+        faults: Mean time between two faults of each type, by name (see `FAULTS`). Types that are
+            not listed are disabled.
+        network: Quality of the network during the fault phase.
+        max_voters: The group's voter limit. It is raised to `nodes` if it is lower, because every
+            node that bootstraps the group votes.
+        tail_entries: Number of recent entries that a replica caches in memory. It reads older
+            entries from its store.
+        small_batches: Limit writes and messages to a few entries. A light workload then splits
+            into batches as a heavy one does.
+        split_bootstrap: Start with a partitioned network, and allow any node to bootstrap alone.
+        quorum_loss: Destroy data on a majority of the voters. The group must then stop serving
+            instead of returning wrong results.
+        corrupt_tails: With `quorum_loss`, corrupt the last entries instead of wiping the disks. The
+            group may continue if those entries were never acknowledged.
     """
 
     nodes: int = 3
     joiners: int = 2
     observers: int = 0
-    volatile: int = 0
+    volatile_nodes: int = 0
     clients: int = 6
     think_seconds: float = 0.4
     seconds: float = 30.0
     min_commands: int = 200
     min_faults: int = 5
     faults: Mapping[str, float] = field(default_factory=lambda: FAULTS)
-    quality: NetworkQuality = PERFECT
+    network: NetworkQuality = RELIABLE
     max_voters: int = 5
     tail_entries: int = 16_384
-    pieces: bool = False
-    apart: bool = False
+    small_batches: bool = False
+    split_bootstrap: bool = False
     quorum_loss: bool = False
     corrupt_tails: bool = False
 
     @property
-    def in_memory(self) -> bool:
-        """Nobody has a disk. Whoever may found a history by himself has one: nobody else would hold what he
-        acknowledges."""
-        return self.volatile >= self.nodes and not self.apart
+    def is_volatile(self) -> bool:
+        """Whether every node keeps its log in memory.
+
+        A split bootstrap always uses disks, because a node that bootstraps alone has the only copy
+        of the entries that it acknowledges.
+        """
+        return self.volatile_nodes >= self.nodes and not self.split_bootstrap
 
     @property
     def initial_learners(self) -> int:
-        """How many volatile replicas are present when a durable group is bootstrapped."""
-        return 0 if self.apart or self.in_memory else min(self.volatile, (self.nodes - 1) // 2)
+        """The number of volatile replicas that are present when a durable group bootstraps."""
+        if self.split_bootstrap or self.is_volatile:
+            return 0
+        return min(self.volatile_nodes, (self.nodes - 1) // 2)
 
     @property
     def initial_voters(self) -> int:
-        """How many replicas bootstrap the group."""
+        """The number of replicas that bootstrap the group."""
         return max(self.nodes - self.initial_learners, min(self.nodes, 3))
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "max_voters", max(self.max_voters, self.nodes))
 
 
-def draw(chance: random.Random, *, quorum_loss: bool = False) -> Scenario:
-    """A scenario by chance."""
-    quality = NetworkQuality(
-        seconds=chance.choice((NetworkQuality().seconds, NetworkQuality().seconds, (0.001, 0.02))),
-        loss=chance.choice((0.0, 0.0, 0.01, 0.05)),
-        duplicate=chance.choice((0.0, 0.0, 0.01, 0.05)),
-        overtaken=chance.choice((0.0, 0.0, 0.02, 0.1)),
+def draw_scenario(rng: random.Random, *, quorum_loss: bool = False) -> Scenario:
+    """Draw a random scenario.
+
+    Each scenario enables a random subset of the fault types. That reaches more states than enabling
+    all of them at once (Groce et al., "Swarm Testing", ISSTA 2012).
+
+    Args:
+        rng: The source of all random choices.
+        quorum_loss: Draw a scenario that destroys data on a majority of the voters.
+    """
+    low_latency = RELIABLE.delay_seconds
+    network = NetworkQuality(
+        delay_seconds=rng.choice((low_latency, low_latency, (0.001, 0.02))),
+        loss=rng.choice((0.0, 0.0, 0.01, 0.05)),
+        duplicate=rng.choice((0.0, 0.0, 0.01, 0.05)),
+        reorder=rng.choice((0.0, 0.0, 0.02, 0.1)),
     )
-    # Fewer kinds of faults at a time reach further than all of them together ("swarm testing").
     faults = {
-        name: mean * chance.choice((0.5, 1.0, 2.0))
+        name: mean * rng.choice((0.5, 1.0, 2.0))
         for name, mean in FAULTS.items()
-        if chance.random() < 0.7
+        if rng.random() < 0.7
     }
-    # Without these a seed shows little: divergent logs, restarts, tails that nobody can vouch for.
+    # Always enabled, because they produce divergent logs, restarts, suspect tails and membership changes.
     for name in ("isolate leader", "torn write", "join"):
         faults.setdefault(name, FAULTS[name])
     return Scenario(
-        nodes=chance.choice((3, 3, 3, 3, 4, 5)),
-        joiners=chance.choice((1, 2, 2)),
-        observers=chance.choice((0, 0, 1)),
-        clients=chance.choice((3, 4)),
-        think_seconds=chance.choice((0.2, 0.4)),
+        nodes=rng.choice((3, 3, 3, 3, 4, 5)),
+        joiners=rng.choice((1, 2, 2)),
+        observers=rng.choice((0, 0, 1)),
+        clients=rng.choice((3, 4)),
+        think_seconds=rng.choice((0.2, 0.4)),
         faults=faults,
-        quality=quality,
-        max_voters=chance.choice((3, 5, 5)),
-        tail_entries=chance.choice((24, 24, 16_384)),
-        pieces=chance.random() < 0.3,
-        apart=chance.random() < 0.1,
+        network=network,
+        max_voters=rng.choice((3, 5, 5)),
+        tail_entries=rng.choice((24, 24, 16_384)),
+        small_batches=rng.random() < 0.3,
+        split_bootstrap=rng.random() < 0.1,
         quorum_loss=quorum_loss,
-        corrupt_tails=quorum_loss and chance.random() < 0.5,
-        volatile=0 if quorum_loss else chance.choice((0, 0, 0, 0, 0, 0, 1, 2, 2, _ALL)),
+        corrupt_tails=quorum_loss and rng.random() < 0.5,
+        volatile_nodes=0 if quorum_loss else rng.choice((0, 0, 0, 0, 0, 0, 1, 2, 2, _ALL_NODES)),
     )

@@ -1,4 +1,4 @@
-"""Many seeds, on several processes, with the means that tell whether they reached anything."""
+"""Run many seeds in parallel processes, and summarize their failures and coverage."""
 
 from __future__ import annotations
 
@@ -14,25 +14,26 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final
 
-from mosaik.testing.simulation.world.scratch import remove_those_of
+from mosaik.testing.simulation.world.scratch import remove_scratch_of
 
 __all__ = ["MIN_SEEDS", "SeedResult", "Summary", "run_seeds"]
 
-#: Fewer seeds than this are too few for means.
+#: Coverage is checked only for at least this many seeds. Means over fewer are too noisy.
 MIN_SEEDS: Final = 50
-#: More failures than this tell a person nothing new.
-_SHOWN: Final = 10
+#: The maximum number of failures that the text report lists.
+_MAX_LISTED: Final = 10
 
 
 @dataclass
 class SeedResult:
-    """What one seed came to.
+    """The result of one run.
 
     Attributes:
-        hash: of all that happened.
-        steps: of all cores together.
-        counts: what happened, and how often.
-        violation: what it found; empty when it found nothing.
+        seed: The seed of the run.
+        hash: CRC-32 of the trace. Identical runs have the same hash.
+        steps: Total number of steps of all consensus cores.
+        counts: Coverage counters: how often each kind of event occurred.
+        violation: A description of the violated property, or an empty string if the run passed.
     """
 
     seed: int
@@ -44,15 +45,19 @@ class SeedResult:
 
 @dataclass
 class Summary:
-    """What many seeds came to.
+    """The combined results of a batch of seeds.
 
     Attributes:
-        required: what must happen, and how often in a seed, on average; less, and a run proves too little.
-        replay: the command that shows one seed again.
-        seconds: real ones.
+        min_coverage: The minimum mean per seed of each coverage counter.
+        replay: Returns the shell command that repeats a seed.
+        seeds: Number of results added.
+        steps: Total number of consensus steps.
+        seconds: Real time that the batch took. The caller sets it.
+        counts: The sum of all coverage counters.
+        failures: The results that have a violation.
     """
 
-    required: Mapping[str, float]
+    min_coverage: Mapping[str, float]
     replay: Callable[[int], str]
     seeds: int = 0
     steps: int = 0
@@ -60,55 +65,55 @@ class Summary:
     counts: Counter[str] = field(default_factory=Counter[str])
     failures: list[SeedResult] = field(default_factory=list[SeedResult])
 
-    def add(self, outcome: SeedResult) -> None:
-        """Takes one more."""
+    def add(self, result: SeedResult) -> None:
+        """Add the result of one seed."""
         self.seeds += 1
-        self.steps += outcome.steps
-        self.counts.update(outcome.counts)
-        if outcome.violation:
-            self.failures.append(outcome)
+        self.steps += result.steps
+        self.counts.update(result.counts)
+        if result.violation:
+            self.failures.append(result)
 
     @property
     def too_few_seeds(self) -> bool:
-        """There are too few seeds to say whether they reach enough: `low_coverage` is empty whatever happened."""
-        return bool(self.required) and self.seeds < MIN_SEEDS
+        """Whether the batch is too small for a coverage check. `low_coverage` is then empty."""
+        return bool(self.min_coverage) and self.seeds < MIN_SEEDS
 
     @property
     def low_coverage(self) -> list[str]:
-        """What happened more seldom than it must."""
+        """The names of the counters whose mean is below its minimum."""
         if self.too_few_seeds:
             return []
-        least = self.required.items()
-        return [name for name, often in least if self.counts[name] < often * self.seeds]
+        minimums = self.min_coverage.items()
+        return [name for name, minimum in minimums if self.counts[name] < minimum * self.seeds]
 
     @property
     def passed(self) -> bool:
-        """No rule was broken, and enough happened."""
+        """Whether no seed failed and no counter is below its minimum."""
         return not self.failures and not self.low_coverage
 
     @property
     def means(self) -> dict[str, float]:
-        """How often each thing happened in a seed."""
+        """The mean per seed of each coverage counter."""
         return {name: count / max(1, self.seeds) for name, count in sorted(self.counts.items())}
 
     def lines(self) -> Iterator[str]:
-        """A report for people."""
+        """Yield the lines of a text report."""
         rate = self.seeds / self.seconds if self.seconds else 0.0
         yield f"{self.seeds} seeds, {self.steps} steps, {rate:.1f} seeds/s; means per seed:"
         for name, mean in self.means.items():
-            yield f"  {name:<26}{mean:8.2f}"
+            yield f"  {name:<30}{mean:8.2f}"
         if self.too_few_seeds:
-            yield f"too few seeds to say whether they reach enough: that takes {MIN_SEEDS}"
+            yield f"coverage was not checked: that needs at least {MIN_SEEDS} seeds"
         for name in self.low_coverage:
-            yield f"too tame: {name} happened less than {self.required[name]:g} times a seed"
-        for failure in self.failures[:_SHOWN]:
+            yield f"low coverage: the mean of '{name}' is below {self.min_coverage[name]:g} per seed"
+        for failure in self.failures[:_MAX_LISTED]:
             yield f"seed {failure.seed}: {failure.violation}"
             yield f"  replay: {self.replay(failure.seed)}"
-        if (more := len(self.failures) - _SHOWN) > 0:
-            yield f"and {more} seeds more"
+        if (unlisted := len(self.failures) - _MAX_LISTED) > 0:
+            yield f"{unlisted} more seeds failed"
 
     def report(self) -> dict[str, Any]:
-        """The same for machines."""
+        """Return the report as a JSON-serializable dictionary."""
         return {
             "seeds": self.seeds,
             "steps": self.steps,
@@ -137,107 +142,107 @@ def run_seeds(
     seconds: float | None = None,
     workers: int = 2,
 ) -> Iterator[SeedResult]:
-    """Runs consecutive seeds, in order.
+    """Run consecutive seeds and yield their results in seed order.
 
     Args:
-        run: runs one; a function that a worker process can be told by its name.
-        start: the first.
-        seeds: how many; None for as many as the time allows.
-        seconds: start none after so many seconds of real time.
-        workers: processes.
+        run: Runs one seed, for example `run_seed`. It must be picklable.
+        start: The first seed.
+        seeds: Number of seeds, or None for no limit.
+        seconds: Real time after which no further seed is started.
+        workers: Number of worker processes. With 1, the seeds run in the calling process.
 
     Raises:
-        BrokenProcessPool: one of them was killed.
-        KeyboardInterrupt: Ctrl-C. It does not wait for the seeds that are under way.
+        BrokenProcessPool: A worker process was killed.
+        KeyboardInterrupt: Ctrl-C was pressed. Seeds that are still running are terminated.
     """
     deadline = time.monotonic() + seconds if seconds is not None else float("inf")
-    numbers = _until(start, seeds, deadline)
+    numbers = _seed_numbers(start, seeds, deadline)
     if workers <= 1:
         yield from map(run, numbers)
         return
-    before = multiprocessing.active_children()
-    ended = set[int]()
+    other_children = multiprocessing.active_children()
+    terminated = set[int]()
     interrupted = False
 
-    def end_workers() -> None:
+    def terminate_workers() -> None:
         for worker in multiprocessing.active_children():
-            if worker not in before and worker.pid is not None:
-                ended.add(worker.pid)
+            if worker not in other_children and worker.pid is not None:
+                terminated.add(worker.pid)
                 worker.terminate()
 
     def interrupt() -> None:
         nonlocal interrupted
         interrupted = True
-        end_workers()
+        terminate_workers()
 
-    # Forked: starting an interpreter anew costs as much as several seeds.
+    # Fork, because starting a new interpreter costs as much as several seeds.
     context = multiprocessing.get_context("fork")
     with _on_interrupt(interrupt):
-        pool = ProcessPoolExecutor(workers, mp_context=context, initializer=_begin)
+        pool = ProcessPoolExecutor(workers, mp_context=context, initializer=_init_worker)
         try:
-            # `map` would read all numbers at once, and the deadline with them.
-            for outcome in _lazily(pool, run, numbers, workers):
-                yield outcome
+            for result in _map_lazily(pool, run, numbers, workers):
+                yield result
                 if interrupted:
                     raise KeyboardInterrupt
-        except BaseException:  # whoever stops looking, for whatever reason, needs no more seeds
-            end_workers()
+        except BaseException:  # includes GeneratorExit, when the caller stops iterating
+            terminate_workers()
             if interrupted:
-                raise KeyboardInterrupt from None  # how the workers ended is no news
+                raise KeyboardInterrupt from None  # the broken pool is only a consequence
             raise
         finally:
             pool.shutdown(cancel_futures=True)
-            for worker in ended:
-                remove_those_of(worker)
+            for pid in terminated:
+                remove_scratch_of(pid)
 
 
 @contextmanager
-def _on_interrupt(call: Callable[[], None]) -> Generator[None]:
-    """Has Ctrl-C call something, and raise nothing.
+def _on_interrupt(callback: Callable[[], None]) -> Generator[None]:
+    """Call `callback` on Ctrl-C instead of raising `KeyboardInterrupt`.
 
-    It would raise anywhere, and a pool that is left while it starts or ends may never let its process end.
+    The exception could be raised anywhere. If it interrupts a pool that is starting or shutting down,
+    the process may hang on exit.
     """
-    before = signal.getsignal(signal.SIGINT)
-    if threading.current_thread() is not threading.main_thread() or not callable(before):
-        yield  # only the main thread hears of Ctrl-C, and what a script runs in the background does not
+    previous = signal.getsignal(signal.SIGINT)
+    if threading.current_thread() is not threading.main_thread() or not callable(previous):
+        yield  # only the main thread receives SIGINT, and a script's background jobs ignore it
         return
 
-    def interrupted(*_: object) -> None:
-        call()
+    def handler(*_: object) -> None:
+        callback()
 
-    signal.signal(signal.SIGINT, interrupted)
+    signal.signal(signal.SIGINT, handler)
     try:
         yield
     finally:
-        signal.signal(signal.SIGINT, before)
+        signal.signal(signal.SIGINT, previous)
 
 
-def _begin() -> None:
-    """Ctrl-C tells whoever started this worker, and that one ends it.
+def _init_worker() -> None:
+    """Make a worker ignore Ctrl-C and die on SIGTERM, which the parent sends.
 
-    At once: an exception would be taken for the seed's outcome, or lost in a callback, and the worker go on.
+    An exception would not stop the worker: it would become the seed's result or be lost in a callback.
     """
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
-def _until(start: int, seeds: int | None, deadline: float) -> Iterator[int]:
+def _seed_numbers(start: int, seeds: int | None, deadline: float) -> Iterator[int]:
     seed = start
     while (seeds is None or seed < start + seeds) and time.monotonic() < deadline:
         yield seed
         seed += 1
 
 
-def _lazily(
+def _map_lazily(
     pool: ProcessPoolExecutor,
     run: Callable[[int], SeedResult],
     numbers: Iterator[int],
     workers: int,
 ) -> Iterator[SeedResult]:
-    """Keeps a few seeds under way per worker, and no more."""
-    under_way = [pool.submit(run, seed) for seed in islice(numbers, 4 * workers)]
-    while under_way:
-        yield under_way.pop(0).result()
-        following = next(numbers, None)
-        if following is not None:
-            under_way.append(pool.submit(run, following))
+    """Submit a few seeds per worker at a time. `pool.map` would submit all before the deadline passes."""
+    pending = [pool.submit(run, seed) for seed in islice(numbers, 4 * workers)]
+    while pending:
+        yield pending.pop(0).result()
+        seed = next(numbers, None)
+        if seed is not None:
+            pending.append(pool.submit(run, seed))

@@ -1,108 +1,66 @@
-"""Whole groups of what ships, on virtual time, under faults, as one function of a seed.
+"""One deterministic run of a complete group.
 
 Theory of operation
 -------------------
-Every node has an event loop of its own (`loop`) on which the shipped discovery, bonds, replica, consensus and
-state machine run unchanged; wires (`network`), disks (`disk`) and the writer's thread (`worker`) are
-simulated, and what else the code asks the system for is answered here (`surroundings`). All of it is
-driven by one scheduler, and every choice comes from generators that are seeded once.
+Each node runs the production code for discovery, bonds, consensus, storage and the state machine on
+an event loop of its own. Only the clock, the network, the disks and the writer thread are simulated
+(`world`). One scheduler drives all event loops, and every random choice derives from the seed.
 
-An observer looks at each step of each core, at each batch before and after it becomes durable, and at every
-answer to a client, and asks the rules (`rules`). Faults (`faults`) come at rates that the seed draws, and
-never destroy so much that an acknowledged command could be gone, unless the scenario says so. When the
-time is up the world heals, and within a bounded virtual time the group must serve again, all machines must
-be equal, and the clients' history must be linearizable (`settle`, `clients`).
+A run has three phases:
+
+1. Start. The initial nodes start. With `Scenario.split_bootstrap` they do so in a partitioned network.
+2. Faults. Clients send requests (`workload`) while faults are injected (`faults`). A fault never
+   destroys enough data to lose an acknowledged command, unless the scenario asks for quorum loss.
+3. Recovery. All faults stop. The group must serve again within a bounded time, all state machines
+   must be equal, and the client history must be linearizable (`liveness`).
+
+Safety properties (`checks`) are checked in every phase: after each step of a consensus core, before
+and after each write to disk, and on each response to a client.
 """
 
 from __future__ import annotations
 
-import asyncio
-import os
-import random
-from collections.abc import Callable, Generator, Sequence
-from contextlib import contextmanager
-from pathlib import Path
 from typing import Any, Final, TextIO
-from zlib import crc32
 
-import msgspec
-
-from mosaik.consensus import BootstrapGate, Consensus, Effects, EventKind, Input, View
-from mosaik.consensus.parameters import Parameters
-from mosaik.discovery import DiscoveryConfig
-from mosaik.groups import ConsensusConfig, GroupKey
-from mosaik.groups.config import Observer
-from mosaik.primitives.ids import Digest
-from mosaik.storage import writer
-from mosaik.storage.contract import Store
-from mosaik.testing.simulation.checks import Ledger, Property, Violation, monitor
-from mosaik.testing.simulation.checks.convergence import settle
-from mosaik.testing.simulation.checks.pending_calls import Waiting
-from mosaik.testing.simulation.faults.injector import Faults
+from mosaik.groups import Group
+from mosaik.testing.simulation.checks import Property
+from mosaik.testing.simulation.faults.budget import FaultBudget
+from mosaik.testing.simulation.faults.injector import FaultInjector
 from mosaik.testing.simulation.faults.operator import Operator
-from mosaik.testing.simulation.faults.over_budget import Beyond
-from mosaik.testing.simulation.faults.split_bootstrap import found_apart
-from mosaik.testing.simulation.scenario import Scenario, draw
+from mosaik.testing.simulation.faults.quorum_loss import QuorumLoss
+from mosaik.testing.simulation.faults.split_bootstrap import run_split_bootstrap
+from mosaik.testing.simulation.liveness import check_recovery
+from mosaik.testing.simulation.scenario import Scenario
 from mosaik.testing.simulation.workload.clients import Clients
-from mosaik.testing.simulation.workload.sessions import Applications
-from mosaik.testing.simulation.world.loop import VirtualLoop
-from mosaik.testing.simulation.world.network import Wires
+from mosaik.testing.simulation.workload.pending_calls import PendingCalls
+from mosaik.testing.simulation.workload.sessions import SessionClients
 from mosaik.testing.simulation.world.node import SimNode
-from mosaik.testing.simulation.world.patches import EPOCH_MS, surrounded
-from mosaik.testing.simulation.world.scheduler import Scheduler
-from mosaik.testing.simulation.world.scratch import scratch_directory
+from mosaik.testing.simulation.world.world import World
 
 __all__ = ["Simulation"]
 
-#: A storm that has not reached its goals after so many times its seconds never will.
-_LONGEST: Final = 10
-_LOOK_EVERY: Final = 1.0
-#: So many founders never meet.
-_NOBODY: Final = 100
-#: What divides a load of a few commands as a large one is divided: a few entries fit.
-_PIECES: Final = {"message_bytes": 300, "write_bytes": 300, "window": 3}
-
-
-class _ObservedCore(Consensus):
-    """A replica's core, with somebody looking at it."""
-
-    def __init__(
-        self, parameters: Parameters, recovered: Any, rng: random.Random, now: float
-    ) -> None:
-        loop = asyncio.get_running_loop()
-        assert isinstance(loop, VirtualLoop)
-        node: SimNode = loop.owner
-        parameters = node.simulation.adjusted(parameters)
-        super().__init__(parameters, recovered, rng, now)
-        self._node: Final = node
-        node.core = self
-        node.incarnation += 1
-        node.cluster_id, node.commit = node.store.hard_state.cluster_id, 0
-        self._shown = self.view
-
-    def step(self, inputs: Sequence[Input], now: float, wall_ms: int) -> Effects:
-        node = self._node
-        if node.simulation.apart:
-            # This phase is about groups that bootstrap separately, which the gate would mostly prevent.
-            inputs = [item for item in inputs if not isinstance(item, BootstrapGate)]
-        effects = super().step(inputs, now, wall_ms)
-        if node.core is self:
-            self._shown = node.simulation.stepped(node, effects, self._shown)
-        return effects
+#: The fault phase fails if it has not reached its minimums after this multiple of its duration.
+_MAX_OVERRUN: Final = 10
+_POLL_SECONDS: Final = 1.0
+#: Virtual seconds for which clients keep sending requests after a quorum loss.
+_QUORUM_LOSS_SECONDS: Final = 30.0
 
 
 class Simulation:
-    """One run.
+    """One simulation run. Most callers use `run_seed` instead.
 
     Args:
-        seed: decides everything.
-        scenario: what to run, in the place of what the seed draws.
-        trace: where to write what happens.
-        ignored: rules that are not checked, to see what a planted bug leads to that they would notice early.
+        seed: Determines every random choice of the run.
+        scenario: Overrides the scenario that the seed draws.
+        trace: A stream that receives one line per event.
+        ignored: Properties that are not checked. Tests use this to let a planted bug get past the
+            property that detects it first.
 
     Attributes:
-        hash: of everything that happened.
-        ledger: what the observer knows.
+        scenario: The parameters of the run.
+        world: The nodes, the network, the clock and the trace.
+        ledger: Everything that the checks have observed, including the coverage counters.
+        clients: The clients and their recorded history.
     """
 
     def __init__(
@@ -114,242 +72,120 @@ class Simulation:
         ignored: frozenset[Property] = frozenset(),
     ) -> None:
         self.seed: Final = seed
-        self.chance: Final = random.Random(seed)
-        drawn = draw(self.chance)  # in any case, so that what follows draws the same
-        self.scenario: Final = scenario or drawn
-        #: What the shipped code draws does not move what the simulation draws.
-        self.entropy: Final = random.Random(self.chance.random())
-        self.scheduler: Final = Scheduler()
-        self.hash = 0
-        self.steps = 0
-        self._storm_began = 0.0
-        self._storm_ended: float | None = None
-        self.ledger: Final = Ledger(ignored)
-        self.network_id: Final = Digest("simulation")
-        self.key: Final = GroupKey.from_secret("a simulated group")
-        self.discovery: Final = DiscoveryConfig(max_backoff=2.0)
-        self.wires: Final = Wires(self.scheduler, self.chance)
-        self.nodes: list[SimNode] = []
-        self.clients: Final = Clients(self)
-        self.waiting: Final = Waiting()
-        self.applications: Final = Applications(self)
-        self.operator: Final = Operator(self)
-        self.faults: Final = Faults(self)
-        self.quorum_loss: Final = Beyond(self)
-        #: Nodes may found histories by themselves.
-        self.apart = self.scenario.apart
-        self.core: Final[Callable[..., Consensus]] = _ObservedCore
-        #: What the files that are open would hold after a power failure; only watermarks are files.
-        self.durable: Final[dict[int, bytes]] = {}
-        self._trace = trace
-        self._found: BaseException | None = None
-        self._directory: Path | None = None
-
-    # -- running ------------------------------------------------------------------------------------
+        self.world: Final = World(seed, scenario, self, ignored)
+        if trace is not None:
+            self.world.trace_hooks.append(lambda line: print(line, file=trace))
+        self.scenario: Final = self.world.scenario
+        self.ledger: Final = self.world.ledger
+        self.clients: Final = Clients(self.world)
+        self._pending: Final = PendingCalls()
+        self._sessions: Final = SessionClients(self.world, self.clients, self._pending)
+        budget = FaultBudget(self.world)
+        self.operator: Final = Operator(self.world, budget, self._pending)
+        self.faults: Final = FaultInjector(self.world, budget, self.operator, self.clients)
+        self.quorum_loss: Final = QuorumLoss(self.world, self.faults, self.operator, self.clients)
+        self._fault_phase_start = 0.0
+        self._fault_phase_end: float | None = None
 
     def run(self) -> Simulation:
-        """Runs to the end.
+        """Run all phases and return this simulation.
 
         Raises:
-            Violation: a rule was broken, or the group did not come back to life.
+            Violation: A safety property was violated, or the group did not recover.
         """
-        with scratch_directory() as self._directory, surrounded(self):
-            try:
-                self._run()
-            finally:
-                for node in self.nodes:
-                    node.crash(lands=False)
+        with self.world.activate():
+            self._start_nodes()
+            self._run_fault_phase()
+            self._run_recovery_phase()
         return self
 
-    def _run(self) -> None:
+    @property
+    def fault_phase_seconds(self) -> float:
+        """The duration of the fault phase so far, in virtual seconds."""
+        end = self.world.now if self._fault_phase_end is None else self._fault_phase_end
+        return end - self._fault_phase_start
+
+    def _start_nodes(self) -> None:
         scenario = self.scenario
         for number in range(scenario.initial_voters + scenario.initial_learners):
-            node = self.add()
-            node.disk.volatile = scenario.in_memory or number >= scenario.initial_voters
+            node = self.world.add_node()
+            node.disk.volatile = scenario.is_volatile or number >= scenario.initial_voters
             node.start()
-        if scenario.apart:
-            found_apart(self)
-        self._storm_began = self.scheduler.now
-        self.wires.quality = scenario.quality
-        self.clients.begin(scenario.clients)
-        self.faults.begin()
+        if scenario.split_bootstrap:
+            run_split_bootstrap(self.world, self.clients)
+
+    def _run_fault_phase(self) -> None:
+        scenario, world = self.scenario, self.world
+        self._fault_phase_start = world.now
+        world.network.quality = scenario.network
+        self.clients.start(scenario.clients)
+        self.faults.start()
         if scenario.quorum_loss:
-            self.quorum_loss.begin()
-        self.run_for(scenario.seconds)
-        while not self._enough():
+            self.quorum_loss.schedule()
+        world.run_for(scenario.seconds)
+        while not self._has_reached_minimums():
             self.ledger.require(
-                self.scheduler.now < _LONGEST * scenario.seconds,
+                world.now < _MAX_OVERRUN * scenario.seconds,
                 Property.LIVENESS,
-                f"{len(self.clients.answers.acknowledged)} commands and {self.faults.count} faults "
-                f"in {self.scheduler.now:.0f} s",
+                f"only {len(self.clients.results.acknowledged)} commands and {self.faults.count} "
+                f"faults in {world.now:.0f} s",
             )
-            for node in self.nodes:
-                node.set_calendar()  # years apart, the last two might never find each other again
-            self.run_for(_LOOK_EVERY)
-        self._storm_ended = self.scheduler.now
-        settle(self)
+            for node in world.nodes:
+                # Nodes whose wall clocks are years apart might never discover each other again.
+                node.sync_wall_clock()
+            world.run_for(_POLL_SECONDS)
+        self._fault_phase_end = world.now
 
-    @property
-    def storm(self) -> float:
-        """For how many seconds there were faults and load."""
-        ended = self.scheduler.now if self._storm_ended is None else self._storm_ended
-        return ended - self._storm_began
-
-    def _enough(self) -> bool:
+    def _has_reached_minimums(self) -> bool:
         scenario = self.scenario
         if scenario.quorum_loss:
-            return self.quorum_loss.struck
+            return self.quorum_loss.has_occurred
         return (
-            len(self.clients.answers.acknowledged) >= scenario.min_commands
+            len(self.clients.results.acknowledged) >= scenario.min_commands
             and self.faults.count >= scenario.min_faults
         )
 
-    def run_for(self, seconds: float) -> None:
-        """Lets virtual time pass.
-
-        Raises:
-            Violation: a rule was broken meanwhile.
-        """
-        until = self.scheduler.now + seconds
-        while self.scheduler.now < until:
-            self.scheduler.run_until(min(until, self.scheduler.now + 0.25))
-            if self._found is not None:
-                raise self._found
-
-    def failed(self, error: BaseException | None, message: str) -> None:
-        """Something was raised that nobody catches."""
-        if self._found is not None:
-            return
-        if isinstance(error, Violation):
-            self._found = error
+    def _run_recovery_phase(self) -> None:
+        self.faults.stop()
+        quorum_lost = self.scenario.quorum_loss
+        failed = 0
+        if quorum_lost:
+            # The clients keep running, so that the group has requests to reject.
+            self.quorum_loss.start_counting_errors()
+            self.world.run_for(_QUORUM_LOSS_SECONDS)
+            self.clients.stop()
         else:
-            self._found = Violation(Property.NO_BUG_REPORTED, f"{message}: {error!r}")
-            self._found.__cause__ = error
+            self.clients.stop()
+            failed = check_recovery(self.world, self.clients)
+        unanswered = self.clients.drain()
+        if not quorum_lost:
+            unanswered += self._pending.unanswered()
 
-    @contextmanager
-    def judging(self) -> Generator[None]:
-        """A rule that is found broken here ends the run, whoever catches that on its way: what ships takes an
-        exception out of a store for a failed write, and goes on."""
-        try:
-            yield
-        except Violation as violation:
-            self.failed(violation, "")
-            raise
-
-    def note(self, line: str) -> None:
-        """Takes an event into the trace and its hash."""
-        line = f"{self.scheduler.now:9.4f} {line}"
-        self.hash = crc32(line.encode(), self.hash)
-        if self._trace is not None:
-            print(line, file=self._trace)  # what a trace is for
-
-    # -- what nodes ask for -------------------------------------------------------------------------
-
-    @property
-    def calendar_ms(self) -> int:
-        return EPOCH_MS
-
-    def consensus(self, *, observer: bool) -> ConsensusConfig:
-        """The group's parameters: the defaults, about three times as fast."""
-        return ConsensusConfig(
-            heartbeat_interval=0.2,
-            election_timeout=0.7,
-            election_timeout_jitter=0.3,
-            bootstrap_delay=0.5,
-            forward_timeout=1.0,
-            query_timeout=1.0,
-            bootstrap_expect=1 if self.scenario.apart else self.scenario.initial_voters,
-            max_voters=self.scenario.max_voters,
-            dead_voter_timeout=6.0,
-            leadership=Observer() if observer else None,
+        # A wrong result says more about a bug than a missing one, so it is checked first.
+        self.clients.check_results()
+        if quorum_lost:
+            self.quorum_loss.check_requests_rejected()
+        self.ledger.require(
+            not unanswered,
+            Property.ANSWERED,
+            f"{len(unanswered)} calls never completed, for example {unanswered[:1]}",
+        )
+        self.ledger.require(
+            not failed,
+            Property.LIVENESS,
+            f"{failed} requests failed or timed out after the group had recovered",
         )
 
-    @property
-    def tail_entries(self) -> int:
-        return self.scenario.tail_entries
+    # -- NodeListener -------------------------------------------------------------------------------
 
-    def adjusted(self, parameters: Parameters) -> Parameters:
-        """What a core is told: what the group's members agreed on, but for what nobody else can notice.
+    async def on_joined(self, node: SimNode, group: Group[Any, Any, Any]) -> None:
+        await self._sessions.run(node, group)
 
-        Once clients give commands nobody founds a history alone: with commands in it, it would stay apart.
-        Nor do several who come when there is one: `docs/explanation/membership.md` promises one history to those who
-        started before it was founded.
-        """
-        held = {
-            node.disk.contents.hard_state.cluster_id for node in self.nodes if node.disk.contents
-        }
-        there = any(
-            self.ledger.clusters[each].bootstrapped for each in held & self.ledger.clusters.keys()
-        )
-        expect = _NOBODY if there else self.scenario.initial_voters
-        changed = msgspec.structs.replace(
-            parameters,
-            tail_entries=self.tail_entries,
-            bootstrap_expect=1 if self.apart else expect,
-        )
-        return msgspec.structs.replace(changed, **_PIECES) if self.scenario.pieces else changed
+    def on_crashed(self, node: SimNode) -> None:
+        self.clients.on_crashed(node)
 
-    def add(self) -> SimNode:
-        """Makes a node; it does not run yet."""
-        assert self._directory is not None
-        node = SimNode(self, len(self.nodes) + 1, self._directory)
-        self.nodes.append(node)
-        return node
+    def on_terminated(self, node: SimNode, cause: BaseException | None) -> None:
+        self.operator.on_terminated(node, cause)
 
-    def running(self) -> list[SimNode]:
-        """The nodes whose process runs."""
-        return [node for node in self.nodes if node.up]
-
-    def any_node(self) -> SimNode | None:
-        """One that runs, by chance."""
-        running = self.running()
-        return self.chance.choice(running) if running else None
-
-    def any_leader(self) -> SimNode | None:
-        """One that leads, or believes so."""
-        leading = [node for node in self.running() if node.leading]
-        return self.chance.choice(leading) if leading else None
-
-    def open_storage(self, url: str, **_: Any) -> Store:
-        """Opens a node's store, for the process that runs on it."""
-        name = url.removeprefix("sim://")
-        return next(node for node in self.nodes if node.name == name).open_store()
-
-    def synced(self, descriptor: int) -> None:
-        """What a file holds is durable from now on."""
-        self.durable[descriptor] = os.pread(descriptor, os.fstat(descriptor).st_size, 0)
-
-    def forget_worker(self, store: Store) -> None:
-        """The process of a worker is gone."""
-        writer.workers.pop(id(store), None)
-
-    def stepped(self, node: SimNode, effects: Effects, before: View) -> View:
-        """A core was stepped; answers what it shows now."""
-        self.steps += 1
-        with self.judging():
-            view = monitor.after_step(self.ledger, node, effects, before)
-        self.note(
-            f"{node.name} {view.role} t{view.term} i{view.last_index} c{view.commit_index} {len(effects.send)}"
-        )
-        self.ledger.counts["fetches"] += len(effects.fetch)
-        for event in effects.events:
-            self.note(f"{node.name} reports {event.kind}: {event.detail}")
-            if event.kind is EventKind.QUARANTINED:
-                with self.judging():
-                    self.ledger.require(
-                        node.replica in self.ledger.rolled_back,
-                        Property.STORE_CONTRACT,
-                        f"{node.name} takes its store for rolled back, which it never was: {event.detail}",
-                    )
-                self.operator.quarantined(node)
-        return view
-
-    def terminated(self, node: SimNode, cause: BaseException | None) -> None:
-        """The group ended on a node."""
-        how = "as was asked" if cause is None else type(cause).__name__
-        self.note(f"{node.name}: the group ended: {how}")
-        self.ledger.counts[f"ended: {how}"] += 1
-        if cause is not None and not node.disk.may_have_done(cause):
-            self.failed(cause, f"{node.name}: the group ended")
-            return
-        self.operator.ended(node, cause)
+    def on_quarantined(self, node: SimNode) -> None:
+        self.operator.on_quarantined(node)

@@ -40,7 +40,7 @@ class SimNode(MonitoredNode):
 
     def start(self, now: float, chance: random.Random) -> None:
         """Starts the process on whatever the disk holds."""
-        self.incarnation += 1
+        self.generation += 1
         keep = chance.choice((0, 1, 8, 1000))
         recovered = self.store.recovered(self.peer, keep)
         self.core = Consensus(self.parameters, recovered, random.Random(chance.random()), now)

@@ -22,7 +22,7 @@ __all__ = [
 
 #: What a run must reach once a seed, on average; less, and it proves too little.
 MIN_COVERAGE: Final[Mapping[str, float]] = dict.fromkeys(
-    ("elections", "truncations", "changes", "restarts"), 1.0
+    ("elections", "truncations", "config changes", "restarts"), 1.0
 )
 
 

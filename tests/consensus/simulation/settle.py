@@ -82,7 +82,7 @@ class Settling:
                 view = node.core.view
                 if not (view.is_leader and view.bootstrapped) or not cluster_id:
                     continue
-                chain = self.simulation.ledger.cluster(cluster_id).chain
+                chain = self.simulation.ledger.cluster(cluster_id).committed
                 if len(chain) > self.probed.get(cluster_id, len(chain)):
                     continue
                 if view.commit_index == view.last_index and view.commit_index == len(chain):
@@ -117,7 +117,7 @@ class Settling:
         return len(founders) < self.simulation.scenario.expect
 
     def _has_command(self, cluster_id: bytes) -> bool:
-        chain = self.simulation.ledger.cluster(cluster_id).chain
+        chain = self.simulation.ledger.cluster(cluster_id).committed
         return any(entry.kind is EntryKind.COMMAND for entry in chain)
 
     def _unsettled_history(self, cluster_id: bytes, nodes: list[SimNode]) -> str:
@@ -129,10 +129,10 @@ class Settling:
         leader = leaders[0]
         assert leader.core is not None
         view = leader.core.view
-        if cluster_id not in self.probed or len(ledger.chain) <= self.probed[cluster_id]:
+        if cluster_id not in self.probed or len(ledger.committed) <= self.probed[cluster_id]:
             return f"{ledger.name} has committed nothing new"
         if any(
-            v.commit_index != len(ledger.chain) or v.last_index != v.commit_index for v in views
+            v.commit_index != len(ledger.committed) or v.last_index != v.commit_index for v in views
         ):
             return f"{ledger.name}: logs differ: {[(v.last_index, v.commit_index) for v in views]}"
         for node in nodes:
@@ -168,7 +168,7 @@ class Settling:
 
     def _quorum_is_gone(self, cluster_id: bytes, nodes: list[SimNode]) -> bool:
         # A store with a damaged tail neither votes nor counts until a leader mends it.
-        present = {node.replica for node in nodes if not node.suspect}
+        present = {node.replica for node in nodes if not node.has_suspect_tail}
 
         def gone(configuration: Configuration) -> bool:
             voters = configuration.voters
@@ -191,12 +191,12 @@ class Settling:
         simulation = self.simulation
         ledger = simulation.ledger
         for name, index, payload in simulation.workload.acknowledged:
-            entry = ledger.cluster(name).chain[index - 1]
+            entry = ledger.cluster(name).committed[index - 1]
             ledger.require(
                 entry.payload == payload, Property.ACKNOWLEDGED, f"{payload!r} became {entry}"
             )
         for cluster_id in ledger.clusters.values():
-            payloads = [e.payload for e in cluster_id.chain if e.kind is EntryKind.COMMAND]
+            payloads = [e.payload for e in cluster_id.committed if e.kind is EntryKind.COMMAND]
             ledger.require(
                 len(payloads) == len(set(payloads)),
                 Property.ACKNOWLEDGED,
@@ -205,7 +205,7 @@ class Settling:
         for node in simulation.nodes.values():
             if not node.up or not node.cluster_id:
                 continue
-            chain = ledger.cluster(node.cluster_id).chain
+            chain = ledger.cluster(node.cluster_id).committed
             for entry in node.entries(1, node.commit):
                 if entry.sealed != chain[entry.index - 1].sealed:
                     ledger.fail(

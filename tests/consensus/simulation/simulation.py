@@ -158,7 +158,7 @@ class Simulation:
         """Starts a node that is down."""
         if node.up or node.left:
             return
-        if node.incarnation:
+        if node.generation:
             self.ledger.counts["restarts"] += 1
             if node.parameters.volatile:
                 node.store = PlainStore(self.new_store_id())
@@ -236,10 +236,10 @@ class Simulation:
         if deadline >= node.wake_at or deadline == float("inf"):
             return
         node.wake_at = deadline
-        incarnation = node.incarnation
+        incarnation = node.generation
 
         def wake() -> None:
-            if node.incarnation != incarnation or not node.up or node.wake_at > self.now:
+            if node.generation != incarnation or not node.up or node.wake_at > self.now:
                 return
             node.wake_at = float("inf")
             if node.deadline <= self.now:
@@ -254,10 +254,10 @@ class Simulation:
     def write(self, node: SimNode, write: Persist) -> None:
         node.writing = write
         low, high = node.disk_seconds
-        incarnation = node.incarnation
+        incarnation = node.generation
 
         def done() -> None:
-            if node.incarnation == incarnation and node.writing is write:
+            if node.generation == incarnation and node.writing is write:
                 node.writing = None
                 self.commit(node, write)
                 self.step(node, (Persisted(write.sequence),))
@@ -270,10 +270,10 @@ class Simulation:
         monitor.after_write(self.ledger, node, write.batch)
 
     def _fetch(self, node: SimNode, fetch: Fetch) -> None:
-        incarnation = node.incarnation
+        incarnation = node.generation
 
         def done() -> None:
-            if node.incarnation != incarnation or not node.up:
+            if node.generation != incarnation or not node.up:
                 return
             found = node.store.fetch(fetch.first, fetch.last, fetch.limit)
             self.step(node, (Fetched(fetch.first, found),))

@@ -61,13 +61,13 @@ class Workload:
         self.gone: list[SimNode] = []
 
     def _token(self, node: SimNode) -> int:
-        process = (node.name, node.incarnation)
+        process = (node.name, node.generation)
         token = self._tokens[process] = self._tokens.get(process, 0) + 1
         return token
 
     def _ask(self, node: SimNode, token: int, item: Input, now: float) -> _Request:
-        request = _Request(node, node.incarnation, node.cluster_id, now, item)
-        self._requests[node.name, node.incarnation, token] = request
+        request = _Request(node, node.generation, node.cluster_id, now, item)
+        self._requests[node.name, node.generation, token] = request
         return request
 
     def submit(self, node: SimNode, count: int, *named: bytes, now: float = 0.0) -> Submit:
@@ -84,7 +84,9 @@ class Workload:
         token = self._token(node)
         item = ReadRequest(token)
         request = self._ask(node, token, item, 0.0)
-        request.floor = len(self.ledger.cluster(node.cluster_id).chain) if node.cluster_id else 0
+        request.floor = (
+            len(self.ledger.cluster(node.cluster_id).committed) if node.cluster_id else 0
+        )
         return item
 
     def transfer(self, node: SimNode, peer: bytes | None = None) -> TransferLeadership:
@@ -103,7 +105,7 @@ class Workload:
 
     def answered(self, node: SimNode, answer: Accepted | Refused | ReadReady | Done) -> None:
         """A node answered."""
-        key = (node.name, node.incarnation, answer.token)
+        key = (node.name, node.generation, answer.token)
         request = self._requests.get(key)
         self.ledger.require(
             request is not None and request.accepted is None,
@@ -135,7 +137,7 @@ class Workload:
         A read may wait for a message that was lost; the driver has a time limit for it.
         """
         for request in self._requests.values():
-            alive = request.node.up and request.incarnation == request.node.incarnation
+            alive = request.node.up and request.incarnation == request.node.generation
             old = isinstance(request.item, Submit) and request.asked < now - HANGS_AFTER
             self.ledger.require(
                 not (alive and old and request.accepted is None),
@@ -149,7 +151,7 @@ class Workload:
             accepted = request.accepted
             if request.node is not node or accepted is None:
                 continue
-            if request.incarnation != node.incarnation or request.cluster_id != node.cluster_id:
+            if request.incarnation != node.generation or request.cluster_id != node.cluster_id:
                 del self._requests[key]
                 continue
             if node.commit >= accepted.first + accepted.count - 1:
@@ -160,7 +162,7 @@ class Workload:
     def _conclude(
         self, node: SimNode, cluster_id: bytes, submit: Submit, accepted: Accepted
     ) -> None:
-        chain = self.ledger.cluster(cluster_id).chain
+        chain = self.ledger.cluster(cluster_id).committed
         for offset, payload in enumerate(submit.payloads):
             entry = chain[accepted.first + offset - 1]
             if entry.term != accepted.term:

@@ -1,4 +1,4 @@
-"""Each bug that is planted in a whole group is found, within the number of seeds that the docs state."""
+"""The simulator detects each planted bug within the documented number of seeds."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from mosaik.errors import MosaikError
 from mosaik.testing.simulation import Property, Scenario, Simulation, Violation
 from mosaik.testing.simulation.runner import scenario_for_seed
-from tests.testing.simulation.bugs import BUGS, COMMANDS, Bug
+from tests.testing.simulation.bugs import BUGS, MIN_COMMANDS, Bug
 from tests.testing.simulation.test_seeds import PARTS, SEEDS
 
 
@@ -18,49 +18,49 @@ def scenario(bug: Bug, seed: int) -> Scenario:
         scenario_for_seed(seed, quorum_loss=bug.quorum_loss), corrupt_tails=bug.corrupt_tails
     )
     if not bug.faults and bug.clients is None:
-        return drawn  # the very run of `mosaik simulate`
+        return drawn  # exactly what `mosaik simulate` runs
     return replace(
         drawn,
         faults={**drawn.faults, **bug.faults},
         clients=bug.clients or drawn.clients,
-        min_commands=COMMANDS,
+        min_commands=MIN_COMMANDS,
     )
 
 
-def hunt(bug: Bug) -> int | None:
-    """The first seed that shows the bug for what it is, not only by some late consequence."""
+def first_detecting_seed(bug: Bug) -> int | None:
+    """Return the first seed that violates an expected property. Other violations do not count."""
     for seed in range(bug.seeds):
         try:
-            Simulation(seed, scenario(bug, seed), ignored=bug.ignoring).run()
+            Simulation(seed, scenario(bug, seed), ignored=bug.ignored).run()
         except Violation as violation:
-            if violation.property in bug.finds:
+            if violation.property in bug.detected_by:
                 return seed
         except MosaikError:
-            # The bug fed garbage to a replica, which no rule was asked about.
-            continue
+            continue  # the bug fed invalid data to a replica before any check saw it
     return None
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
-def test_a_planted_bug_is_found(bug: Bug) -> None:
+def test_planted_bug_is_detected(bug: Bug) -> None:
     with pytest.MonkeyPatch.context() as patch:
         bug.plant(patch)
-        seed = hunt(bug)
-    assert seed is not None, f"{bug.seeds} seeds did not show that {bug.name}"
-    # The correct group survives the very same faults. What the seed itself draws, `test_seeds` runs.
+        seed = first_detecting_seed(bug)
+    assert seed is not None, f"not detected in {bug.seeds} seeds: {bug.name}"
+
+    # The correct code must pass the same run. `test_seeds` already covers the unmodified scenarios.
     if scenario(bug, seed) != scenario_for_seed(seed) or seed >= PARTS * SEEDS:
         Simulation(seed, scenario(bug, seed)).run()
 
 
-def test_there_are_enough_of_them() -> None:
+def test_registry_has_enough_bugs_with_unique_names() -> None:
     assert len(BUGS) >= 15
     assert len({bug.name for bug in BUGS}) == len(BUGS)
 
 
-def test_the_rules_about_callers_are_each_seen_to_catch_something() -> None:
-    """The others are, in the simulator of the core alone."""
+def test_every_end_to_end_property_detects_some_bug() -> None:
+    """The mutants in `tests/consensus` cover the other properties."""
     needed = {
         Property.ACKNOWLEDGED,
         Property.LINEARIZABLE,
@@ -70,4 +70,4 @@ def test_the_rules_about_callers_are_each_seen_to_catch_something() -> None:
         Property.LIVENESS,
         Property.STORE_CONTRACT,
     }
-    assert needed <= {which for bug in BUGS for which in bug.finds}
+    assert needed <= {which for bug in BUGS for which in bug.detected_by}

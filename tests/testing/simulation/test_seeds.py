@@ -1,7 +1,8 @@
-"""The correct group under all faults at once."""
+"""Batches of seeds: the correct code passes them, and low coverage fails them."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from mosaik.testing.linearizability import Vacuous
 from mosaik.testing.simulation import (
     FAULTS,
+    SeedResult,
     Simulation,
     Summary,
     Violation,
@@ -18,17 +20,17 @@ from mosaik.testing.simulation import (
 )
 from mosaik.testing.simulation.runner import MIN_COVERAGE, replay_command, run_quorum_loss
 from mosaik.testing.simulation.seeds import MIN_SEEDS
-from tests.testing.simulation.telling import Watched, busier
+from tests.testing.simulation.vacuity import LeaderTrackingSimulation, busier
 
 PARTS, SEEDS = 6, 50
-BEYOND = 12
-#: Of each part's seeds, at least so many have a history that shows something as they are drawn. The soak runs
-#: them that way only.
-TELLING = 4 / 5
+QUORUM_LOSS_SEEDS = 12
+#: The minimum fraction of seeds whose unmodified scenario gives a history that is not vacuous. The soak
+#: test runs only unmodified scenarios.
+MIN_NON_VACUOUS = 4 / 5
 
 
-class Counted(Watched):
-    """Fails unless its history shows something; a calm seed may show it in a second, busier run."""
+class NonVacuousSimulation(LeaderTrackingSimulation):
+    """A simulation that fails if its history is vacuous, even in a second run with more load."""
 
     def run(self) -> Simulation:
         super().run()
@@ -37,44 +39,70 @@ class Counted(Watched):
         except Vacuous:
             self._run_busier()
         else:
-            self.ledger.counts["telling histories"] += 1
+            self.ledger.counts["non-vacuous histories"] += 1
         return self
 
     def _run_busier(self) -> None:
-        again = Watched(self.seed, busier(self.scenario))
+        rerun = LeaderTrackingSimulation(self.seed, busier(self.scenario))
         try:
-            again.run()
-            again.assert_not_vacuous()
-        except (Violation, Vacuous) as found:  # the seed's own replay would show nothing of it
+            rerun.run()
+            rerun.assert_not_vacuous()
+        except (Violation, Vacuous) as error:  # the seed's replay command would not reproduce this
             raise AssertionError(
-                f"only with busier(scenario_for_seed({self.seed})): {found}"
-            ) from found
+                f"only with busier(scenario_for_seed({self.seed})): {error}"
+            ) from error
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
 @pytest.mark.parametrize("part", range(PARTS))
-def test_no_seed_breaks_a_rule(
+def test_correct_code_passes_all_seeds(
     part: int, record_property: Callable[[str, object], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(runner, "Simulation", Counted)  # the same runs, looked at more closely
+    monkeypatch.setattr(runner, "Simulation", NonVacuousSimulation)
     summary = Summary(MIN_COVERAGE, replay_command)
-    for outcome in run_seeds(run_seed, part * SEEDS, SEEDS, workers=1):
-        summary.add(outcome)
+    for result in run_seeds(run_seed, part * SEEDS, SEEDS, workers=1):
+        summary.add(result)
     record_property("simulation", (summary.seeds, summary.steps, dict(summary.counts)))
-    assert summary.seeds >= MIN_SEEDS, "too few to say whether they reach anything"
+    assert summary.seeds >= MIN_SEEDS, "too few seeds for the coverage check"
     assert summary.passed, "\n".join(summary.lines())
-    assert summary.counts["telling histories"] >= TELLING * SEEDS, "too many histories are vacuous"
-    # A fault that is drawn and never done would prove nothing.
-    happen = [*(f"fault: {name}" for name in FAULTS), "scattered damage", "places given away"]
-    assert [name for name in happen if not summary.counts[name]] == []
+    assert summary.counts["non-vacuous histories"] >= MIN_NON_VACUOUS * SEEDS
+    # A fault that never takes effect tests nothing.
+    faults = [*(f"fault: {name}" for name in FAULTS), "scattered corruption", "dead voters removed"]
+    assert [name for name in faults if not summary.counts[name]] == []
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(240)
-def test_what_nothing_could_survive_is_refused_and_never_answered_wrongly() -> None:
+def test_correct_code_rejects_requests_after_quorum_loss() -> None:
     summary = Summary({}, replay_command)
-    for outcome in run_seeds(run_quorum_loss, 0, BEYOND, workers=1):
-        summary.add(outcome)
+    for result in run_seeds(run_quorum_loss, 0, QUORUM_LOSS_SEEDS, workers=1):
+        summary.add(result)
     assert summary.passed, "\n".join(summary.lines())
-    assert summary.counts["acknowledged"] > BEYOND, "it served until then"
+    assert summary.counts["acknowledged"] > QUORUM_LOSS_SEEDS, (
+        "the group must serve before the loss"
+    )
+
+
+@pytest.mark.parametrize("missing", MIN_COVERAGE)
+def test_summary_fails_if_counter_is_below_minimum(missing: str) -> None:
+    summary = Summary(MIN_COVERAGE, replay_command)
+    for seed in range(MIN_SEEDS):
+        omit = seed >= MIN_COVERAGE[missing] * MIN_SEEDS - 1
+        counts = Counter({name: 1 for name in MIN_COVERAGE if name != missing or not omit})
+        summary.add(SeedResult(seed, 0, 1, counts))
+    assert summary.low_coverage == [missing]
+    assert not summary.passed
+    minimum = f"{MIN_COVERAGE[missing]:g}"
+    assert f"low coverage: the mean of '{missing}' is below {minimum} per seed" in summary.lines()
+
+
+def test_summary_skips_coverage_check_with_too_few_seeds() -> None:
+    summary = Summary(MIN_COVERAGE, replay_command)
+    for seed in range(MIN_SEEDS):
+        assert summary.too_few_seeds
+        assert summary.report()["too_few_seeds"]
+        assert summary.passed
+        summary.add(SeedResult(seed, 0, 1, Counter()))
+    assert not summary.too_few_seeds
+    assert not summary.passed

@@ -1,4 +1,4 @@
-"""What stands around a simulated node: its event loop, the wires, the disk."""
+"""The simulated event loop, network and disk."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ from mosaik.errors import DialError, StorageFull, StorageUnavailable
 from mosaik.groups.bonds.wire import PROTOCOL as BONDS
 from mosaik.primitives.ids import PeerId
 from mosaik.storage.engine import Change
+from mosaik.testing.simulation.scenario import NetworkQuality
 from mosaik.testing.simulation.world.disk import SimDisk, SimEngine
 from mosaik.testing.simulation.world.loop import VirtualLoop
-from mosaik.testing.simulation.world.network import NetworkQuality, SimTransport, Wires
+from mosaik.testing.simulation.world.network import SimNetwork, SimTransport
 from mosaik.testing.simulation.world.scheduler import Scheduler
 from mosaik.transport.contract import Link
 
@@ -29,45 +30,45 @@ def scheduler() -> Scheduler:
     return Scheduler()
 
 
-def loop_on(scheduler: Scheduler, failed: Callable[..., None] | None = None) -> VirtualLoop:
+def loop_on(scheduler: Scheduler, on_error: Callable[..., None] | None = None) -> VirtualLoop:
     def unexpected(error: BaseException | None, message: str) -> None:
         raise AssertionError(message) from error
 
-    return VirtualLoop(  # type: ignore[abstract]  # it has no sockets and no processes
-        scheduler, None, failed=failed or unexpected
+    return VirtualLoop(  # type: ignore[abstract]  # it has no sockets or subprocesses
+        scheduler, None, on_error=on_error or unexpected
     )
 
 
 # -- time -------------------------------------------------------------------------------------------
 
 
-def test_things_happen_in_the_order_of_time_and_of_asking(scheduler: Scheduler) -> None:
-    happened: list[tuple[str, float]] = []
+def test_scheduler_runs_events_in_time_order_then_scheduling_order(scheduler: Scheduler) -> None:
+    events: list[tuple[str, float]] = []
 
-    def note(what: str) -> None:
-        happened.append((what, scheduler.now))
+    def record(name: str) -> None:
+        events.append((name, scheduler.now))
 
-    scheduler.after(2.0, partial(note, "later"))
-    scheduler.after(1.0, partial(note, "first"))
-    scheduler.after(1.0, partial(note, "second"))
-    scheduler.soon(partial(note, "now"))
+    scheduler.after(2.0, partial(record, "later"))
+    scheduler.after(1.0, partial(record, "first"))
+    scheduler.after(1.0, partial(record, "second"))
+    scheduler.soon(partial(record, "now"))
     scheduler.run_until(1.5)
-    assert happened == [("now", 0.0), ("first", 1.0), ("second", 1.0)]
+    assert events == [("now", 0.0), ("first", 1.0), ("second", 1.0)]
     assert scheduler.now == 1.5
     scheduler.run_until(2.0)
-    assert happened[-1] == ("later", 2.0)
+    assert events[-1] == ("later", 2.0)
 
 
-def test_a_loop_without_end_is_noticed(scheduler: Scheduler) -> None:
-    def again() -> None:
-        scheduler.after(0.0, again)
+def test_scheduler_raises_if_time_does_not_advance(scheduler: Scheduler) -> None:
+    def reschedule() -> None:
+        scheduler.after(0.0, reschedule)
 
-    again()
-    with pytest.raises(RuntimeError, match="time stands still"):
+    reschedule()
+    with pytest.raises(RuntimeError, match="virtual time is stuck"):
         scheduler.run_until(1.0)
 
 
-def test_a_coroutine_sleeps_virtual_time(scheduler: Scheduler) -> None:
+def test_loop_runs_sleep_and_timeout_on_virtual_time(scheduler: Scheduler) -> None:
     loop = loop_on(scheduler)
     woken: list[float] = []
 
@@ -84,86 +85,87 @@ def test_a_coroutine_sleeps_virtual_time(scheduler: Scheduler) -> None:
     assert woken == pytest.approx([100, 150])
 
 
-def test_a_clock_that_drifts_is_early_or_late(scheduler: Scheduler) -> None:
+def test_timers_follow_clock_rate(scheduler: Scheduler) -> None:
     fast, slow = loop_on(scheduler), loop_on(scheduler)
-    fast.drift(1.25)
-    slow.drift(0.8)
-    rang: dict[str, float] = {}
-    fast.call_later(10, lambda: rang.update(fast=scheduler.now))
-    slow.call_later(10, lambda: rang.update(slow=scheduler.now))
+    fast.set_clock_rate(1.25)
+    slow.set_clock_rate(0.8)
+    fired: dict[str, float] = {}
+    fast.call_later(10, lambda: fired.update(fast=scheduler.now))
+    slow.call_later(10, lambda: fired.update(slow=scheduler.now))
     scheduler.run_until(4)
-    slow.drift(0.5)  # a timer that was set before follows
+    slow.set_clock_rate(0.5)  # this also affects the pending timer
     scheduler.run_until(30)
-    assert rang["fast"] == pytest.approx(8)
-    assert rang["slow"] == pytest.approx(4 + (10 - 4 * 0.8) / 0.5)
+    assert fired["fast"] == pytest.approx(8)
+    assert fired["slow"] == pytest.approx(4 + (10 - 4 * 0.8) / 0.5)
 
 
-def test_a_frozen_process_goes_on_where_it_stopped(scheduler: Scheduler) -> None:
+def test_paused_loop_defers_events_until_resume(scheduler: Scheduler) -> None:
     loop = loop_on(scheduler)
-    happened: list[str] = []
-    loop.call_later(1, lambda: happened.append("timer"))
-    loop.freeze()
-    loop.deliver(lambda: happened.append("frame"))
+    events: list[str] = []
+    loop.call_later(1, lambda: events.append("timer"))
+    loop.pause()
+    loop.deliver(lambda: events.append("frame"))
     scheduler.run_until(5)
-    assert happened == []
-    loop.thaw()
+    assert events == []
+    loop.resume()
     scheduler.run_until(6)
-    assert sorted(happened) == ["frame", "timer"]
+    assert sorted(events) == ["frame", "timer"]
 
 
-def test_a_dead_process_does_nothing_more(scheduler: Scheduler) -> None:
+def test_killed_loop_unwinds_tasks_and_runs_nothing_more(scheduler: Scheduler) -> None:
     loop = loop_on(scheduler)
-    happened: list[str] = []
+    events: list[str] = []
 
     async def worker() -> None:
         try:
             await asyncio.sleep(10)  # virtual
-            happened.append("woke")
+            events.append("woke")
         finally:
-            happened.append("unwound")
+            events.append("unwound")
 
     loop.call_soon(lambda: loop.create_task(worker()))
-    loop.call_later(10, lambda: happened.append("timer"))
+    loop.call_later(10, lambda: events.append("timer"))
     scheduler.run_until(1)
-    loop.die()
-    assert happened == ["unwound"], "at once, and not when it is collected"
-    loop.deliver(lambda: happened.append("frame"))
-    loop.call_soon(lambda: happened.append("call"))
+    loop.kill()
+    assert events == ["unwound"], "the task must be unwound now, not during garbage collection"
+    loop.deliver(lambda: events.append("frame"))
+    loop.call_soon(lambda: events.append("call"))
     scheduler.run_until(20)
-    assert happened == ["unwound"]
+    assert events == ["unwound"]
 
 
-def test_what_nobody_catches_is_told(scheduler: Scheduler) -> None:
-    told: list[BaseException | None] = []
+def test_loop_reports_unhandled_exception(scheduler: Scheduler) -> None:
+    errors: list[BaseException | None] = []
 
-    def tell(error: BaseException | None, message: str) -> None:
+    def on_error(error: BaseException | None, message: str) -> None:
         del message
-        told.append(error)
+        errors.append(error)
 
-    loop = loop_on(scheduler, tell)
+    loop = loop_on(scheduler, on_error)
     loop.call_soon(partial(divmod, 1, 0))
     scheduler.run_until(1)
-    assert isinstance(told[0], ZeroDivisionError)
+    assert isinstance(errors[0], ZeroDivisionError)
 
 
-# -- wires ------------------------------------------------------------------------------------------
+# -- network
+# ----------------------------------------------------------------------------------------
 
 
-class Ends:
-    """Two processes with a link between them, and what arrives at its far end."""
+class Connection:
+    """Two processes with a link between them. It records what arrives at the far end."""
 
     def __init__(self, scheduler: Scheduler, seed: int = 1) -> None:
         self.scheduler = scheduler
-        self.wires = Wires(scheduler, random.Random(seed))
-        self.near = SimTransport(self.wires, loop_on(scheduler), A)
-        self.far = SimTransport(self.wires, loop_on(scheduler), B)
+        self.network = SimNetwork(scheduler, random.Random(seed))
+        self.near = SimTransport(self.network, loop_on(scheduler), A)
+        self.far = SimTransport(self.network, loop_on(scheduler), B)
         self.arrived: list[bytes] = []
         self.closed: list[bool] = []
         self.link: Link | None = None
-        self.refused: BaseException | None = None
+        self.dial_error: BaseException | None = None
 
     def connect(self) -> Link:
-        with self.far.loop.running():
+        with self.far.loop.as_running():
             self.far.loop.create_task(self.far.start(self._accept))
         self.scheduler.run_until(self.scheduler.now + 1)
         self.dial()
@@ -176,100 +178,98 @@ class Ends:
             try:
                 self.link = await self.near.dial(self.far.address, BONDS, expect=B, timeout=5)
             except DialError as error:
-                self.refused = error
+                self.dial_error = error
 
-        with self.near.loop.running():
+        with self.near.loop.as_running():
             self.near.loop.create_task(dial())
 
     def _accept(self, link: Link) -> None:
         link.on_frame = self.arrived.append
-        link.on_close = self._ended
+        link.on_close = self._on_close
 
-    def _ended(self, code: int, reason: str, died: bool) -> None:
+    def _on_close(self, code: int, reason: str, died: bool) -> None:
         del code, reason
         self.closed.append(died)
 
 
-def raft(number: int) -> bytes:
+def raft_frame(number: int) -> bytes:
     return bytes([0x92, 6, number])
 
 
-def other(number: int) -> bytes:
+def other_frame(number: int) -> bytes:
     return bytes([0x92, 1, number])
 
 
-def test_frames_arrive_in_order_and_a_cut_holds_them_back(scheduler: Scheduler) -> None:
-    ends = Ends(scheduler)
-    link = ends.connect()
+def test_partition_buffers_frames_and_delivers_them_in_order(scheduler: Scheduler) -> None:
+    connection = Connection(scheduler)
+    link = connection.connect()
     for number in range(50):
-        link.send(other(number))
-    ends.wires.sever([A], [B], one_way=True)
+        link.send(other_frame(number))
+    connection.network.partition([A], [B], one_way=True)
     for number in range(50, 60):
-        link.send(other(number))
+        link.send(other_frame(number))
     scheduler.run_until(scheduler.now + 2)
-    assert ends.arrived == [other(number) for number in range(50)]
-    ends.wires.heal()
+    assert connection.arrived == [other_frame(number) for number in range(50)]
+    connection.network.heal()
     scheduler.run_until(scheduler.now + 2)
-    assert ends.arrived == [other(number) for number in range(60)]
+    assert connection.arrived == [other_frame(number) for number in range(60)]
 
 
-def test_who_mends_one_cut_leaves_the_others(scheduler: Scheduler) -> None:
-    ends = Ends(scheduler)
-    link = ends.connect()
-    repair = ends.wires.sever([A], [B], one_way=True)
-    mend_another = ends.wires.sever([A], [B], one_way=False)
-    link.send(other(1))
-    repair()
-    repair()
+def test_healing_one_partition_keeps_the_others(scheduler: Scheduler) -> None:
+    connection = Connection(scheduler)
+    link = connection.connect()
+    heal_first = connection.network.partition([A], [B], one_way=True)
+    heal_second = connection.network.partition([A], [B], one_way=False)
+    link.send(other_frame(1))
+    heal_first()
+    heal_first()
     scheduler.run_until(scheduler.now + 2)
-    assert ends.arrived == []
-    mend_another()
+    assert connection.arrived == []
+    heal_second()
     scheduler.run_until(scheduler.now + 2)
-    assert ends.arrived == [other(1)]
+    assert connection.arrived == [other_frame(1)]
 
 
-def test_only_consensus_is_lost_doubled_and_overtaken(scheduler: Scheduler) -> None:
-    ends = Ends(scheduler)
-    link = ends.connect()
-    ends.wires.quality = NetworkQuality(loss=0.2, duplicate=0.2, overtaken=0.2)
+def test_only_raft_messages_are_lost_duplicated_and_reordered(scheduler: Scheduler) -> None:
+    connection = Connection(scheduler)
+    link = connection.connect()
+    connection.network.quality = NetworkQuality(loss=0.2, duplicate=0.2, reorder=0.2)
     for number in range(250):
-        link.send(raft(number))
-        link.send(other(number))
+        link.send(raft_frame(number))
+        link.send(other_frame(number))
     scheduler.run_until(scheduler.now + 5)
-    rest = [frame for frame in ends.arrived if frame[1] != 6]
-    assert rest == [other(number) for number in range(250)]
-    messages = [frame[2] for frame in ends.arrived if frame[1] == 6]
+    rest = [frame for frame in connection.arrived if frame[1] != 6]
+    assert rest == [other_frame(number) for number in range(250)]
+    messages = [frame[2] for frame in connection.arrived if frame[1] == 6]
     assert len(set(messages)) < 250, "some are lost"
-    assert len(messages) > len(set(messages)), "some come twice"
-    assert messages != sorted(messages), "some overtake others"
+    assert len(messages) > len(set(messages)), "some are duplicated"
+    assert messages != sorted(messages), "some are reordered"
 
 
-def test_nobody_is_reached_across_a_cut(scheduler: Scheduler) -> None:
-    ends = Ends(scheduler)
-    ends.connect()
-    ends.link = None
-    ends.wires.sever([B], [A], one_way=True)  # it would hear, and not be heard
-    ends.dial()
+def test_dial_times_out_across_partition(scheduler: Scheduler) -> None:
+    connection = Connection(scheduler)
+    connection.connect()
+    connection.link = None
+    connection.network.partition([B], [A], one_way=True)  # only the replies are blocked
+    connection.dial()
     scheduler.run_until(scheduler.now + 6)
-    assert ends.link is None
-    assert "did not answer within 5 s" in str(ends.refused)
-    ends.refused = None
-    ends.wires.heal()
-    ends.dial()
+    assert connection.link is None
+    assert "did not answer within 5 s" in str(connection.dial_error)
+    connection.dial_error = None
+    connection.network.heal()
+    connection.dial()
     scheduler.run_until(scheduler.now + 1)
-    assert ends.link is not None
+    assert connection.link is not None
 
 
-@pytest.mark.parametrize("silent", [False, True])
-def test_a_process_that_dies_is_noticed_unless_its_machine_died(
-    scheduler: Scheduler, silent: bool
-) -> None:
-    ends = Ends(scheduler)
-    ends.connect()
-    left = ends.near.crash(silent=silent)
+@pytest.mark.parametrize("power_loss", [False, True])
+def test_crash_resets_links_unless_power_is_lost(scheduler: Scheduler, power_loss: bool) -> None:
+    connection = Connection(scheduler)
+    connection.connect()
+    half_open = connection.near.crash(power_loss=power_loss)
     scheduler.run_until(scheduler.now + 1)
-    assert ends.closed == ([] if silent else [True])
-    assert len(left) == silent
+    assert connection.closed == ([] if power_loss else [True])
+    assert len(half_open) == power_loss
 
 
 # -- disks ------------------------------------------------------------------------------------------
@@ -287,81 +287,81 @@ def disk(tmp_path: Path) -> SimDisk:
     return SimDisk("one", tmp_path)
 
 
-def rows(disk: SimDisk) -> list[tuple[int, bytes]]:
+def segments(disk: SimDisk) -> list[tuple[int, bytes]]:
     return SimEngine(disk).segments(LOG, 0, 99, 1 << 20)
 
 
-def test_what_is_committed_outlives_the_process(disk: SimDisk) -> None:
+def test_committed_data_survives_crash(disk: SimDisk) -> None:
     engine = SimEngine(disk)
     engine.commit([change(1, b"one")])
     engine.kill()
-    assert rows(disk) == [(1, b"one")]
+    assert segments(disk) == [(1, b"one")]
     with pytest.raises(StorageUnavailable):
         engine.commit([change(2, b"two")])
-    assert rows(disk) == [(1, b"one")]
+    assert segments(disk) == [(1, b"one")]
 
 
-@pytest.mark.parametrize("lands", [False, True])
-def test_a_failed_sync_may_have_reached_the_disk_or_not(disk: SimDisk, lands: bool) -> None:
+@pytest.mark.parametrize("persists", [False, True])
+def test_sync_failure_may_or_may_not_persist_data(disk: SimDisk, persists: bool) -> None:
     engine = SimEngine(disk)
-    disk.fail = lambda: lands
+    disk.sync_failure = lambda: persists
     with pytest.raises(OSError) as error:
         engine.commit([change(1, b"one")])
     assert error.value.errno == errno.EIO
-    assert rows(disk) == ([(1, b"one")] if lands else [])
+    assert segments(disk) == ([(1, b"one")] if persists else [])
 
 
-def test_a_full_disk_takes_nothing(disk: SimDisk) -> None:
+def test_full_disk_rejects_commit(disk: SimDisk) -> None:
     disk.full = True
     with pytest.raises(StorageFull):
         SimEngine(disk).commit([change(1, b"one")])
-    assert rows(disk) == []
+    assert segments(disk) == []
 
 
-def test_a_disk_is_wiped_and_rolled_back_with_its_watermark(disk: SimDisk) -> None:
+def test_rollback_and_wipe_include_watermark(disk: SimDisk) -> None:
     SimEngine(disk).commit([change(1, b"one")])
     disk.watermark.write_bytes(b"mark 1")
     image = disk.image()
     SimEngine(disk).commit([change(2, b"two")])
     disk.watermark.write_bytes(b"mark 2")
     disk.roll_back(image)
-    assert rows(disk) == [(1, b"one")]
+    assert segments(disk) == [(1, b"one")]
     assert disk.watermark.read_bytes() == b"mark 1"
-    assert disk.tampered
+    assert disk.corrupted_since_open
     SimEngine(disk).commit([change(2, b"another")])
-    assert image.rows.segments(LOG, 0, 99, 1 << 20) == [(1, b"one")], "the image is a copy"
+    assert image.data.segments(LOG, 0, 99, 1 << 20) == [(1, b"one")], "the image is a copy"
     disk.wipe()
-    assert rows(disk) == []
+    assert segments(disk) == []
     assert not disk.watermark.exists()
 
 
-def test_a_bit_that_flips_twice_heals_nothing(disk: SimDisk) -> None:
+def test_second_bit_flip_does_not_restore_segment(disk: SimDisk) -> None:
     SimEngine(disk).commit([change(1, b"one")])
     flips = iter((1, 1, 2))
     for _ in range(2):
-        disk.rows.spoil(LOG, 1, lambda blob: bytes([blob[0] ^ next(flips)]) + blob[1:])
-    assert rows(disk) == [(1, bytes([b"o"[0] ^ 1 ^ 2]) + b"ne")]
+        disk.data.corrupt(LOG, 1, lambda blob: bytes([blob[0] ^ next(flips)]) + blob[1:])
+    assert segments(disk) == [(1, bytes([b"o"[0] ^ 1 ^ 2]) + b"ne")]
 
 
-def test_an_engine_loses_commits_of_which_the_watermark_knows(disk: SimDisk) -> None:
+def test_lost_writes_keep_watermark(disk: SimDisk) -> None:
     SimEngine(disk).commit([change(1, b"one")])
-    earlier = disk.rows.copy()
+    earlier = disk.data.copy()
     SimEngine(disk).commit([change(2, b"two")])
     disk.watermark.write_bytes(b"mark 2")
-    disk.lose_commits(earlier)
-    assert rows(disk) == [(1, b"one")]
+    disk.lose_writes(earlier)
+    assert segments(disk) == [(1, b"one")]
     assert disk.watermark.read_bytes() == b"mark 2"
-    assert disk.tampered
+    assert disk.corrupted_since_open
 
 
-def test_no_loop_stays_behind_as_the_running_one(scheduler: Scheduler) -> None:
-    """Whoever comes next would take it for his own."""
+def test_running_loop_is_cleared_outside_simulated_processes(scheduler: Scheduler) -> None:
+    """Otherwise later code would mistake a simulated loop for its own."""
     loop = loop_on(scheduler)
     seen: list[object] = []
     loop.call_soon(lambda: seen.append(asyncio.get_running_loop()))
     scheduler.run_until(1.0)
     assert seen == [loop]
     assert asyncio._get_running_loop() is None
-    with loop.running():
+    with loop.as_running():
         assert asyncio.get_running_loop() is loop
     assert asyncio._get_running_loop() is None

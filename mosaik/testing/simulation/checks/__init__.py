@@ -1,15 +1,23 @@
-"""What must hold, whoever runs the replicas: one rule a function, asked where it can first break."""
+"""The safety properties, and the global record of a run that is needed to check them.
+
+The checks only observe. They do not depend on the simulated world, so the simulator of the bare
+consensus core in the test suite uses them too.
+
+- `monitor` is the entry point. It calls `raft` and `membership`, which have one function per check.
+- `results` checks what clients received, with the help of `reference_map`.
+- `ledger` records the run, `node` exposes one node, and `store` is the reference model of a disk.
+"""
 
 from __future__ import annotations
 
-from mosaik.testing.simulation.checks.ledger import ClusterLedger, Leadership, Ledger
+from mosaik.testing.simulation.checks.ledger import ClusterLedger, LeaderTerm, Ledger
 from mosaik.testing.simulation.checks.node import MonitoredNode
 from mosaik.testing.simulation.checks.store import PlainStore
 from mosaik.testing.simulation.checks.violation import Property, Violation
 
 __all__ = [
     "ClusterLedger",
-    "Leadership",
+    "LeaderTerm",
     "Ledger",
     "MonitoredNode",
     "PlainStore",

@@ -1,7 +1,7 @@
-"""What an observer who sees everything knows of each history.
+"""The global record of a run, from the viewpoint of an observer that sees every node.
 
-Nothing here is visible to the replicas. The ledger only grows: what was once durable, spoken or
-committed stays known, whatever crashes later.
+Replicas cannot see the ledger. It only grows: whatever was once persisted, sent or committed stays
+recorded, regardless of later crashes.
 """
 
 from __future__ import annotations
@@ -14,29 +14,30 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.membership import BootstrapProposal, Replica
 from mosaik.testing.simulation.checks.violation import Property, Violation
 
-__all__ = ["ClusterLedger", "Leadership", "Ledger"]
+__all__ = ["ClusterLedger", "LeaderTerm", "Ledger"]
 
 
 @dataclass
-class Leadership:
-    """Who led one term of one history, and the log it had.
+class LeaderTerm:
+    """The leader of one term, and its log.
 
     Attributes:
-        incarnation: of the process; one that restarts cannot go on leading.
-        log: ``(term, checksum)`` of each entry, from index 1; grows with the leader's log.
-        elected_with: how long that log was when it took office.
-        founded, dissolve: where these entries stand in it; 0 where they do not.
+        generation: The leader's `MonitoredNode.generation`. A node that restarts must stop leading.
+        log: The `(term, checksum)` of each entry, starting at index 1.
+        elected_with: The length of the log at the election.
+        bootstrapped: The index of the `BOOTSTRAPPED` entry, or 0.
+        abandon: The index of the `ABANDON` entry, or 0.
     """
 
     replica: Replica
-    incarnation: int
+    generation: int
     log: list[tuple[int, int]]
     elected_with: int
     bootstrapped: int = 0
     abandon: int = 0
 
-    def note(self, entry: Entry[Any]) -> None:
-        """Sees an entry of the log."""
+    def record(self, entry: Entry[Any]) -> None:
+        """Record the index of a `BOOTSTRAPPED` or `ABANDON` entry."""
         if entry.kind is EntryKind.BOOTSTRAPPED:
             self.bootstrapped = entry.index
         elif entry.kind is EntryKind.ABANDON:
@@ -45,25 +46,27 @@ class Leadership:
 
 @dataclass
 class ClusterLedger:
-    """One history.
+    """The record of one cluster.
 
     Attributes:
-        chain: the committed entries, from index 1.
-        committed_in: the leader's term in which each was first committed.
-        known: the checksum of every entry ever seen, by (index, term).
-        leaders: by term.
-        votes: by term, who said that it votes for whom.
-        acked: by term, up to where each replica said that it durably agrees with the leader.
-        accepted: founders that durably accepted.
-        dead: somebody said that it will never be founded.
-        abandoned_for: where it went, once its ``ABANDON`` is committed.
+        committed: The committed entries, starting at index 1.
+        commit_terms: The term in which each of these entries was first committed.
+        checksums: The checksum of every entry ever seen, by `(index, term)`.
+        leaders: The leader of each term.
+        votes: By term: the candidate that each replica voted for.
+        acked: By term: the highest index that each replica acknowledged.
+        accepted: The initial voters that have durably accepted the bootstrap proposal.
+        bootstrapped: Whether the `BOOTSTRAPPED` entry is committed.
+        dead: Whether an initial voter has declared that it can never accept the proposal.
+        abandoned_for: Set when `ABANDON` is committed: the id of the cluster to join instead, or
+            empty.
     """
 
     id: bytes
-    chain: list[Entry[Any]] = field(default_factory=list[Entry[Any]])
-    committed_in: list[int] = field(default_factory=list[int])
-    known: dict[tuple[int, int], int] = field(default_factory=dict[tuple[int, int], int])
-    leaders: dict[int, Leadership] = field(default_factory=dict[int, Leadership])
+    committed: list[Entry[Any]] = field(default_factory=list[Entry[Any]])
+    commit_terms: list[int] = field(default_factory=list[int])
+    checksums: dict[tuple[int, int], int] = field(default_factory=dict[tuple[int, int], int])
+    leaders: dict[int, LeaderTerm] = field(default_factory=dict[int, LeaderTerm])
     votes: dict[int, dict[Replica, Replica]] = field(
         default_factory=dict[int, dict[Replica, Replica]]
     )
@@ -77,39 +80,50 @@ class ClusterLedger:
 
     @property
     def name(self) -> str:
+        """A short form of the cluster id, for messages."""
         return self.id[:3].hex()
 
 
 class Ledger:
-    """Everything that was seen, and which rules are looked at.
+    """Everything that the checks have observed.
 
     Args:
-        ignored: rules that are not checked. Only the tests of planted bugs use it, to show that a bug
-            that one rule sees early does reach the promise that it endangers.
+        ignored: Properties that are not checked. Tests use this to show that a planted bug, which
+            one property detects early, would later violate another.
+
+    Attributes:
+        clusters: The record of each cluster, by cluster id.
+        incarnations: The highest incarnation of each `(peer, store)`.
+        cluster_of: The cluster id of each replica.
+        rolled_back: The replicas whose disk was rolled back. They may have lost what they
+            acknowledged.
+        counts: The coverage counters.
     """
 
     def __init__(self, ignored: frozenset[Property] = frozenset()) -> None:
         self.ignored = ignored
         self.clusters: dict[bytes, ClusterLedger] = {}
-        #: The life of every store, and the history of every life.
         self.incarnations: dict[tuple[bytes, bytes], int] = {}
-        self.bound: dict[Replica, bytes] = {}
-        #: Whose disk was put back to an earlier state: they forgot what they had said since then.
+        self.cluster_of: dict[Replica, bytes] = {}
         self.rolled_back: set[Replica] = set()
         self.counts: Counter[str] = Counter()
 
     def cluster(self, cluster_id: bytes) -> ClusterLedger:
-        found = self.clusters.get(cluster_id)
-        if found is None:
-            found = self.clusters[cluster_id] = ClusterLedger(cluster_id)
-        return found
+        """Return the record of a cluster, creating it on first use."""
+        cluster = self.clusters.get(cluster_id)
+        if cluster is None:
+            cluster = self.clusters[cluster_id] = ClusterLedger(cluster_id)
+        return cluster
 
     def require(self, condition: bool, which: Property, detail: str) -> None:
-        """Raises a `Violation` unless the condition holds."""
+        """Raise a `Violation` unless the condition holds or the property is ignored."""
         if not condition:
             self.fail(which, detail)
 
     def fail(self, which: Property, detail: str) -> None:
-        """Raises a `Violation`. For rules that are asked so often that words cost too much."""
+        """Raise a `Violation` unless the property is ignored.
+
+        Hot paths call this instead of `require`, to avoid formatting a message that is not needed.
+        """
         if which not in self.ignored:
             raise Violation(which, detail)

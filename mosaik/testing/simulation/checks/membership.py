@@ -1,4 +1,4 @@
-"""The rules of ``docs/explanation/membership.md``: one history per life, founding by all, and lawful endings."""
+"""The safety properties of bootstrap, incarnations and the merging of clusters."""
 
 from __future__ import annotations
 
@@ -21,230 +21,236 @@ from mosaik.testing.simulation.checks.node import MonitoredNode
 from mosaik.testing.simulation.checks.violation import Property
 
 __all__ = [
-    "durable_voters",
-    "entry_committed",
-    "founded_by_all",
-    "identity_is_durable",
-    "on_propose",
-    "on_propose_reply",
-    "written",
+    "check_durable_voters",
+    "check_identity_is_durable",
+    "check_unanimous_bootstrap",
+    "on_bootstrap_reply",
+    "on_bootstrap_request",
+    "on_entry_committed",
+    "on_hard_state_persisted",
 ]
 
 
-def written(ledger: Ledger, node: MonitoredNode, hard: HardState) -> None:
-    """Rules for a hard state that became durable."""
-    place = (node.peer, hard.store)
-    incarnation = ledger.incarnations.setdefault(place, hard.incarnation)
+def on_hard_state_persisted(ledger: Ledger, node: MonitoredNode, hard_state: HardState) -> None:
+    """Check a hard state that has just been persisted."""
+    store_key = (node.peer, hard_state.store)
+    incarnation = ledger.incarnations.setdefault(store_key, hard_state.incarnation)
     ledger.require(
-        hard.incarnation >= incarnation,
+        hard_state.incarnation >= incarnation,
         Property.INCARNATION_INCREASES,
-        f"{node.name}: life {hard.incarnation} after {incarnation}",
+        f"{node.name} went back from incarnation {incarnation} to {hard_state.incarnation}",
     )
-    if hard.incarnation > incarnation:
-        _lawful_end(ledger, node, Replica(node.peer, hard.store, incarnation))
-    ledger.incarnations[place] = max(incarnation, hard.incarnation)
-    if not hard.cluster_id:
+    if hard_state.incarnation > incarnation:
+        _check_incarnation_end(ledger, node, Replica(node.peer, hard_state.store, incarnation))
+    ledger.incarnations[store_key] = max(incarnation, hard_state.incarnation)
+    if not hard_state.cluster_id:
         ledger.require(
-            node.replica not in ledger.bound,
+            node.replica not in ledger.cluster_of,
             Property.ONE_CLUSTER,
-            f"{node.name} forgets its history and keeps its life",
+            f"{node.name} cleared its cluster id without starting a new incarnation",
         )
         return
-    bound = ledger.bound.setdefault(node.replica, hard.cluster_id)
+    cluster_id = ledger.cluster_of.setdefault(node.replica, hard_state.cluster_id)
     ledger.require(
-        bound == hard.cluster_id,
+        cluster_id == hard_state.cluster_id,
         Property.ONE_CLUSTER,
-        f"{node.replica} serves {bound[:3].hex()} and {hard.cluster_id[:3].hex()}",
+        f"{node.replica} belongs to both {cluster_id[:3].hex()} and {hard_state.cluster_id[:3].hex()}",
     )
     if (
-        hard.bootstrap_proposal is not None
-        and hard.bootstrap_proposal.cluster_id == hard.cluster_id
+        hard_state.bootstrap_proposal is not None
+        and hard_state.bootstrap_proposal.cluster_id == hard_state.cluster_id
     ):
-        cluster_id = ledger.cluster(hard.cluster_id)
-        cluster_id.attempt = hard.bootstrap_proposal
-        durable_voters(ledger, cluster_id, node, hard.bootstrap_proposal.initial_config)
+        cluster = ledger.cluster(hard_state.cluster_id)
+        cluster.attempt = hard_state.bootstrap_proposal
+        check_durable_voters(ledger, cluster, node, hard_state.bootstrap_proposal.initial_config)
         if node.store.last:
-            cluster_id.accepted.add(node.replica)
+            cluster.accepted.add(node.replica)
 
 
-def _lawful_end(ledger: Ledger, node: MonitoredNode, ended: Replica) -> None:
-    """A life that served a history ends only when that history can do without what it vouched for."""
-    bound = ledger.bound.get(ended)
-    if bound is None:
+def _check_incarnation_end(ledger: Ledger, node: MonitoredNode, ended: Replica) -> None:
+    """Require that a replica resets itself only if its cluster no longer depends on it."""
+    cluster_id = ledger.cluster_of.get(ended)
+    if cluster_id is None:
         return
-    cluster_id = ledger.cluster(bound)
-    vouched = ended in cluster_id.accepted or (
-        # One that was put back to before its first entry cannot know that there ever was one.
-        ended not in ledger.rolled_back
-        and any(ended in acked for acked in cluster_id.acked.values())
+    cluster = ledger.cluster(cluster_id)
+    is_needed = ended in cluster.accepted or (
+        # A replica that was rolled back to before its first entry cannot know that it acknowledged
+        # any.
+        ended not in ledger.rolled_back and any(ended in acked for acked in cluster.acked.values())
     )
     ledger.require(
-        cluster_id.dead or cluster_id.abandoned_for is not None or not vouched,
+        cluster.dead or cluster.abandoned_for is not None or not is_needed,
         Property.SAFE_INCARNATION_END,
-        f"{node.name} leaves {cluster_id.name}, which is neither dead nor dissolved",
+        f"{node.name} left {cluster.name}, which is neither dead nor abandoned",
     )
 
 
-def identity_is_durable(ledger: Ledger, node: MonitoredNode, envelope: Envelope) -> None:
-    """A replica speaks as a life, of a history and in a term, that its disk knows of."""
-    hard = node.store.hard_state
+def check_identity_is_durable(ledger: Ledger, node: MonitoredNode, envelope: Envelope) -> None:
+    """Require that the incarnation, cluster id and term of a message are on the sender's disk."""
+    hard_state = node.store.hard_state
     sender = envelope.sender
     durable = (sender.store, sender.incarnation, envelope.cluster_id) == (
-        hard.store,
-        hard.incarnation,
-        hard.cluster_id,
+        hard_state.store,
+        hard_state.incarnation,
+        hard_state.cluster_id,
     )
     body = envelope.body
-    # A pre-vote speaks of a term to come, and what is passed on of another history's.
-    other = getattr(body, "pre_vote", False) or isinstance(body, ClusterInfo)
-    term = 0 if other else getattr(body, "term", 0)
-    if not durable or term > hard.term:
+    # A pre-vote carries a future term, and `ClusterInfo` may carry the term of another cluster.
+    is_exempt = getattr(body, "pre_vote", False) or isinstance(body, ClusterInfo)
+    term = 0 if is_exempt else getattr(body, "term", 0)
+    if not durable or term > hard_state.term:
         ledger.fail(
             Property.DURABLE_TERM,
-            f"{node.name} speaks as life {sender.incarnation} of {envelope.cluster_id[:3].hex()} in term "
-            f"{term}; its disk says {hard.incarnation}, {hard.cluster_id[:3].hex()}, {hard.term}",
+            (
+                f"{node.name} sent a message as incarnation {sender.incarnation} of "
+                f"{envelope.cluster_id[:3].hex()} in term {term}, but its disk has "
+                f"{hard_state.incarnation}, {hard_state.cluster_id[:3].hex()}, {hard_state.term}"
+            ),
         )
 
 
-def on_propose(ledger: Ledger, node: MonitoredNode, envelope: Envelope, _: bytes) -> None:
-    """A founder that proposes has accepted, durably."""
+def on_bootstrap_request(ledger: Ledger, node: MonitoredNode, envelope: Envelope, _: bytes) -> None:
+    """Require that the sender of a bootstrap proposal has durably accepted it."""
     body = envelope.body
     assert isinstance(body, BootstrapRequest)
-    _accepted(ledger, node, body.proposal.cluster_id)
+    _check_acceptance_is_durable(ledger, node, body.proposal.cluster_id)
 
 
-def _accepted(ledger: Ledger, node: MonitoredNode, attempt: bytes) -> None:
-    cluster_id = ledger.cluster(attempt)
+def _check_acceptance_is_durable(ledger: Ledger, node: MonitoredNode, cluster_id: bytes) -> None:
+    cluster = ledger.cluster(cluster_id)
     ledger.require(
-        node.replica in cluster_id.accepted and node.store.hard_state.cluster_id == attempt,
+        node.replica in cluster.accepted and node.store.hard_state.cluster_id == cluster_id,
         Property.DURABLE_ACCEPT,
-        f"{node.name} says that it accepted {cluster_id.name}; its disk does not",
+        (f"{node.name} announced that it accepted {cluster.name}, but that is not on its disk"),
     )
-    if cluster_id.attempt is not None:
-        raft.one_vote(ledger, cluster_id, 1, node.replica, cluster_id.attempt.proposer)
+    if cluster.attempt is not None:
+        raft.check_one_vote(ledger, cluster, 1, node.replica, cluster.attempt.proposer)
 
 
-def on_propose_reply(ledger: Ledger, node: MonitoredNode, envelope: Envelope, _: bytes) -> None:
-    """``ACCEPTED`` is durable; ``DEAD`` is a proof, and stays true."""
+def on_bootstrap_reply(ledger: Ledger, node: MonitoredNode, envelope: Envelope, _: bytes) -> None:
+    """Require that an `ACCEPTED` reply is durable, and that a `REJECTED` reply can never become false."""
     body = envelope.body
     assert isinstance(body, BootstrapReply)
     if body.verdict is BootstrapVerdict.ACCEPTED:
-        _accepted(ledger, node, body.cluster_id)
+        _check_acceptance_is_durable(ledger, node, body.cluster_id)
     elif body.verdict is BootstrapVerdict.REJECTED:
-        cluster_id = ledger.cluster(body.cluster_id)
-        hard = node.store.hard_state
-        cited = [
-            founder.incarnation
-            for founder in (cluster_id.attempt.initial_config.voters if cluster_id.attempt else ())
-            if (founder.peer, founder.store) == (node.peer, hard.store)
+        cluster = ledger.cluster(body.cluster_id)
+        hard_state = node.store.hard_state
+        listed = [
+            voter.incarnation
+            for voter in (cluster.attempt.initial_config.voters if cluster.attempt else ())
+            if (voter.peer, voter.store) == (node.peer, hard_state.store)
         ]
-        never = bool(cited) and (hard.incarnation > cited[0] or bool(hard.cluster_id))
-        ledger.require(
-            never,
-            Property.DURABLE_ACCEPT,
-            f"{node.name} calls {cluster_id.name} dead, and its disk could still accept it",
+        cannot_accept = bool(listed) and (
+            hard_state.incarnation > listed[0] or bool(hard_state.cluster_id)
         )
-        if cluster_id.abandoned_for is None and not cluster_id.dead:
-            cluster_id.dead = True
-            ledger.counts["attempts proved dead"] += 1
-        dead_is_never_founded(ledger, cluster_id)
+        ledger.require(
+            cannot_accept,
+            Property.DURABLE_ACCEPT,
+            (
+                f"{node.name} declared {cluster.name} dead, but could still accept it "
+                "after a restart"
+            ),
+        )
+        if cluster.abandoned_for is None and not cluster.dead:
+            cluster.dead = True
+            ledger.counts["dead proposals"] += 1
+        _check_dead_proposal(ledger, cluster)
 
 
-def dead_is_never_founded(ledger: Ledger, cluster_id: ClusterLedger) -> None:
-    """The lemma of the genesis proof."""
-    living = cluster_id.bootstrapped and cluster_id.abandoned_for is None
+def _check_dead_proposal(ledger: Ledger, cluster: ClusterLedger) -> None:
+    """Require that a dead proposal never completes. The safety of bootstrap rests on this."""
+    active = cluster.bootstrapped and cluster.abandoned_for is None
     ledger.require(
-        not (cluster_id.dead and living),
+        not (cluster.dead and active),
         Property.DEAD_PROPOSAL,
-        f"{cluster_id.name} was declared dead and is founded",
+        f"{cluster.name} was declared dead but is bootstrapped",
     )
 
 
-def founded_by_all(ledger: Ledger, cluster_id: ClusterLedger, node: MonitoredNode) -> None:
-    """``BOOTSTRAPPED`` is appended only when every founder has accepted."""
-    founders: set[Replica] = (
-        set(cluster_id.attempt.initial_config.voters) if cluster_id.attempt else set()
+def check_unanimous_bootstrap(ledger: Ledger, cluster: ClusterLedger, node: MonitoredNode) -> None:
+    """Require that `BOOTSTRAPPED` is appended only after every initial voter has accepted."""
+    initial_voters: set[Replica] = (
+        set(cluster.attempt.initial_config.voters) if cluster.attempt else set()
     )
-    missing = founders - cluster_id.accepted
+    missing = initial_voters - cluster.accepted
     ledger.require(
-        bool(founders) and not missing,
+        bool(initial_voters) and not missing,
         Property.UNANIMOUS_BOOTSTRAP,
-        f"{node.name} founds {cluster_id.name} without {len(missing)} of its founders",
+        (f"{node.name} bootstrapped {cluster.name} without {len(missing)} of its initial voters"),
     )
 
 
-def durable_voters(
-    ledger: Ledger, cluster_id: ClusterLedger, node: MonitoredNode, configuration: Configuration
+def check_durable_voters(
+    ledger: Ledger, cluster: ClusterLedger, node: MonitoredNode, configuration: Configuration
 ) -> None:
-    """A group with a durable initial voter has only durable voters, and no group changes its kind."""
-    if cluster_id.attempt is None:
+    """Require that a durable group has only durable voters, and that no group changes its durability."""
+    if cluster.attempt is None:
         return
-    durable = any(not member.volatile for member in cluster_id.attempt.initial_config.members)
+    durable = any(not member.volatile for member in cluster.attempt.initial_config.members)
     voters = [member for member in configuration.members if member.role is Role.VOTER]
     ledger.require(
         not (durable and any(voter.volatile for voter in voters)),
         Property.DURABLE_VOTERS,
-        f"{node.name} gives a volatile replica a vote in the durable group {cluster_id.name}",
+        (f"{node.name} made a volatile replica a voter in the durable cluster {cluster.name}"),
     )
     ledger.require(
         configuration.durable == durable,
         Property.DURABLE_VOTERS,
-        f"{node.name} changes the kind that {cluster_id.name} had at bootstrap",
+        f"{node.name} changed the durability that {cluster.name} had at bootstrap",
     )
 
 
-def entry_committed(ledger: Ledger, cluster_id: ClusterLedger, entry: Entry[Any]) -> None:
-    """Rules for an entry that is committed for the first time."""
+def on_entry_committed(ledger: Ledger, cluster: ClusterLedger, entry: Entry[Any]) -> None:
+    """Record and check an entry that is committed for the first time."""
     kind = entry.kind
     if kind is EntryKind.COMMAND:
-        cluster_id.has_command = True
+        cluster.has_command = True
         ledger.counts["commands"] += 1
     elif kind is EntryKind.BOOTSTRAPPED:
-        cluster_id.bootstrapped = True
-        ledger.counts["geneses"] += 1
-        no_shared_store(ledger)
-        dead_is_never_founded(ledger, cluster_id)
+        cluster.bootstrapped = True
+        ledger.counts["bootstraps"] += 1
+        _check_disjoint_clusters(ledger)
+        _check_dead_proposal(ledger, cluster)
     elif kind is EntryKind.ABANDON:
-        cluster_id.abandoned_for = entry.payload
-        ledger.counts["dissolves" if entry.payload else "attempts given up"] += 1
-        no_cycle(ledger, cluster_id)
+        cluster.abandoned_for = entry.payload
+        ledger.counts["abandoned clusters" if entry.payload else "withdrawn proposals"] += 1
+        _check_no_abandon_cycle(ledger, cluster)
     elif kind is EntryKind.CONFIG and entry.index > 1:
-        ledger.counts["changes"] += 1
+        ledger.counts["config changes"] += 1
     ledger.require(
-        cluster_id.abandoned_for is None or not cluster_id.has_command,
+        cluster.abandoned_for is None or not cluster.has_command,
         Property.ABANDONED_IS_EMPTY,
-        f"{cluster_id.name} is dissolved and has committed a command",
+        f"{cluster.name} is abandoned but has a committed command",
     )
 
 
-def no_shared_store(ledger: Ledger) -> None:
-    """Two histories that are founded and not dissolved have no founder in common (S3)."""
-    living = [
-        (cluster_id, {founder[:2] for founder in cluster_id.attempt.initial_config.voters})
-        for cluster_id in ledger.clusters.values()
-        if cluster_id.bootstrapped
-        and cluster_id.abandoned_for is None
-        and cluster_id.attempt is not None
+def _check_disjoint_clusters(ledger: Ledger) -> None:
+    """Require that no two active clusters have an initial voter's store in common."""
+    active = [
+        (cluster, {voter[:2] for voter in cluster.attempt.initial_config.voters})
+        for cluster in ledger.clusters.values()
+        if cluster.bootstrapped and cluster.abandoned_for is None and cluster.attempt is not None
     ]
-    for (one, stores), (other, others) in combinations(living, 2):
+    for (one, stores), (other, others) in combinations(active, 2):
         shared = stores & others
         ledger.require(
             not shared,
             Property.DISJOINT_CLUSTERS,
-            f"{one.name} and {other.name} are both founded by {len(shared)} stores",
+            f"{one.name} and {other.name} share the stores of {len(shared)} initial voters",
         )
 
 
-def no_cycle(ledger: Ledger, cluster_id: ClusterLedger) -> None:
-    """Following where dissolved histories went never leads back (S4)."""
-    seen, at = {cluster_id.id}, cluster_id
-    while at.abandoned_for:
+def _check_no_abandon_cycle(ledger: Ledger, cluster: ClusterLedger) -> None:
+    """Require that the chain from an abandoned cluster to its successors has no cycle."""
+    seen, current = {cluster.id}, cluster
+    while current.abandoned_for:
         ledger.require(
-            at.abandoned_for not in seen,
+            current.abandoned_for not in seen,
             Property.NO_ABANDON_CYCLE,
-            f"{at.name} is dissolved in a circle",
+            f"{current.name} closes a cycle of abandoned clusters",
         )
-        if at.abandoned_for in seen:
+        if current.abandoned_for in seen:
             return
-        seen.add(at.abandoned_for)
-        at = ledger.cluster(at.abandoned_for)
+        seen.add(current.abandoned_for)
+        current = ledger.cluster(current.abandoned_for)

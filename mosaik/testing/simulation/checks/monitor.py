@@ -1,7 +1,6 @@
-"""Looks at a node after each of its steps and writes, and asks the rules that this concerns.
+"""Run the applicable checks after each consensus step and around each disk write.
 
-Only what changed is looked at: a rule that would read whole logs after every step would leave no time
-for seeds.
+The checks are incremental. Comparing complete logs after every step would be too slow.
 """
 
 from __future__ import annotations
@@ -22,162 +21,170 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import Configuration, configuration_codec
 from mosaik.testing.simulation.checks import membership, raft
-from mosaik.testing.simulation.checks.ledger import ClusterLedger, Leadership, Ledger
+from mosaik.testing.simulation.checks.ledger import ClusterLedger, LeaderTerm, Ledger
 from mosaik.testing.simulation.checks.node import MonitoredNode
 from mosaik.testing.simulation.checks.violation import Property
 
 __all__ = ["after_step", "after_write", "before_write"]
 
-_SPOKEN: Final[dict[type, Callable[[Ledger, MonitoredNode, Envelope, bytes], None]]] = {
+_MESSAGE_CHECKS: Final[dict[type, Callable[[Ledger, MonitoredNode, Envelope, bytes], None]]] = {
     RequestVoteReply: raft.on_vote_reply,
     RequestVote: raft.on_vote_request,
-    AppendEntriesReply: raft.acknowledgement_is_durable,
-    BootstrapRequest: membership.on_propose,
-    BootstrapReply: membership.on_propose_reply,
+    AppendEntriesReply: raft.on_append_reply,
+    BootstrapRequest: membership.on_bootstrap_request,
+    BootstrapReply: membership.on_bootstrap_reply,
 }
 
 
 def before_write(ledger: Ledger, node: MonitoredNode, batch: WriteBatch[Any]) -> None:
-    """A batch is about to become durable."""
+    """Check a batch that is about to be persisted."""
     if batch.truncate_from is not None and batch.reset_to is None:
-        cluster_id = ledger.cluster(node.store.hard_state.cluster_id)
-        raft.committed_entries_stay(ledger, cluster_id, node, batch)
+        cluster = ledger.cluster(node.store.hard_state.cluster_id)
+        raft.check_truncation(ledger, cluster, node, batch)
         if batch.truncate_from <= node.store.last:
             ledger.counts["truncations"] += 1
 
 
 def after_write(ledger: Ledger, node: MonitoredNode, batch: WriteBatch[Any]) -> None:
-    """A batch became durable."""
-    hard = node.store.hard_state
+    """Check a batch that has just been persisted."""
+    hard_state = node.store.hard_state
     if batch.hard_state is not None:
-        membership.written(ledger, node, hard)
-        raft.written_vote(ledger, node, hard)
+        membership.on_hard_state_persisted(ledger, node, hard_state)
+        raft.on_vote_persisted(ledger, node, hard_state)
     if batch.entries:
-        raft.log_matching(ledger, ledger.cluster(hard.cluster_id), batch.entries)
+        raft.check_log_matching(ledger, ledger.cluster(hard_state.cluster_id), batch.entries)
 
 
 def after_step(ledger: Ledger, node: MonitoredNode, effects: Effects, before: View) -> View:
-    """A core was stepped.
+    """Check one step of a core, and return the core's view after it.
 
     Args:
-        before: what it showed before the step.
+        before: The view before the step.
     """
     core = node.core
     assert core is not None
     view = core.view
     if effects.reset_machine and before.is_leader:
-        _committed_and_gone(ledger, node, before)
+        _on_leader_reset(ledger, node, before)
     if view.cluster_id != node.cluster_id or effects.reset_machine:
         node.cluster_id, node.commit = view.cluster_id, 0
-    leadership = _leadership(ledger, node, view) if view.is_leader else None
+    leader = _leader_term(ledger, node, view) if view.is_leader else None
     if view.commit_index > node.commit:
-        in_force = (before.configuration, view.configuration)
-        _commit(ledger, node, view, node.entries(node.commit + 1, view.commit_index), in_force)
-    if leadership is not None and view.last_index > len(leadership.log):
-        _grow(ledger, node, leadership)
+        configurations = (before.configuration, view.configuration)
+        _on_commit_advanced(
+            ledger, node, view, node.entries(node.commit + 1, view.commit_index), configurations
+        )
+    if leader is not None and view.last_index > len(leader.log):
+        _on_leader_appended(ledger, node, leader)
     for outgoing in effects.send:
         envelope = outgoing.envelope
-        membership.identity_is_durable(ledger, node, envelope)
-        spoken = _SPOKEN.get(type(envelope.body))
-        if spoken is not None:
-            spoken(ledger, node, envelope, outgoing.peer)
+        membership.check_identity_is_durable(ledger, node, envelope)
+        check = _MESSAGE_CHECKS.get(type(envelope.body))
+        if check is not None:
+            check(ledger, node, envelope, outgoing.peer)
     for event in effects.events:
         ledger.require(
             event.kind is not EventKind.BUG,
             Property.NO_BUG_REPORTED,
-            f"{node.name} reports: {event.detail}",
+            f"{node.name} reported a bug: {event.detail}",
         )
     return view
 
 
-def _leadership(ledger: Ledger, node: MonitoredNode, view: View) -> Leadership | None:
-    """It leads, in its own eyes. It counts as a leader once that is durable: until then it says
-    nothing, and a crash undoes it."""
-    hard = node.store.hard_state
-    if (hard.cluster_id, hard.term, hard.voted_for) != (view.cluster_id, view.term, node.replica):
+def _leader_term(ledger: Ledger, node: MonitoredNode, view: View) -> LeaderTerm | None:
+    """Return the record of the term that the node claims to lead.
+
+    Return None until its term and vote are on disk. Before that it sends nothing, and a crash would
+    undo the election.
+    """
+    hard_state = node.store.hard_state
+    if (hard_state.cluster_id, hard_state.term, hard_state.voted_for) != (
+        view.cluster_id,
+        view.term,
+        node.replica,
+    ):
         return None
-    cluster_id = ledger.cluster(view.cluster_id)
-    known = cluster_id.leaders.get(view.term)
-    if known is None:
-        return _take_office(ledger, cluster_id, node, view)
+    cluster = ledger.cluster(view.cluster_id)
+    leader = cluster.leaders.get(view.term)
+    if leader is None:
+        return _on_elected(ledger, cluster, node, view)
     ledger.require(
-        (known.replica, known.incarnation) == (node.replica, node.incarnation),
+        (leader.replica, leader.generation) == (node.replica, node.generation),
         Property.ELECTION_SAFETY,
-        f"{node.name} and {known.replica} lead term {view.term} of {cluster_id.name}",
+        f"{node.name} and {leader.replica} both lead term {view.term} of {cluster.name}",
     )
-    if known.replica != node.replica:
+    if leader.replica != node.replica:
         return None
-    raft.leader_append_only(ledger, node, known)
-    return known
+    raft.check_leader_append_only(ledger, node, leader)
+    return leader
 
 
-def _take_office(
-    ledger: Ledger, cluster_id: ClusterLedger, node: MonitoredNode, view: View
-) -> Leadership:
+def _on_elected(
+    ledger: Ledger, cluster: ClusterLedger, node: MonitoredNode, view: View
+) -> LeaderTerm:
     log = [(entry.term, entry.checksum) for entry in node.entries(1, view.last_index)]
     inherited = sum(1 for term, _ in log if term < view.term) if view.term > 1 else 1
-    leadership = Leadership(node.replica, node.incarnation, log[:inherited], inherited)
+    leader = LeaderTerm(node.replica, node.generation, log[:inherited], inherited)
     for entry in node.entries(1, inherited):
-        leadership.note(entry)
-    cluster_id.leaders[view.term] = leadership
-    if (
-        len(cluster_id.leaders) > 1
-    ):  # the first leader is the founder, and nobody was asked for a vote
+        leader.record(entry)
+    cluster.leaders[view.term] = leader
+    if len(cluster.leaders) > 1:  # the first leader bootstraps without an election
         ledger.counts["elections"] += 1
-    raft.leader_is_complete(ledger, cluster_id, node, view.term, leadership.log)
-    electors = _configuration_at(node, inherited)[1]
-    raft.election_quorum(ledger, cluster_id, node, view.term, electors)
-    return leadership
+    raft.check_leader_completeness(ledger, cluster, node, view.term, leader.log)
+    configuration = _configuration_at(node, inherited)[1]
+    raft.check_election_quorum(ledger, cluster, node, view.term, configuration)
+    return leader
 
 
 def _configuration_at(node: MonitoredNode, index: int) -> tuple[int, Configuration]:
-    """The newest configuration up to an index of a node's log."""
+    """Return the index and the content of the latest configuration at or before `index`."""
     for entry in reversed(node.entries(1, index)):
         if entry.kind is EntryKind.CONFIG:
             return entry.index, configuration_codec.decode(entry.payload)
     return 0, Configuration()
 
 
-def _grow(ledger: Ledger, node: MonitoredNode, leadership: Leadership) -> None:
-    """A leader's log has new entries."""
-    cluster_id = ledger.cluster(node.cluster_id)
-    entries = node.entries(len(leadership.log) + 1, node.log.last_index)
-    raft.log_matching(ledger, cluster_id, entries)
-    # A step that commits BOOTSTRAPPED may take what waited for it: the commit of now counts.
+def _on_leader_appended(ledger: Ledger, node: MonitoredNode, leader: LeaderTerm) -> None:
+    """Record and check the entries that a leader has appended."""
+    cluster = ledger.cluster(node.cluster_id)
+    entries = node.entries(len(leader.log) + 1, node.log.last_index)
+    raft.check_log_matching(ledger, cluster, entries)
+    # Use the commit index after the step: one step may commit `BOOTSTRAPPED` and append queued
+    # commands.
     assert node.core is not None
     commit = node.core.view.commit_index
     for entry in entries:
-        leadership.log.append((entry.term, entry.checksum))
-        raft.founded_first(ledger, node, commit, leadership, entry)
-        raft.fenced(ledger, node, leadership, entry)
-        leadership.note(entry)
+        leader.log.append((entry.term, entry.checksum))
+        raft.check_bootstrap_first(ledger, node, commit, leader, entry)
+        raft.check_abandon_is_final(ledger, node, leader, entry)
+        leader.record(entry)
         if entry.kind is EntryKind.BOOTSTRAPPED:
-            membership.founded_by_all(ledger, cluster_id, node)
+            membership.check_unanimous_bootstrap(ledger, cluster, node)
         elif entry.kind is EntryKind.CONFIG:
             new = configuration_codec.decode(entry.payload)
-            membership.durable_voters(ledger, cluster_id, node, new)
-            raft.one_change(
+            membership.check_durable_voters(ledger, cluster, node, new)
+            raft.check_one_change(
                 ledger,
-                cluster_id,
+                cluster,
                 node,
                 (entry.index, new),
                 _configuration_at(node, entry.index - 1),
             )
 
 
-def _commit(
+def _on_commit_advanced(
     ledger: Ledger,
     node: MonitoredNode,
     view: View,
     entries: Sequence[Entry[Any]],
-    in_force: tuple[Configuration, ...],
+    configurations: tuple[Configuration, ...],
 ) -> None:
-    """Its commit index rose over these entries."""
-    cluster_id = ledger.cluster(view.cluster_id)
+    """Record and check the entries over which a node's commit index has advanced."""
+    cluster = ledger.cluster(view.cluster_id)
     new: list[Entry[Any]] = []
     for entry in entries:
-        if entry.index <= len(cluster_id.chain):
-            raft.state_machine_safety(ledger, cluster_id, node, entry)
+        if entry.index <= len(cluster.committed):
+            raft.check_state_machine_safety(ledger, cluster, node, entry)
         else:
             new.append(entry)
     node.commit = entries[-1].index
@@ -186,28 +193,31 @@ def _commit(
     ledger.require(
         view.is_leader,
         Property.STATE_MACHINE_SAFETY,
-        f"{node.name} commits {new[-1]}, which no leader has committed",
+        f"{node.name} committed {new[-1]}, which no leader has committed",
     )
-    raft.commit_rule(ledger, node, view.term, new[-1])
-    raft.commit_quorum(ledger, cluster_id, node, view.term, new[-1], in_force)
-    cluster_id.chain.extend(new)
-    cluster_id.committed_in.extend([view.term] * len(new))
+    raft.check_commit_rule(ledger, node, view.term, new[-1])
+    raft.check_commit_quorum(ledger, cluster, node, view.term, new[-1], configurations)
+    cluster.committed.extend(new)
+    cluster.commit_terms.extend([view.term] * len(new))
     for entry in new:
-        membership.entry_committed(ledger, cluster_id, entry)
-    raft.later_leaders_are_complete(ledger, cluster_id, view.term, new[-1])
+        membership.on_entry_committed(ledger, cluster, entry)
+    raft.check_later_leaders(ledger, cluster, view.term, new[-1])
 
 
-def _committed_and_gone(ledger: Ledger, node: MonitoredNode, before: View) -> None:
-    """A leader that commits ``ABANDON`` ends its life in the same step; its disk still shows what it
-    held. Without a majority for it, it ended for another reason."""
+def _on_leader_reset(ledger: Ledger, node: MonitoredNode, before: View) -> None:
+    """Record the commit of an `ABANDON` entry by a leader that reset itself in the same step.
+
+    The view no longer shows that commit, but the disk still has the entries. If they are not on a
+    majority, the leader reset itself for another reason.
+    """
     voters = before.configuration.voters
     acked = ledger.cluster(before.cluster_id).acked.get(before.term, {})
-    held = node.store.range(node.commit + 1, node.store.last)
-    while held and held[-1].term == before.term:
-        end = held[-1].index
+    entries = node.store.range(node.commit + 1, node.store.last)
+    while entries and entries[-1].term == before.term:
+        end = entries[-1].index
         agreeing = sum(1 for v in voters if v == node.replica or acked.get(v, 0) >= end)
         if agreeing > len(voters) // 2:
-            if any(entry.kind is EntryKind.ABANDON for entry in held):
-                _commit(ledger, node, before, held, (before.configuration,))
+            if any(entry.kind is EntryKind.ABANDON for entry in entries):
+                _on_commit_advanced(ledger, node, before, entries, (before.configuration,))
             return
-        held.pop()
+        entries.pop()

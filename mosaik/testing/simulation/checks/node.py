@@ -1,4 +1,4 @@
-"""One process as the rules see it: its core, and its disk beside it."""
+"""The checks' read-only view of one node: its consensus core and the model of its disk."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ __all__ = ["MonitoredNode"]
 
 
 class MonitoredNode:
-    """A node, up or down. The rules look at it and never touch it.
+    """A node, running or not.
 
     Attributes:
-        name: for people, ``n1``.
-        peer: its id.
-        store: what its disk holds, as a plain list; outlives the process.
-        core: the replica, while there is one.
-        incarnation: how often a core was made.
-        history: the history that the core served when it was last looked at.
-        commit: highest commit index that this core has shown, in its present history.
+        name: A short name for messages, such as `n1`.
+        peer: The peer id.
+        store: The model of its disk, which survives crashes.
+        core: The consensus core, or None while the node is down.
+        generation: Number of cores that were created for this node.
+        cluster_id: The core's cluster id after its last step.
+        commit: The highest commit index that the core has reached in that cluster.
     """
 
     def __init__(self, name: str, peer: bytes, store: PlainStore) -> None:
@@ -31,44 +31,44 @@ class MonitoredNode:
         self.peer = peer
         self.store = store
         self.core: Consensus | None = None
-        self.incarnation: int = 0
+        self.generation: int = 0
         self.cluster_id = b""
         self.commit = 0
 
     @property
     def replica(self) -> Replica:
-        """Who its disk says it is."""
+        """The replica id according to the disk."""
         hard = self.store.hard_state
         return Replica(self.peer, hard.store, hard.incarnation)
 
     @property
     def log(self) -> Log:
-        """The log in memory."""
+        """The core's in-memory log."""
         assert self.core is not None
-        return self.core._core.log  # pyright: ignore[reportPrivateUsage]  # an observer sees everything
+        return self.core._core.log  # pyright: ignore[reportPrivateUsage]  # the checks inspect internals
 
     @property
-    def suspect(self) -> bool:
-        """It misses, or may miss, a tail that it once acknowledged."""
+    def has_suspect_tail(self) -> bool:
+        """Whether the node may have lost entries that it once acknowledged."""
         core = self.core
         return bool(
             self.store.suspect or (core is not None and core._core.suspect)  # pyright: ignore[reportPrivateUsage]  # as above
         )
 
     def configuration_at(self, index: int) -> Configuration | None:
-        """The newest configuration up to an index that the core has in mind."""
+        """Return the core's latest configuration at or before `index`, if it still has it."""
         assert self.core is not None
         known = self.core._core.summary.configs  # pyright: ignore[reportPrivateUsage]  # as above
         return next((configuration for at, configuration in reversed(known) if at <= index), None)
 
     def entries(self, first: int, last: int) -> list[Entry[Any]]:
-        """Entries of the log in memory, the oldest of which only the disk holds."""
+        """Return entries of the core's log. Those that it no longer caches are read from the disk model."""
         if last < first:
             return []
         log = self.log
-        found = log.entries(first, last)
-        if found is not None:
-            return found
+        cached = log.entries(first, last)
+        if cached is not None:
+            return cached
         older: list[Entry[Any]] = []
         for entry in self.store.range(first, min(last, log.stable)):
             if log.entry(entry.index) is not None:
@@ -77,7 +77,7 @@ class MonitoredNode:
         return older + (log.entries(first + len(older), last) or [])
 
     def checksum(self, index: int) -> int:
-        """The chain value at an index of the log in memory; 0 before entry 1."""
+        """Return the checksum of an entry of the core's log, or 0 for index 0."""
         if not index:
             return 0
         known = self.log.checksum_at(index)

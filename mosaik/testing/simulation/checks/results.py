@@ -1,11 +1,11 @@
-"""What clients were told, and whether it is what the log of the history says."""
+"""Checks of the results that clients received against the committed log."""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import pairwise, zip_longest
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -14,48 +14,26 @@ from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.position import Applied
 from mosaik.primitives.session_header import unwrap
 from mosaik.testing.linearizability import MapModel, Operation, check_linearizable
-from mosaik.testing.simulation.checks import Property
-from mosaik.testing.simulation.checks.replay import Replay
-from mosaik.testing.simulation.world.node import NotingMap, SimNode
+from mosaik.testing.simulation.checks.ledger import Ledger
+from mosaik.testing.simulation.checks.reference_map import ReferenceMap
+from mosaik.testing.simulation.checks.violation import Property
 
-if TYPE_CHECKING:
-    from mosaik.testing.simulation.simulation import Simulation
-
-__all__ = ["Answers", "Errand", "applied_by"]
+__all__ = ["MachineState", "ResultChecker", "WeakRead"]
 
 
-class Errand(NamedTuple):
-    """One thing that a client asks for.
+class _Acknowledgement(NamedTuple):
+    """A command that was reported to its client as applied. See `add_acknowledgement`."""
 
-    Attributes:
-        order: its place among all that were asked for.
-        recorded: the number by which the history knows it; None for a weak read, which is in none.
-    """
-
-    input: Any
-    order: int
-    recorded: int | None
-
-
-class _Acknowledged(NamedTuple):
-    """A command that a client was told is done.
-
-    Attributes:
-        handle: whose process took it, and which run of it.
-        order: its place among all that were asked for.
-        at: its index in the log of that history.
-    """
-
-    handle: tuple[str, int]
+    source: tuple[str, int]
     order: int
     cluster_id: bytes
-    at: int
+    log_index: int
     payload: bytes
     result: Any
 
 
-class _Weak(NamedTuple):
-    """A weak read, and between which applied entries its node stood."""
+class WeakRead(NamedTuple):
+    """A weak read, with the node's applied index at its start (`low`) and at its end (`high`)."""
 
     node: str
     cluster_id: bytes
@@ -65,172 +43,175 @@ class _Weak(NamedTuple):
     value: int | None
 
 
-class Answers:
-    """Everything that clients were told.
+class MachineState(NamedTuple):
+    """The state machine of a node at the end of a run.
 
     Attributes:
-        acknowledged: the commands that are done, as somebody was told.
+        items: The content of the map.
+        contexts: The context that was passed with each applied command.
     """
 
-    def __init__(self, simulation: Simulation) -> None:
-        self.simulation: Final = simulation
-        self.acknowledged: list[_Acknowledged] = []
+    node: str
+    cluster_id: bytes
+    group_id: bytes
+    applied_index: int
+    items: object
+    contexts: Sequence[ApplyContext]
+
+
+class ResultChecker:
+    """The results of all commands and weak reads of a run.
+
+    Attributes:
+        acknowledged: The commands that were reported as applied.
+    """
+
+    def __init__(self, ledger: Ledger) -> None:
+        self.acknowledged: list[_Acknowledgement] = []
+        self._ledger: Final = ledger
         self._encode: Final = msgspec.msgpack.Encoder().encode
-        self._weak: list[_Weak] = []
-        #: By cluster id: acknowledged commands that carry a value which no other command has.
-        self._unique: dict[bytes, list[bytes]] = defaultdict(list)
-        #: Which command was told to be at an index of a history.
-        self._at: dict[tuple[bytes, int], int] = {}
+        self._weak_reads: list[WeakRead] = []
+        #: By cluster id: the acknowledged commands that carry a unique value.
+        self._unique_payloads: dict[bytes, list[bytes]] = defaultdict(list)
+        #: By cluster id and log index: the order of the request that was acknowledged there.
+        self._order_at: dict[tuple[bytes, int], int] = {}
 
-    def acknowledged_after(self, asked: int) -> int:
-        """How many commands were acknowledged of those that were asked for after that one."""
-        return sum(told.order > asked for told in self.acknowledged)
+    def count_acknowledged_after(self, order: int) -> int:
+        """Count the acknowledged commands that were sent after the request with this order."""
+        return sum(ack.order > order for ack in self.acknowledged)
 
-    def acknowledge(
-        self, errand: Errand, node: SimNode, applied: Applied[Any], *, once: bool
+    def add_acknowledgement(
+        self,
+        source: tuple[str, int],
+        order: int,
+        cluster_id: bytes,
+        command: Any,
+        applied: Applied[Any],
     ) -> None:
-        """A node says that a command was applied; once: in a session.
+        """Record that a command was reported as applied.
+
+        Args:
+            source: The name and start count of the sender. Its commands must be applied in order.
+            order: The position of the request among all requests of the run.
 
         Raises:
-            Violation: it is not committed there, or another command is.
+            Violation: The command is not committed at the reported index.
         """
-        told = _Acknowledged(
-            # A session gives a command again when it has to, and so not in the order of asking.
-            (f"session {errand.order}" if once else node.name, node.starts),
-            errand.order,
-            node.cluster_id,
-            int(applied),
-            self._encode(errand.input),
-            applied.result,
-        )
-        self._require_committed(told)
-        # Of equal commands only the index tells whether each was done.
-        first = self._at.setdefault((told.cluster_id, told.at), told.order)
-        self.simulation.ledger.require(
-            first == told.order,
+        payload = self._encode(command)
+        ack = _Acknowledgement(source, order, cluster_id, int(applied), payload, applied.result)
+        self._require_committed(ack)
+        # Two identical commands can be told apart only by their index.
+        self._ledger.require(
+            self._order_at.setdefault((cluster_id, ack.log_index), order) == order,
             Property.ACKNOWLEDGED,
-            f"{node.name} says of two commands that they are the one at {told.at}: {errand.input}",
+            f"{source[0]} acknowledged a second command at index {ack.log_index}: {command}",
         )
-        self.simulation.ledger.counts["acknowledged"] += 1
-        self.acknowledged.append(told)
-        if not isinstance(errand.input, Map.Remove):
-            self._unique[told.cluster_id].append(told.payload)
+        self._ledger.counts["acknowledged"] += 1
+        self.acknowledged.append(ack)
+        if not isinstance(command, Map.Remove):
+            self._unique_payloads[cluster_id].append(payload)
 
-    def read_weakly(self, node: SimNode, low: int, key: str, value: int | None) -> None:
-        """A node answers a weak read; low: up to where it had applied when it was asked."""
-        high = applied_by(node.group)
-        self._weak.append(_Weak(node.name, node.cluster_id, low, high, key, value))
+    def add_weak_read(self, read: WeakRead) -> None:
+        """Record a weak read for `check_all`."""
+        self._weak_reads.append(read)
 
-    def _require_committed(self, told: _Acknowledged) -> None:
-        ledger = self.simulation.ledger
-        chain = ledger.cluster(told.cluster_id).chain
-        entry = chain[told.at - 1] if told.at <= len(chain) else None
-        ledger.require(
+    def check_all(self, history: Sequence[Operation], machines: Iterable[MachineState]) -> None:
+        """Run the checks that need the final log.
+
+        Raises:
+            Violation: A command was lost, duplicated or reordered, a result or a state machine is
+                wrong, or the history is not linearizable.
+        """
+        ledger = self._ledger
+        self._require_source_order()
+        self._require_committed_once()
+        for ack in self.acknowledged:
+            self._require_committed(ack)
+        references: dict[bytes, ReferenceMap] = {}
+
+        def reference(cluster_id: bytes) -> ReferenceMap:
+            if cluster_id not in references:
+                references[cluster_id] = ReferenceMap(ledger.cluster(cluster_id).committed)
+            return references[cluster_id]
+
+        for ack in self.acknowledged:
+            # The index of a session's duplicate has no result, so it must never be acknowledged.
+            expected = reference(ack.cluster_id).results.get(ack.log_index, "a skipped duplicate")
+            ledger.require(
+                expected == ack.result,
+                Property.ACKNOWLEDGED,
+                f"{ack.source[0]} returned {ack.result!r} for index {ack.log_index}; expected {expected!r}",
+            )
+        for read in self._weak_reads:
+            possible = reference(read.cluster_id).values_between(read.key, read.low, read.high)
+            ledger.require(
+                read.value in possible,
+                Property.WEAK_READ,
+                f"{read.node} read {read.key} = {read.value!r} between applied indexes {read.low} and "
+                f"{read.high}; expected one of {possible}",
+            )
+        for machine in machines:
+            self._require_machine_matches(machine, reference(machine.cluster_id))
+        failures = check_linearizable(history, MapModel())
+        ledger.require(not failures, Property.LINEARIZABLE, "\n".join(map(str, failures[:2])))
+
+    def _require_committed(self, ack: _Acknowledgement) -> None:
+        committed = self._ledger.cluster(ack.cluster_id).committed
+        entry = committed[ack.log_index - 1] if ack.log_index <= len(committed) else None
+        self._ledger.require(
             entry is not None
             and entry.kind is EntryKind.COMMAND
-            and unwrap(entry.payload)[1] == told.payload,
+            and unwrap(entry.payload)[1] == ack.payload,
             Property.ACKNOWLEDGED,
-            f"{told.handle[0]} acknowledges {told.payload!r} at {told.at}; {entry} is committed there",
+            f"{ack.source[0]} acknowledged {ack.payload!r} at index {ack.log_index}, but the committed "
+            f"entry is {entry}",
         )
 
-    def judge(self, operations: Sequence[Operation]) -> None:
-        """Compares all that clients were told with what was committed.
-
-        Raises:
-            Violation: something was lost, reordered, or not linearizable.
-        """
-        self._in_order()
-        self._committed_once()
-        for told in self.acknowledged:
-            self._require_committed(told)
-        replayed: dict[bytes, Replay] = {}
-
-        def replay(cluster_id: bytes) -> Replay:
-            if cluster_id not in replayed:
-                replayed[cluster_id] = Replay(self.simulation.ledger.cluster(cluster_id).chain)
-            return replayed[cluster_id]
-
-        ledger = self.simulation.ledger
-        for told in self.acknowledged:
-            # What a session gave again was not done where it was given again.
-            expected = replay(told.cluster_id).results.get(told.at, "not to be done")
-            ledger.require(
-                expected == told.result,
-                Property.ACKNOWLEDGED,
-                f"{told.handle[0]} answered {told.result!r} for index {told.at}; it is {expected!r}",
-            )
-        for weak in self._weak:
-            possible = replay(weak.cluster_id).between(weak.key, weak.low, weak.high)
-            ledger.require(
-                weak.value in possible,
-                Property.WEAK_READ,
-                f"{weak.node} read {weak.key} = {weak.value!r} after {weak.low} to {weak.high} entries; "
-                f"it was one of {possible}",
-            )
-        for node in self.simulation.nodes:
-            if node.machine is not None and node.group is not None and node.cluster_id:
-                self._require_equal(node, node.machine, node.group, replay(node.cluster_id))
-        failures = check_linearizable(operations, MapModel())
-        ledger.require(
-            not failures,
-            Property.LINEARIZABLE,
-            "\n".join(str(failure) for failure in failures[:2]),
-        )
-
-    def _require_equal(
-        self, node: SimNode, machine: NotingMap, group: Any, replayed: Replay
-    ) -> None:
-        """A machine holds what the log makes of it, and was told the same of each command as any other."""
-        ledger, applied = self.simulation.ledger, applied_by(group)
-        held, expected = machine.query(Map.Items()), replayed.state_at(applied)
-        ledger.require(
-            held == expected,
+    def _require_machine_matches(self, machine: MachineState, reference: ReferenceMap) -> None:
+        """Require that a machine has the reference's content and saw the same command contexts."""
+        applied = machine.applied_index
+        items = reference.state_at(applied)
+        self._ledger.require(
+            machine.items == items,
             Property.MACHINES_EQUAL,
-            f"{node.name} holds {held}; applied up to {applied} that is {expected}",
+            f"{machine.node} has {machine.items} at applied index {applied}; expected {items}",
         )
-        due = [
-            ApplyContext(cursor, time_ms, group.id)
-            for cursor, time_ms in replayed.told
+        contexts = [
+            ApplyContext(cursor, time_ms, machine.group_id)
+            for cursor, time_ms in reference.positions
             if cursor.index <= applied
         ]
-        differ = next((pair for pair in zip_longest(machine.told, due) if pair[0] != pair[1]), None)
-        ledger.require(
-            differ is None,
+        pairs = zip_longest(machine.contexts, contexts)
+        mismatch = next((pair for pair in pairs if pair[0] != pair[1]), None)
+        self._ledger.require(
+            mismatch is None,
             Property.MACHINES_EQUAL,
-            f"{node.name} applied {len(machine.told)} commands up to {applied}, and {len(due)} were due; "
-            f"what it was told of one, and what is so: {differ}",
+            f"{machine.node} applied {len(machine.contexts)} commands up to index {applied}; expected "
+            f"{len(contexts)}; first differing context (actual, expected): {mismatch}",
         )
 
-    def _committed_once(self) -> None:
-        """An acknowledged command is in the log once, however often its node had to send it."""
-        ledger = self.simulation.ledger
-        for cluster_id, payloads in self._unique.items():
+    def _require_committed_once(self) -> None:
+        """Require that an acknowledged command is in the log once, however often it was forwarded."""
+        for cluster_id, payloads in self._unique_payloads.items():
             # A session's commands have a header, so their retries are not counted.
-            copies = Counter(entry.payload for entry in ledger.cluster(cluster_id).chain)
+            copies = Counter(entry.payload for entry in self._ledger.cluster(cluster_id).committed)
             for payload in payloads:
-                ledger.require(
+                self._ledger.require(
                     copies[payload] <= 1,
                     Property.ACKNOWLEDGED,
                     f"{payload!r} was submitted once and is committed {copies[payload]} times",
                 )
 
-    def _in_order(self) -> None:
-        """What one handle was told is done was applied in the order in which it was asked for."""
-        handles: dict[tuple[str, int], list[_Acknowledged]] = defaultdict(list)
-        for told in self.acknowledged:
-            handles[told.handle].append(told)
-        for handle, all_told in handles.items():
-            by_order = sorted(all_told, key=lambda told: told.order)
-            for before, after in pairwise(by_order):
-                self.simulation.ledger.require(
-                    before.cluster_id != after.cluster_id or before.at < after.at,
+    def _require_source_order(self) -> None:
+        """Require that the commands of each source were applied in the order in which it sent them."""
+        by_source: dict[tuple[str, int], list[_Acknowledgement]] = defaultdict(list)
+        for ack in self.acknowledged:
+            by_source[ack.source].append(ack)
+        for (name, _), acks in by_source.items():
+            for earlier, later in pairwise(sorted(acks, key=lambda ack: ack.order)):
+                self._ledger.require(
+                    earlier.cluster_id != later.cluster_id or earlier.log_index < later.log_index,
                     Property.ACKNOWLEDGED,
-                    f"{handle[0]} applied {after.payload!r} at {after.at}, and {before.payload!r}, "
-                    f"which was given before it, at {before.at}",
+                    f"{name} sent {earlier.payload!r} before {later.payload!r}, but they were applied at "
+                    f"{earlier.log_index} and {later.log_index}",
                 )
-
-
-def applied_by(group: Any) -> int:
-    """Up to where a node's machine has got."""
-    applied: int = group._driver.applier.applied
-    return applied

@@ -1,4 +1,4 @@
-"""A log as a plain list, with the validation that the storage contract asks of every store."""
+"""The reference model of a log on disk: a plain list that enforces the storage contract."""
 
 from __future__ import annotations
 
@@ -20,40 +20,48 @@ def _require(condition: bool, detail: str) -> None:
 
 
 class PlainStore:
-    """What a disk holds. `apply` is atomic: a batch that does not fit changes nothing."""
+    """The hard state and the entries that one disk should contain.
+
+    Attributes:
+        suspect: The last index of the suspect tail, or 0. Entries up to it may have been
+            acknowledged but can no longer be read.
+        suspect_term: The highest term of any such entry.
+        unreadable: The entries after the last readable one. Repair may make them readable again.
+    """
 
     def __init__(self, store_id: bytes) -> None:
         self.hard_state = HardState(store=store_id)
         self.last_pruned = LogId()
         self.entries: list[Entry[Any]] = []
-        #: The last index of a damaged tail; 0 without one.
         self.suspect = 0
         self.suspect_term = 0
-        #: What was written behind the damage, and may be read again once peers have given that back.
-        self.behind: list[Entry[Any]] = []
+        self.unreadable: list[Entry[Any]] = []
 
     @classmethod
     def read(cls, log: GroupLog[Any]) -> PlainStore:
-        """All that a real log holds."""
+        """Read a real log completely and return its model."""
         store = cls(log.hard_state.store)
         store.hard_state, store.last_pruned = log.hard_state, log.last_pruned
         first, last = log.last_pruned.index + 1, log.last_id.index
         while first <= last:
-            found = log.get_range(first, last)
-            _require(bool(found) and found[0].index == first, f"no entry at {first} of {last}")
-            store.entries.extend(found)
-            first = found[-1].index + 1
+            chunk = log.get_range(first, last)
+            _require(
+                bool(chunk) and chunk[0].index == first,
+                f"entry {first} is missing from a log that ends at {last}",
+            )
+            store.entries.extend(chunk)
+            first = chunk[-1].index + 1
         store.suspect = log.suspect.end if log.suspect is not None else 0
         store.suspect_term = log.suspect_term
         return store
 
     def configurations(self) -> list[Configuration]:
-        """The ones that the hard state names."""
-        named = [self.entry(index) for index in self.hard_state.configs]
-        return [configuration_codec.decode(e.payload) for e in named if e is not None]
+        """Return the configurations whose indexes are in the hard state."""
+        referenced = [self.entry(index) for index in self.hard_state.configs]
+        return [configuration_codec.decode(e.payload) for e in referenced if e is not None]
 
-    def same_as(self, other: PlainStore) -> bool:
-        """Whether both hold the same."""
+    def has_same_content(self, other: PlainStore) -> bool:
+        """Return whether both stores have the same hard state and the same entries."""
         return (
             self.hard_state == other.hard_state
             and self.last_pruned == other.last_pruned
@@ -71,37 +79,38 @@ class PlainStore:
         )
 
     def corrupt_from(self, from_index: int) -> None:
-        """What stands from here on can be read no more, and its like was acknowledged perhaps."""
+        """Make all entries from `from_index` on unreadable, and mark them as suspect."""
         self.suspect = max(self.suspect, self.last)
         self.suspect_term = max(self.suspect_term, self.tail.term)
         self.entries = self.entries[: from_index - self.last_pruned.index - 1]
 
-    def seen_by(self, log: GroupLog[Any]) -> PlainStore:
-        """This, as far as the log of a damaged disk reaches: not every entry of it can be read."""
-        seen = self.copy()
-        held, count = (
-            [*self.entries, *self.behind],
+    def trimmed_to(self, log: GroupLog[Any]) -> PlainStore:
+        """Return a copy that ends where the real log on a corrupt disk ends."""
+        trimmed = self.copy()
+        written, count = (
+            [*self.entries, *self.unreadable],
             max(0, log.last_id.index - self.last_pruned.index),
         )
-        seen.entries, seen.behind = held[:count], held[count:]
-        seen.suspect = log.suspect.end if log.suspect is not None else 0
-        seen.suspect_term = log.suspect_term
-        return seen
+        trimmed.entries, trimmed.unreadable = written[:count], written[count:]
+        trimmed.suspect = log.suspect.end if log.suspect is not None else 0
+        trimmed.suspect_term = log.suspect_term
+        return trimmed
 
     def copy(self) -> PlainStore:
-        """The same disk, as it is now; for rolling it back later."""
-        twin = PlainStore(self.hard_state.store)
-        twin.hard_state, twin.last_pruned, twin.entries = (
+        """Return an independent copy."""
+        copy = PlainStore(self.hard_state.store)
+        copy.hard_state, copy.last_pruned, copy.entries = (
             self.hard_state,
             self.last_pruned,
             [*self.entries],
         )
-        twin.suspect, twin.suspect_term = self.suspect, self.suspect_term
-        twin.behind = [*self.behind]
-        return twin
+        copy.suspect, copy.suspect_term = self.suspect, self.suspect_term
+        copy.unreadable = [*self.unreadable]
+        return copy
 
     @property
     def tail(self) -> LogId:
+        """The id of the last entry."""
         if not self.entries:
             return self.last_pruned
         last = self.entries[-1]
@@ -109,20 +118,24 @@ class PlainStore:
 
     @property
     def last(self) -> int:
+        """The index of the last entry."""
         return self.entries[-1].index if self.entries else self.last_pruned.index
 
     def entry(self, index: int) -> Entry[Any] | None:
+        """Return the entry at `index`, or None if the store does not have it."""
         at = index - self.last_pruned.index - 1
         return self.entries[at] if 0 <= at < len(self.entries) else None
 
     def range(self, first: int, last: int) -> list[Entry[Any]]:
-        """Entries from ``first`` to ``last``, clamped."""
+        """Return the entries from `first` to `last` inclusive that the store has."""
         base = self.last_pruned.index + 1
         return self.entries[max(0, first - base) : max(0, last - base + 1)]
 
     def fetch(self, first: int, last: int, limit: int) -> list[Entry[Any]]:
-        """Entries from exactly ``first`` on, at most ``limit`` bytes but at least one; none when they
-        are gone."""
+        """Return entries from `first` to `last`, limited to `limit` bytes but at least one.
+
+        Return an empty list if the store does not have the entry at `first`.
+        """
         if self.entry(first) is None:
             return []
         taken: list[Entry[Any]] = []
@@ -135,47 +148,53 @@ class PlainStore:
         return taken
 
     def apply(self, batch: WriteBatch[Any]) -> None:
-        """Commits one batch.
+        """Apply one batch atomically.
 
         Raises:
-            Violation: it does not fit the log.
+            Violation: The batch breaks the storage contract. The store is then unchanged.
         """
-        anchor, entries = self.last_pruned, self.entries
+        last_pruned, entries = self.last_pruned, self.entries
         if batch.reset_to is not None:
-            anchor, entries = batch.reset_to, []
+            last_pruned, entries = batch.reset_to, []
         if batch.truncate_from is not None:
             at = batch.truncate_from
-            last = entries[-1].index if entries else anchor.index
-            _require(anchor.index < at <= last + 1, f"truncates at {at} a log that ends at {last}")
-            entries = entries[: at - anchor.index - 1]
+            last = entries[-1].index if entries else last_pruned.index
+            _require(
+                last_pruned.index < at <= last + 1,
+                f"truncation at {at} in a log that ends at {last}",
+            )
+            entries = entries[: at - last_pruned.index - 1]
         if batch.entries:
-            entries = [*entries, *_fitting(anchor, entries, batch)]
+            entries = [*entries, *_validated_entries(last_pruned, entries, batch)]
         if batch.hard_state is not None:
             _check_successor(self.hard_state, batch.hard_state)
         hard = batch.hard_state or self.hard_state
-        last = entries[-1].index if entries else anchor.index
-        cut = batch.reset_to is not None or batch.truncate_from is not None
-        # Whatever is written lies where the damage was; a part of it leaves the rest suspect.
-        suspect = 0 if cut or last >= self.suspect else self.suspect
-        if batch.hard_state is not None or cut or self.suspect:
-            _check_names(hard, anchor, entries, suspect)
-        _require(not entries or entries[-1].term <= hard.term, "an entry is of a term not reached")
-        self.hard_state, self.last_pruned, self.entries = hard, anchor, entries
+        last = entries[-1].index if entries else last_pruned.index
+        truncates = batch.reset_to is not None or batch.truncate_from is not None
+        # New entries replace the corrupt ones. If they cover only a part, the rest stays suspect.
+        suspect = 0 if truncates or last >= self.suspect else self.suspect
+        if batch.hard_state is not None or truncates or self.suspect:
+            _check_references(hard, last_pruned, entries, suspect)
+        _require(
+            not entries or entries[-1].term <= hard.term,
+            "an entry has a higher term than the hard state",
+        )
+        self.hard_state, self.last_pruned, self.entries = hard, last_pruned, entries
         self.suspect = suspect
-        if cut or batch.entries:
-            self.behind = []
+        if truncates or batch.entries:
+            self.unreadable = []
 
     def recovered(self, peer: bytes, newest: int) -> RecoveredState:
-        """What a replica that opens this store is told.
+        """Return the state from which a core starts after it opens this store.
 
         Args:
-            newest: how many of the newest entries it is given.
+            newest: Number of recent entries to include.
         """
         starts: list[tuple[int, int]] = []
         for entry in self.entries:
             if not starts or starts[-1][1] != entry.term:
                 starts.append((entry.index, entry.term))
-        named = [self.entry(index) for index in self.hard_state.configs]
+        referenced = [self.entry(index) for index in self.hard_state.configs]
         return RecoveredState(
             peer=peer,
             hard_state=self.hard_state,
@@ -184,7 +203,7 @@ class PlainStore:
             term_starts=starts,
             configurations=[
                 (entry.index, configuration_codec.decode(entry.payload))
-                for entry in named
+                for entry in referenced
                 if entry is not None
             ],
             recent_entries=self.entries[-newest:],
@@ -193,19 +212,21 @@ class PlainStore:
         )
 
 
-def _fitting(anchor: LogId, entries: list[Entry[Any]], batch: WriteBatch[Any]) -> list[Entry[Any]]:
-    term, index, checksum = anchor
+def _validated_entries(
+    last_pruned: LogId, entries: list[Entry[Any]], batch: WriteBatch[Any]
+) -> list[Entry[Any]]:
+    term, index, checksum = last_pruned
     time_ms = 0
     if entries:
         last = entries[-1]
         term, index, checksum, time_ms = last.term, last.index, last.checksum, last.time_ms
     for entry in batch.entries:
         if entry.index != index + 1:
-            _require(False, f"{entry} after index {index}")
+            _require(False, f"{entry} does not follow index {index}")
         if entry.previous != checksum:
-            _require(False, f"{entry} does not continue {checksum:08x}")
+            _require(False, f"{entry} does not continue the checksum chain at {checksum:08x}")
         if entry.term < term or entry.time_ms < time_ms:
-            _require(False, f"the term or the time of {entry} goes back")
+            _require(False, f"{entry} has a lower term or timestamp than its predecessor")
         term, index, checksum, time_ms = entry.term, entry.index, entry.checksum, entry.time_ms
     return list(batch.entries)
 
@@ -213,26 +234,37 @@ def _fitting(anchor: LogId, entries: list[Entry[Any]], batch: WriteBatch[Any]) -
 def _check_successor(old: HardState, new: HardState) -> None:
     if old.store != new.store:
         return
-    _require(new.incarnation >= old.incarnation, f"life {new.incarnation} after {old.incarnation}")
+    _require(
+        new.incarnation >= old.incarnation,
+        f"the incarnation went back from {old.incarnation} to {new.incarnation}",
+    )
     if (old.incarnation, old.cluster_id) != (new.incarnation, new.cluster_id):
         return
-    _require(new.term >= old.term, f"term {new.term} after {old.term}")
+    _require(new.term >= old.term, f"the term went back from {old.term} to {new.term}")
     if new.term == old.term and old.voted_for is not None:
         _require(new.voted_for == old.voted_for, f"a second vote in term {new.term}")
 
 
-def _check_names(hard: HardState, anchor: LogId, entries: list[Entry[Any]], suspect: int) -> None:
-    """The indices in the hard state name entries of the kind that they claim, or damaged ones."""
-    last = entries[-1].index if entries else anchor.index
-    named = [(index, EntryKind.CONFIG) for index in hard.configs]
-    named += [
+def _check_references(
+    hard: HardState, last_pruned: LogId, entries: list[Entry[Any]], suspect: int
+) -> None:
+    """Require that each index in the hard state refers to an entry of the right kind, or a suspect one."""
+    last = entries[-1].index if entries else last_pruned.index
+    referenced = [(index, EntryKind.CONFIG) for index in hard.configs]
+    referenced += [
         (hard.bootstrapped, EntryKind.BOOTSTRAPPED),
         (hard.first_command, EntryKind.COMMAND),
         (hard.abandon, EntryKind.ABANDON),
     ]
-    for index, kind in named:
-        if index <= anchor.index or last < index <= suspect:
+    for index, kind in referenced:
+        if index <= last_pruned.index or last < index <= suspect:
             continue
-        at = index - anchor.index - 1
-        _require(at < len(entries), f"the hard state names a {kind.name} at {index}, past the end")
-        _require(entries[at].kind is kind, f"{entries[at]} is named as a {kind.name}")
+        at = index - last_pruned.index - 1
+        _require(
+            at < len(entries),
+            f"the hard state refers to a {kind.name} entry at {index}, past the end of the log",
+        )
+        _require(
+            entries[at].kind is kind,
+            f"the hard state refers to {entries[at]} as a {kind.name} entry",
+        )

@@ -1,4 +1,4 @@
-"""What a simulation may find, by name."""
+"""The properties that a simulation checks, and the exception that reports a violation."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ __all__ = ["Property", "Violation"]
 
 
 class Property(StrEnum):
-    """The rules that are checked after every step; thesis figure 3.2 and ``docs/explanation/membership.md``."""
+    """A property that a simulation checks. The value is the name that appears in reports."""
 
-    # Raft's own, and the steps of its proof that can be seen from outside.
+    # Raft (thesis figure 3.2), and the observable steps of its safety proof.
     ELECTION_SAFETY = "Election Safety"
     ELECTION_QUORUM = "Election Quorum"
     ONE_VOTE = "One Vote per Term"
@@ -20,46 +20,53 @@ class Property(StrEnum):
     STATE_MACHINE_SAFETY = "State Machine Safety"
     COMMIT_QUORUM = "Commit Quorum"
     COMMIT_RULE = "Current-Term Commit Rule"
-    COMMIT_IS_FINAL = "Committed Entries Stay"
-    # What is said rests on what is durable.
-    DURABLE_VOTE = "Durable before Spoken: Vote"
-    DURABLE_TERM = "Durable before Spoken: Term"
-    DURABLE_ACK = "Durable before Spoken: Acknowledgement"
-    DURABLE_ACCEPT = "Durable before Spoken: Acceptance"
+    COMMIT_IS_FINAL = "Committed Entries Are Never Truncated"
+
+    # Durability: a message depends only on state that is already on disk.
+    DURABLE_VOTE = "Vote Persisted before Send"
+    DURABLE_TERM = "Term Persisted before Send"
+    DURABLE_ACK = "Entries Persisted before Acknowledgement"
+    DURABLE_ACCEPT = "Bootstrap Decision Persisted before Send"
     STORE_CONTRACT = "Storage Contract"
-    # What callers are told.
+
+    # Guarantees to clients.
     ACKNOWLEDGED = "Acknowledged Means Committed"
-    SESSION_RESULT_KEPT = "An Answer is Kept until it is Had"
+    SESSION_RESULT_KEPT = "Session Keeps Undelivered Results"
     READ_LINEARIZABLE = "Linearizable Read"
-    ANSWERED = "Every Request is Answered Once"
-    CONFIRMED_CHANGE = "What is Said to be Done is Done"
-    # Membership.
+    ANSWERED = "Every Request Is Answered Once"
+    CONFIRMED_CHANGE = "Confirmed Change Has Taken Effect"
+
+    # Membership, bootstrap and the merging of clusters.
     ONE_CHANGE = "One Change at a Time"
     DURABLE_VOTERS = "Only Durable Replicas Vote in a Durable Group"
-    BOOTSTRAP_FIRST = "Commands and Changes Follow a Committed Founding"
-    ABANDON_IS_FINAL = "Nothing Follows a Dissolve"
-    UNANIMOUS_BOOTSTRAP = "Founded by All"
-    ONE_CLUSTER = "One History per Life"
-    INCARNATION_INCREASES = "Life Never Goes Back"
-    SAFE_INCARNATION_END = "A Life Ends Lawfully"
-    DISJOINT_CLUSTERS = "S3: Two Histories Share no Store"
-    DEAD_PROPOSAL = "Lemma: Dead is Never Founded"
-    ABANDONED_IS_EMPTY = "S4: Dissolved Holds no Command"
-    NO_ABANDON_CYCLE = "S4: No Cycle of Dissolved"
-    NO_BUG_REPORTED = "The Core Reports no Bug"
+    BOOTSTRAP_FIRST = "Bootstrap Commits before Commands and Changes"
+    ABANDON_IS_FINAL = "Only No-Ops Follow Abandon"
+    UNANIMOUS_BOOTSTRAP = "Unanimous Bootstrap"
+    ONE_CLUSTER = "One Cluster per Incarnation"
+    INCARNATION_INCREASES = "Incarnation Never Decreases"
+    SAFE_INCARNATION_END = "Replica Resets Only When Safe"
+    DISJOINT_CLUSTERS = "Clusters Share No Initial Voter"
+    DEAD_PROPOSAL = "Dead Proposal Never Bootstraps"
+    ABANDONED_IS_EMPTY = "Abandoned Cluster Has No Commands"
+    NO_ABANDON_CYCLE = "No Cycle of Abandoned Clusters"
+
+    # Checked at all times.
+    NO_BUG_REPORTED = "No Internal Error"
+
+    # Checked at the end of a run.
     LINEARIZABLE = "Linearizable"
-    WEAK_READ = "A Weak Read Saw Some Committed State"
-    MACHINES_EQUAL = "All Machines Equal"
-    STOPS_ON_QUORUM_LOSS = "What Cannot be Kept is Refused"
-    LIVENESS = "Live Again after the Faults"
+    WEAK_READ = "Weak Read Returns a Committed State"
+    MACHINES_EQUAL = "All State Machines Equal"
+    STOPS_ON_QUORUM_LOSS = "Writes Stop after Quorum Loss"
+    LIVENESS = "Liveness"
 
 
 class Violation(AssertionError):
-    """A rule was broken.
+    """A property does not hold.
 
     Attributes:
-        property: which.
-        detail: how.
+        property: The violated property.
+        detail: What was observed.
     """
 
     def __init__(self, which: Property, detail: str) -> None:

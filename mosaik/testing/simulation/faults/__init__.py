@@ -1,3 +1,3 @@
-"""faults."""
+"""Fault injection: random faults, scripted multi-step faults, and the operator who handles them."""
 
 __all__: list[str] = []

@@ -1,12 +1,13 @@
-"""What may be destroyed without a quorum of good copies being gone.
+"""The limit on data loss within which a correct group must survive.
 
-Of every configuration that is in force somewhere, a majority of the voters keeps its disk. A disk that is
-rolled back is the one fault that no replica can see by itself; it is rolled back only to where it had spoken
-the same vote, and only while the others that hold all that is committed, and all that it has confirmed, are a
-majority, since more is not promised of it.
+In every configuration that is in use on any node, a majority of the voters must keep an intact disk.
 
-What is kept in memory may go at any time, and nobody asks first: it is no good copy, and the disks have to do
-without it. Only where there are none does a process that lives count as one.
+A replica cannot detect a rollback of its own disk, so mosaik promises less for that fault. A disk is
+rolled back only to a state with the same vote. In addition, a majority without it must store
+everything that is committed and everything that it has acknowledged.
+
+In a durable group, volatile replicas may crash at any time and never count as intact copies. In a
+volatile group, each running process counts as one.
 """
 
 from __future__ import annotations
@@ -14,114 +15,114 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from functools import reduce
 from itertools import combinations
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from mosaik.consensus.membership import durability
 from mosaik.primitives.membership import Configuration, Role
 from mosaik.testing.simulation.world.node import SimNode
+from mosaik.testing.simulation.world.world import World
 
-if TYPE_CHECKING:
-    from mosaik.testing.simulation.simulation import Simulation
+__all__ = ["FaultBudget"]
 
-__all__ = ["Budget"]
+#: Virtual seconds for which a requested removal may still take effect.
+_REMOVAL_SECONDS: Final = 10.0
 
 
-class Budget:
-    """Tells which disk may be lost now."""
+class FaultBudget:
+    """The rules that decide whether a fault may destroy a node's data now."""
 
-    def __init__(self, simulation: Simulation) -> None:
-        self.simulation: Final = simulation
+    def __init__(self, world: World) -> None:
+        self._world: Final = world
+        #: By peer: the virtual time until which it may be removed from the configuration.
+        self._removal_deadlines: dict[bytes, float] = {}
 
-    def _bears(self, good: set[bytes], lost: Callable[[bytes], bool]) -> bool:
-        """Whether the good disks are a majority of the voters, in every configuration in force somewhere.
+    def expect_removal(self, node: SimNode, delay: float = 0.0) -> None:
+        """Assume that `node` may be removed at any time from now until shortly after `delay` seconds."""
+        self._removal_deadlines[node.peer] = self._world.now + delay + _REMOVAL_SECONDS
 
-        A learner whose disk is lost counts as a voter: the leader may make it one before it hears of that.
-        A volatile learner of a durable group does not, since it is never promoted.
+    def can_crash(self, node: SimNode) -> bool:
+        """Return whether the process may crash. In a volatile group, a crash loses a copy of the log."""
+        return not self._world.scenario.is_volatile or self.can_lose(node)
+
+    def can_shut_down(self, node: SimNode) -> bool:
+        """Return whether the node may close its group, after which the leader may remove it."""
+        never_votes = node.disk.volatile and not self._world.scenario.is_volatile
+        return never_votes or self.can_lose(node)
+
+    def can_lose(self, node: SimNode) -> bool:
+        """Return whether a majority of the voters has an intact disk without this node."""
+        intact = self._intact_stores(without=node)
+        return self._is_quorum(intact, lambda store: store not in intact)
+
+    def is_replicated_elsewhere(self, node: SimNode) -> bool:
+        """Return whether a majority without this node stores everything that is committed.
+
+        Entries that this node has acknowledged count as committed, because a leader whose own write
+        is slow may still count the acknowledgement.
+        """
+        committed = self._world.ledger.cluster(node.cluster_id).committed
+        own = node.disk.contents
+        if own is None or not committed:
+            return False
+        newest = own.tail if own.last > len(committed) else committed[-1]
+        holders: set[bytes] = set()
+        for other in self._world.nodes:
+            contents = other.disk.contents
+            if other is node or contents is None or other.disk.volatile:
+                continue
+            entry = contents.entry(newest.index)
+            if entry is not None and entry.checksum == newest.checksum:
+                holders.add(contents.hard_state.store)
+        return self._is_quorum(holders, lambda store: store == node.replica.store)
+
+    def _is_quorum(self, stores: set[bytes], is_lost: Callable[[bytes], bool]) -> bool:
+        """Return whether `stores` are a majority of the voters in every possible configuration.
+
+        A learner whose disk is lost counts as a voter, because the leader may promote it before it
+        learns of the loss. A volatile learner of a durable group is never promoted and does not count.
         """
 
         def voters(configuration: Configuration) -> set[bytes]:
-            stores = (
+            eligible = (
                 (member.replica.store, member.role)
                 for member in configuration.members
                 if durability.may_vote(configuration, member)
             )
-            return {store for store, role in stores if role is Role.VOTER or lost(store)}
+            return {store for store, role in eligible if role is Role.VOTER or is_lost(store)}
 
-        electorates = list(map(voters, self._in_force()))
-        return bool(electorates) and all(2 * len(good & each) > len(each) for each in electorates)
+        voter_sets = list(map(voters, self._possible_configurations()))
+        return bool(voter_sets) and all(2 * len(stores & each) > len(each) for each in voter_sets)
 
-    def _in_force(self) -> list[Configuration]:
-        found: list[Configuration] = []
-        for node in self.simulation.nodes:
-            core = node.core
-            if core is not None and core.view.configuration.members:
-                found.append(core.view.configuration)
-            contents = node.disk.contents
-            if contents is not None:
-                found.extend(contents.configurations())
-        return list(self._with_removals(found))
+    def _possible_configurations(self) -> list[Configuration]:
+        configurations: list[Configuration] = []
+        for node in self._world.nodes:
+            if node.core is not None and node.configuration.members:
+                configurations.append(node.configuration)
+            if node.disk.contents is not None:
+                configurations.extend(node.disk.contents.configurations())
+        return list(self._with_removals(configurations))
 
-    def _with_removals(self, found: Sequence[Configuration]) -> Iterator[Configuration]:
-        """These, and what they become when somebody is removed who was asked to go."""
-        leaving = self.simulation.operator.leaving()
-        for configuration in found:
-            gone = [
+    def _with_removals(self, configurations: Sequence[Configuration]) -> Iterator[Configuration]:
+        """Yield each configuration with every subset of the expected removals applied."""
+        now = self._world.now
+        leaving = {peer for peer, deadline in self._removal_deadlines.items() if now < deadline}
+        for configuration in configurations:
+            removable = [
                 member.replica for member in configuration.members if member.replica.peer in leaving
             ]
-            for count in range(len(gone) + 1):
-                for some in combinations(gone, count):
-                    yield reduce(Configuration.without, some, configuration)
+            for count in range(len(removable) + 1):
+                for removed in combinations(removable, count):
+                    yield reduce(Configuration.without, removed, configuration)
 
-    def _good(self, without: SimNode | None = None) -> set[bytes]:
-        """The store ids of those whose disk holds all that they ever confirmed."""
-        good: set[bytes] = set()
-        in_memory = self.simulation.scenario.in_memory
-        for node in self.simulation.nodes:
-            contents = node.disk.contents
-            if (
-                node is without
-                or node.left
-                or node.disk.volatile != in_memory
-                or contents is None
-                or node.disk.tampered
-                or node.suspect
-            ):
-                continue
-            if node.terminated or contents.last < node.disk.owes:
-                continue
-            good.add(contents.hard_state.store)
-        return good
-
-    def may_end(self, node: SimNode) -> bool:
-        """Whether a process may end by itself: what it held in memory is gone, and nobody may have a disk."""
-        return not self.simulation.scenario.in_memory or self.may_lose(node)
-
-    def may_shut_down(self, node: SimNode) -> bool:
-        """Whether a node may close its group: after the goodbye the leader may remove its replica."""
-        never_votes = node.disk.volatile and not self.simulation.scenario.in_memory
-        return never_votes or self.may_lose(node)
-
-    def may_lose(self, node: SimNode) -> bool:
-        """Whether a majority of the voters still has its disk when this one's is gone."""
-        good = self._good(node)
-        return self._bears(good, lambda store: store not in good)
-
-    def held_by_others(self, node: SimNode) -> bool:
-        """Whether all that is committed is on a majority of the voters' disks without this one's.
-
-        What this one has confirmed counts as committed: a leader whose own write is late may still count it.
-        """
-        chain = self.simulation.ledger.cluster(node.cluster_id).chain
-        own = node.disk.contents
-        if own is None or not chain:
-            return False
-        newest = own.tail if own.last > len(chain) else chain[-1]
-        holding: set[bytes] = set()
-        for other in self.simulation.nodes:
-            contents = other.disk.contents
-            if other is node or contents is None or other.disk.volatile:
-                continue
-            held = contents.entry(newest.index)
-            if held is not None and held.checksum == newest.checksum:
-                holding.add(contents.hard_state.store)
-        return self._bears(holding, lambda store: store == node.replica.store)
+    def _intact_stores(self, *, without: SimNode) -> set[bytes]:
+        """Return the ids of the stores that contain every entry that they ever acknowledged."""
+        volatile_group = self._world.scenario.is_volatile
+        return {
+            contents.hard_state.store
+            for node in self._world.nodes
+            if node is not without
+            and node.disk.volatile == volatile_group
+            and (contents := node.disk.contents) is not None
+            and not (node.disk.corrupted_since_open or node.has_suspect_tail or node.terminated)
+            and contents.last >= node.disk.last_before_rollback
+        }

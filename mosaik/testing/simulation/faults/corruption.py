@@ -1,4 +1,4 @@
-"""What damage makes of the rows of a closed log."""
+"""Corruption of the log segments on the disk of a stopped node."""
 
 from __future__ import annotations
 
@@ -7,77 +7,83 @@ from bisect import bisect_right
 from collections.abc import Callable
 from typing import Final
 
-from mosaik.testing.simulation.world.disk import SimDisk, groups_on
+from mosaik.testing.simulation.world.disk import SimDisk
 
 __all__ = [
-    "Spoilt",
-    "flipped",
-    "rotten_at_its_end",
-    "spoil_any_row",
-    "spoil_from",
-    "spoil_within",
-    "torn",
+    "Mutation",
+    "corrupt_random_segment",
+    "corrupt_tail",
+    "corrupt_within",
+    "flip_bit",
+    "flip_bit_near_end",
+    "tear",
 ]
 
-#: Answers what is read where a row was written.
-Spoilt = Callable[[bytes, random.Random], bytes]
-#: An index past every log: only the newest row is spoilt from there on.
-_END: Final = 2**63
+#: A function that returns a corrupt version of a segment.
+Mutation = Callable[[bytes, random.Random], bytes]
+#: An index beyond the end of every log.
+_MAX_INDEX: Final = 2**63
 
 
-def spoil_from(disk: SimDisk, spoilt: Spoilt, chance: random.Random, index: int = _END) -> None:
-    """Spoils the row that holds an entry, and all newer ones; only the newest row when no index is given."""
-    for log in groups_on(disk.rows):
-        firsts = disk.rows.firsts(log)
-        for first in firsts[max(0, bisect_right(firsts, index) - 1) :]:
-            _spoil(disk, log, first, spoilt, chance)
-
-
-def spoil_any_row(disk: SimDisk, spoilt: Spoilt, chance: random.Random) -> None:
-    """Spoils one row of each log."""
-    for log in groups_on(disk.rows):
-        firsts = disk.rows.firsts(log)
-        if firsts:
-            _spoil(disk, log, chance.choice(firsts), spoilt, chance)
-
-
-def spoil_within(
-    disk: SimDisk, spoilt: Spoilt, chance: random.Random, first: int, last: int
+def corrupt_tail(
+    disk: SimDisk, mutation: Mutation, rng: random.Random, index: int = _MAX_INDEX
 ) -> None:
-    """Spoils a row of each log that holds entries from the first to the last index, and no others. Perhaps it
-    takes the next ones along, as far as that is true of them: small rows lie on one page."""
-    for log in groups_on(disk.rows):
-        firsts = disk.rows.firsts(log)
-        ends = [*firsts[1:], disk.contents.last + 1 if disk.contents is not None else 0]
+    """Corrupt the segment that contains `index` and all later ones. By default, only the last one."""
+    for log in disk.data.group_logs():
+        starts = disk.data.segment_starts(log)
+        for start in starts[max(0, bisect_right(starts, index) - 1) :]:
+            _corrupt(disk, log, start, mutation, rng)
+
+
+def corrupt_random_segment(disk: SimDisk, mutation: Mutation, rng: random.Random) -> None:
+    """Corrupt one random segment of each log."""
+    for log in disk.data.group_logs():
+        starts = disk.data.segment_starts(log)
+        if starts:
+            _corrupt(disk, log, rng.choice(starts), mutation, rng)
+
+
+def corrupt_within(
+    disk: SimDisk, mutation: Mutation, rng: random.Random, first: int, last: int
+) -> None:
+    """Corrupt a random segment that lies entirely between the indexes `first` and `last`.
+
+    Sometimes up to four adjacent segments in that range are corrupted, as if they shared a disk page.
+    """
+    for log in disk.data.group_logs():
+        starts = disk.data.segment_starts(log)
+        ends = [*starts[1:], disk.contents.last + 1 if disk.contents is not None else 0]
         within = [
-            row for row, end in zip(firsts, ends, strict=True) if first <= row < end <= last + 1
+            start
+            for start, end in zip(starts, ends, strict=True)
+            if first <= start < end <= last + 1
         ]
         if within:
-            start = chance.randrange(len(within))
-            for row in within[start : start + chance.choice((1, 1, 4))]:
-                _spoil(disk, log, row, spoilt, chance)
+            offset = rng.randrange(len(within))
+            for start in within[offset : offset + rng.choice((1, 1, 4))]:
+                _corrupt(disk, log, start, mutation, rng)
 
 
-def _spoil(disk: SimDisk, log: bytes, first: int, spoilt: Spoilt, chance: random.Random) -> None:
-    disk.rows.spoil(log, first, lambda blob: spoilt(blob, chance))
-    disk.tamper()
+def _corrupt(disk: SimDisk, log: bytes, start: int, mutation: Mutation, rng: random.Random) -> None:
+    disk.data.corrupt(log, start, lambda blob: mutation(blob, rng))
+    disk.mark_corrupted()
 
 
-def torn(blob: bytes, chance: random.Random) -> bytes:
-    """A part of a row was written."""
-    written = chance.randrange(len(blob))
+def tear(blob: bytes, rng: random.Random) -> bytes:
+    """Keep a random prefix and zero the rest, as a torn write does."""
+    written = rng.randrange(len(blob))
     return blob[:written] + bytes(len(blob) - written)
 
 
-def rotten_at_its_end(blob: bytes, chance: random.Random) -> bytes:
-    """One bit of the last bytes flipped."""
-    return _with_a_flip(blob, len(blob) - 1 - chance.randrange(4), chance)
+def flip_bit_near_end(blob: bytes, rng: random.Random) -> bytes:
+    """Flip a random bit in the last four bytes."""
+    return _flip_bit_at(blob, len(blob) - 1 - rng.randrange(4), rng)
 
 
-def flipped(blob: bytes, chance: random.Random) -> bytes:
-    """One bit flipped."""
-    return _with_a_flip(blob, chance.randrange(len(blob)), chance)
+def flip_bit(blob: bytes, rng: random.Random) -> bytes:
+    """Flip a random bit."""
+    return _flip_bit_at(blob, rng.randrange(len(blob)), rng)
 
 
-def _with_a_flip(blob: bytes, at: int, chance: random.Random) -> bytes:
-    return blob[:at] + bytes([blob[at] ^ (1 << chance.randrange(8))]) + blob[at + 1 :]
+def _flip_bit_at(blob: bytes, offset: int, rng: random.Random) -> bytes:
+    return blob[:offset] + bytes([blob[offset] ^ (1 << rng.randrange(8))]) + blob[offset + 1 :]

@@ -1,456 +1,447 @@
-"""What goes wrong, when, and to whom. What destroys data keeps within the group's means."""
+"""Random fault injection. Faults that destroy data stay within the `FaultBudget`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from mosaik.machines import Map
-from mosaik.testing.simulation.faults.bare_majority import forget_change
-from mosaik.testing.simulation.faults.budget import Budget
+from mosaik.testing.simulation.faults.budget import FaultBudget
+from mosaik.testing.simulation.faults.corrupt_config_change import corrupt_config_change
 from mosaik.testing.simulation.faults.corruption import (
-    flipped,
-    rotten_at_its_end,
-    spoil_any_row,
-    spoil_from,
-    torn,
+    corrupt_random_segment,
+    corrupt_tail,
+    flip_bit,
+    flip_bit_near_end,
+    tear,
 )
-from mosaik.testing.simulation.workload.clients import PASSING
-from mosaik.testing.simulation.world.disk import Image, Rows
-from mosaik.testing.simulation.world.network import PERFECT
-from mosaik.testing.simulation.world.node import ORDINARY_DISK, SimNode
+from mosaik.testing.simulation.faults.operator import Operator
+from mosaik.testing.simulation.scenario import RELIABLE
+from mosaik.testing.simulation.workload.clients import ONE_SHOT_CLIENT, Clients
+from mosaik.testing.simulation.world.disk import NORMAL_COMMIT_SECONDS, DiskData, DiskImage
+from mosaik.testing.simulation.world.node import SimNode
+from mosaik.testing.simulation.world.world import World
 
-if TYPE_CHECKING:
-    from mosaik.testing.simulation.simulation import Simulation
+__all__ = ["FaultInjector"]
 
-__all__ = ["Faults", "Happened"]
+#: The fraction of crashes that are followed by a long outage, if the group can spare the node.
+_LONG_OUTAGE_RATE: Final = 0.1
+_LONG_OUTAGE_SECONDS: Final = (8.0, 15.0)
+#: The maximum number of entries in a corrupt tail, unless it starts at the last configuration change.
+_MAX_CORRUPT_TAIL: Final = 60
 
-#: The share of the crashed nodes that stay away for long, if they can be missed; and how long, in seconds.
-_AWAY: Final = 0.1
-_LONG: Final = (8.0, 15.0)
-#: Entries of the longest rotten tail, unless it begins with the newest change of the voters.
-_LONGEST_TAIL: Final = 60
-#: What a fault calls when it does something.
-Happened = Callable[[], None]
+#: A fault calls this when it takes effect. A fault that has no suitable target is not counted.
+_Record = Callable[[], None]
 
 
-class Faults:
-    """Draws faults until it is stopped, and undoes what it did.
+class FaultInjector:
+    """The source of random faults. It injects each enabled type at its own mean rate.
 
     Attributes:
-        count: how many there were that did something.
-        active: whether there are more to come.
+        active: Whether faults are being injected.
+        count: Number of faults that took effect.
     """
 
-    def __init__(self, simulation: Simulation) -> None:
-        self.simulation: Final = simulation
+    def __init__(
+        self, world: World, budget: FaultBudget, operator: Operator, clients: Clients
+    ) -> None:
         self.active = False
         self.count = 0
-        self._chance = simulation.chance
-        self._budget: Final = Budget(simulation)
-        operator = simulation.operator
-        self._actions: Final[dict[str, Callable[[Happened], None]]] = {
-            "crash": lambda done: self._crash(self.simulation.any_node(), done),
-            "crash leader": lambda done: self._crash(self.simulation.any_leader(), done),
-            "power failure": self._blackout,
-            "shutdown": self._shut_down,
+        self._world: Final = world
+        self._rng: Final = world.rng
+        self._budget: Final = budget
+        self._clients: Final = clients
+        self._faults: Final[dict[str, Callable[[_Record], None]]] = {
+            "crash": lambda record: self._crash(world.random_node(), record),
+            "crash leader": lambda record: self._crash(world.random_leader(), record),
+            "power failure": self._power_failure,
+            "shutdown": self._shutdown,
             "torn write": self._torn_write,
             "partition": self._partition,
             "isolate leader": self._isolate_leader,
-            "one-way partition": self._one_way,
-            "slow network": self._slow_wire,
-            "connection reset": self._break_link,
-            "pause": lambda done: self._pause(self.simulation.any_node(), done),
-            "pause leader": lambda done: self._pause(self.simulation.any_leader(), done),
-            "clock drift": self._drift,
-            "clock jump": self._jump,
+            "one-way partition": self._one_way_partition,
+            "slow network": self._slow_network,
+            "connection reset": self._connection_reset,
+            "pause": lambda record: self._pause(world.random_node(), record),
+            "pause leader": lambda record: self._pause(world.random_leader(), record),
+            "clock drift": self._clock_drift,
+            "clock jump": self._clock_jump,
             "slow disk": self._slow_disk,
-            "sync failure": self._failed_sync,
-            "disk full": self._full_disk,
-            "bit flip": self._flipped_bit,
-            "corrupt tail": self._rotten_tail,
-            "corrupt config change": lambda done: self._play(
-                forget_change(simulation, self._budget, done)
+            "sync failure": self._sync_failure,
+            "disk full": self._disk_full,
+            "bit flip": self._bit_flip,
+            "corrupt tail": self._corrupt_tail,
+            "corrupt config change": lambda record: self._run_script(
+                corrupt_config_change(world, budget, operator, record)
             ),
-            "disk wipe": self._wipe,
-            "disk rollback": self._roll_back,
-            "lost writes": self._lost_commits,
-            "leadership transfer": operator.transfer,
+            "disk wipe": self._disk_wipe,
+            "disk rollback": self._disk_rollback,
+            "lost writes": self._lost_writes,
+            "leadership transfer": operator.transfer_leadership,
             "leave": operator.leave,
-            "remove member": operator.remove,
-            "join": operator.newcomer,
+            "remove member": operator.remove_member,
+            "join": operator.add_joiner,
         }
 
-    # -- when ---------------------------------------------------------------------------------------
+    # -- scheduling ---------------------------------------------------------------------------------
 
-    def begin(self) -> None:
-        """Starts the faults."""
+    def start(self) -> None:
+        """Start injecting the faults that the scenario enables."""
         self.active = True
-        for name, mean in self.simulation.scenario.faults.items():
-            self._schedule(name, mean)
-
-    def _schedule(self, name: str, mean: float) -> None:
-        def strike() -> None:
-            if self.active:
-                self._actions[name](partial(self._happened, name))
-                self._schedule(name, mean)
-
-        self.simulation.scheduler.after(1.0 + self._chance.expovariate(1 / mean), strike)
-
-    def _happened(self, name: str) -> None:
-        """A fault did something. One that was drawn and found nothing to do does not count."""
-        self.count += 1
-        self.simulation.note(f"fault: {name}")
-        self.simulation.ledger.counts[f"fault: {name}"] += 1
-
-    def _while(self, low: float, high: float, undo: Callable[[], None]) -> None:
-        def run() -> None:
-            if self.active:
-                undo()
-
-        self.simulation.scheduler.after(self._chance.uniform(low, high), run)
-
-    def _play(self, steps: Iterator[float]) -> None:
-        """Plays what takes several steps, each after the virtual seconds that the one before yields."""
-
-        def go_on() -> None:
-            if self.active:
-                for seconds in steps:
-                    self.simulation.scheduler.after(seconds, go_on)
-                    return
-
-        go_on()
+        for name, mean_seconds in self._world.scenario.faults.items():
+            self._schedule(name, mean_seconds)
 
     def stop(self) -> None:
-        """No more faults; everything that is broken is mended, and every process runs."""
+        """Stop injecting faults, end those that are in effect, and start every node that is down."""
         self.active = False
-        simulation = self.simulation
-        simulation.note("the world heals")
-        simulation.wires.quality = PERFECT
-        simulation.wires.slow.clear()
-        simulation.wires.heal()
-        for node in simulation.nodes:
-            node.disk_seconds = ORDINARY_DISK
-            node.disk.fail, node.disk.full = None, False
+        world = self._world
+        world.trace("faults stop")
+        world.network.quality = RELIABLE
+        world.network.extra_delay.clear()
+        world.network.heal()
+        for node in world.nodes:
+            node.disk.commit_seconds = NORMAL_COMMIT_SECONDS
+            node.disk.sync_failure, node.disk.full = None, False
             if node.loop is not None:
-                node.loop.drift(1.0)
-                node.set_calendar()
-                if node.loop.frozen:
-                    node.loop.thaw()
-            if not node.up:
-                node.start()
+                node.loop.set_clock_rate(1.0)
+                node.sync_wall_clock()
+                node.loop.resume()
+            node.start()
 
-    # -- processes ----------------------------------------------------------------------------------
+    def _schedule(self, name: str, mean_seconds: float) -> None:
+        def inject() -> None:
+            if self.active:
+                self._faults[name](partial(self._record, name))
+                self._schedule(name, mean_seconds)
 
-    def _restart_soon(self, node: SimNode) -> None:
-        """Mostly. Now and then one that can be missed stays away until the others give its place away."""
+        self._world.scheduler.after(1.0 + self._rng.expovariate(1 / mean_seconds), inject)
+
+    def _record(self, name: str) -> None:
+        self.count += 1
+        self._world.trace(f"fault: {name}")
+        self._world.ledger.counts[f"fault: {name}"] += 1
+
+    def _later(self, low: float, high: float, action: Callable[[], object]) -> None:
+        """Run an action after `low` to `high` virtual seconds, unless injection has stopped by then."""
+        self._world.scheduler.after(self._rng.uniform(low, high), partial(self._if_active, action))
+
+    def _if_active(self, action: Callable[[], object]) -> None:
+        if self.active:
+            action()
+
+    def _run_script(self, script: Iterator[float]) -> None:
+        """Run a multi-step fault. The script yields the virtual seconds to wait between its steps."""
+        if self.active and (seconds := next(script, None)) is not None:
+            self._world.scheduler.after(seconds, partial(self._run_script, script))
+
+    # -- processes and clocks -----------------------------------------------------------------------
+
+    def _restart_later(self, node: SimNode) -> None:
+        """Restart a node soon, or occasionally so late that the group has replaced it."""
         if not self.active:
-            node.start()  # it went down on purpose, and the faults have ended since
+            node.start()  # a graceful shutdown finished after injection had stopped
             return
-        others = (other for other in self.simulation.nodes if other is not node)
-        can_wait = self._budget.may_lose(node) and all(other.up for other in others)
-        if can_wait and self._chance.random() < _AWAY:
-            self.simulation.operator.leaves(node, _LONG[1])
-            self._while(*_LONG, node.start)
+        others = (other for other in self._world.nodes if other is not node)
+        can_spare = self._budget.can_lose(node) and all(other.is_up for other in others)
+        if can_spare and self._rng.random() < _LONG_OUTAGE_RATE:
+            self._budget.expect_removal(node, _LONG_OUTAGE_SECONDS[1])
+            self._later(*_LONG_OUTAGE_SECONDS, node.start)
         else:
-            self._while(0.05, 3.0, node.start)
+            self._later(0.05, 3.0, node.start)
 
-    def _crash(self, node: SimNode | None, happened: Happened) -> None:
-        if node is not None and self._budget.may_end(node):
-            happened()
-            node.crash(silent=self._chance.random() < 0.3)
-            self._restart_soon(node)
+    def _restart_twice(self, node: SimNode) -> Iterator[float]:
+        """Restart a node and crash it again. It must remember the data loss that it detected."""
+        yield self._rng.uniform(0.05, 1.0)
+        node.start()
+        yield self._rng.uniform(0.01, 0.5)
+        node.crash()
+        self._restart_later(node)
 
-    def _blackout(self, happened: Happened) -> None:
-        """All machines lose power at once, and nobody is left who leads."""
-        if self.simulation.scenario.in_memory:
-            return
-        happened()
-        for node in self.simulation.nodes:
-            node.crash(silent=True)
-        for node in self.simulation.nodes:
-            self._while(0.05, 3.0, node.start)
+    def _crash(self, node: SimNode | None, record: _Record) -> None:
+        if node is not None and self._budget.can_crash(node):
+            record()
+            node.crash(power_loss=self._rng.random() < 0.3)
+            self._restart_later(node)
 
-    def _shut_down(self, happened: Happened) -> None:
-        """A process ends as it should: the application closes the group, and starts again later."""
-        node = self.simulation.any_node()
-        if node is None or not node.serving or node.loop is None or node.group is None:
+    def _power_failure(self, record: _Record) -> None:
+        """Cut the power of all machines at once."""
+        if self._world.scenario.is_volatile:
             return
-        if not self._budget.may_shut_down(node):
+        record()
+        for node in self._world.nodes:
+            node.crash(power_loss=True)
+        for node in self._world.nodes:
+            self._later(0.05, 3.0, node.start)
+
+    def _shutdown(self, record: _Record) -> None:
+        """Close the group gracefully on one node, exit the process and restart it later."""
+        node = self._world.random_node()
+        if node is None or not node.is_serving or not self._budget.can_shut_down(node):
             return
-        happened()
-        # A volatile replica leaves; a durable one may be replaced.
-        self.simulation.operator.leaves(node)
+        record()
+        # A volatile replica leaves the group. A durable one may be replaced.
+        self._budget.expect_removal(node)
         node.closing = True
         loop, group = node.loop, node.group
 
         async def close() -> None:
+            assert group is not None
             await group.close()
-            self.simulation.scheduler.soon(gone)
+            self._world.scheduler.soon(exit_process)
 
-        def gone() -> None:
+        def exit_process() -> None:
             if node.loop is loop:
-                node.crash(lands=True)
-                self._restart_soon(node)
+                node.crash(persist_write=True)
+                self._restart_later(node)
 
-        loop.call_soon(lambda: loop.create_task(close()))
+        node.spawn(close)
 
-    def _pause(self, node: SimNode | None, happened: Happened) -> None:
+    def _pause(self, node: SimNode | None, record: _Record) -> None:
         loop = node.loop if node is not None else None
-        if loop is not None and not loop.frozen:
-            happened()
-            loop.freeze()
-            self._while(0.2, 4.0, lambda: None if loop.dead else loop.thaw())
+        if loop is not None and not loop.is_paused:
+            record()
+            loop.pause()
+            self._later(0.2, 4.0, loop.resume)
 
-    def _drift(self, happened: Happened) -> None:
-        node = self.simulation.any_node()
+    def _clock_drift(self, record: _Record) -> None:
+        node = self._world.random_node()
         if node is not None and node.loop is not None:
-            happened()
-            node.loop.drift(self._chance.uniform(0.8, 1.25))
+            record()
+            node.loop.set_clock_rate(self._rng.uniform(0.8, 1.25))
 
-    def _jump(self, happened: Happened) -> None:
-        """The calendar clock is set: by a minute, or by a year."""
-        node = self.simulation.any_node()
+    def _clock_jump(self, record: _Record) -> None:
+        """Move a wall clock forward or back by a second, a minute or a year."""
+        node = self._world.random_node()
         if node is not None and node.loop is not None:
-            happened()
-            by = self._chance.choice((1, -1)) * self._chance.choice((1_000, 60_000, 31_536_000_000))
-            node.loop.wall_ms += by
+            record()
+            sign = self._rng.choice((1, -1))
+            node.loop.wall_offset_ms += sign * self._rng.choice((1_000, 60_000, 31_536_000_000))
 
-    # -- wires --------------------------------------------------------------------------------------
+    # -- network ------------------------------------------------------------------------------------
 
-    def _partition(self, happened: Happened) -> None:
-        happened()
-        peers = [node.peer for node in self.simulation.nodes]
-        inside = set(self._chance.sample(peers, self._chance.randrange(1, len(peers))))
-        self._cut(inside, 0.3, 4.0)
+    def _partition(self, record: _Record) -> None:
+        record()
+        peers = [node.peer for node in self._world.nodes]
+        inside = set(self._rng.sample(peers, self._rng.randrange(1, len(peers))))
+        self._isolate(inside, 0.3, 4.0)
 
-    def _isolate_leader(self, happened: Happened) -> None:
-        """A leader that is cut off goes on taking commands, which the next one's will replace."""
-        node = self.simulation.any_leader()
+    def _isolate_leader(self, record: _Record) -> None:
+        """Isolate the leader and send it commands, which the next leader will overwrite."""
+        node = self._world.random_leader()
         if node is None:
-            self._while(0.1, 1.0, partial(self._isolate_leader, happened))
+            self._later(0.1, 1.0, partial(self._isolate_leader, record))
             return
-        happened()
-        self._cut({node.peer}, 1.5, 4.0)
+        record()
+        self._isolate({node.peer}, 1.5, 4.0)
         for _ in range(2):
-            if node.serving:
-                self.simulation.clients.ask(
-                    PASSING, node, Map.Insert("cut off", self._chance.getrandbits(30))
-                )
+            if node.is_serving:
+                command = Map.Insert("cut off", self._rng.getrandbits(30))
+                self._clients.send(ONE_SHOT_CLIENT, node, command)
 
-    def _cut(self, inside: set[bytes], low: float, high: float, *, one_way: bool = False) -> None:
-        wires = self.simulation.wires
-        outside = [node.peer for node in self.simulation.nodes if node.peer not in inside]
-        self._while(low, high, wires.sever(sorted(inside), outside, one_way=one_way))
-
-    def _one_way(self, happened: Happened) -> None:
-        """A node speaks and is not heard, or hears nothing."""
-        node = self.simulation.any_node()
+    def _one_way_partition(self, record: _Record) -> None:
+        """Block either the outgoing or the incoming traffic of one node."""
+        node = self._world.random_node()
         if node is None:
             return
-        happened()
-        others = {other.peer for other in self.simulation.nodes if other is not node}
-        inside = {node.peer} if self._chance.random() < 0.5 else others
-        self._cut(inside, 0.3, 3.0, one_way=True)
+        record()
+        others = {other.peer for other in self._world.nodes if other is not node}
+        inside = {node.peer} if self._rng.random() < 0.5 else others
+        self._isolate(inside, 0.3, 3.0, one_way=True)
 
-    def _slow_wire(self, happened: Happened) -> None:
-        node = self.simulation.any_node()
+    def _isolate(
+        self, inside: set[bytes], low: float, high: float, *, one_way: bool = False
+    ) -> None:
+        """Partition some peers from the rest for `low` to `high` virtual seconds."""
+        outside = [node.peer for node in self._world.nodes if node.peer not in inside]
+        heal = self._world.network.partition(sorted(inside), outside, one_way=one_way)
+        self._later(low, high, heal)
+
+    def _slow_network(self, record: _Record) -> None:
+        node = self._world.random_node()
         if node is not None:
-            happened()
-            slow = self.simulation.wires.slow
-            slow[node.peer] = self._chance.uniform(0.02, 0.3)
+            record()
+            extra_delay = self._world.network.extra_delay
+            extra_delay[node.peer] = self._rng.uniform(0.02, 0.3)
+            self._later(0.5, 4.0, lambda: extra_delay.pop(node.peer, None))
 
-            def recover() -> None:
-                slow.pop(node.peer, None)
-
-            self._while(0.5, 4.0, recover)
-
-    def _break_link(self, happened: Happened) -> None:
-        links = [link for link in self.simulation.wires.links if link.other is not None]
+    def _connection_reset(self, record: _Record) -> None:
+        links = [link for link in self._world.network.links if link.other_end is not None]
         if not links:
             return
-        happened()
-        link = self._chance.choice(links)
-        other = link.other
-        for end in (link, other):
+        record()
+        link = self._rng.choice(links)
+        for end in (link, link.other_end):
             if end is not None:
-                delay = self._chance.random() * 0.5
-                self.simulation.scheduler.after(delay, partial(end.reset, died=False))
+                self._world.scheduler.after(
+                    self._rng.random() * 0.5, partial(end.reset, died=False)
+                )
 
     # -- disks --------------------------------------------------------------------------------------
 
-    def _slow_disk(self, happened: Happened) -> None:
-        node = self.simulation.any_node()
+    def _slow_disk(self, record: _Record) -> None:
+        node = self._world.random_node()
         if node is not None:
-            happened()
-            node.disk_seconds = (0.05, self._chance.uniform(0.1, 1.0))
+            record()
+            node.disk.commit_seconds = (0.05, self._rng.uniform(0.1, 1.0))
 
             def recover() -> None:
-                node.disk_seconds = ORDINARY_DISK
+                node.disk.commit_seconds = NORMAL_COMMIT_SECONDS
 
-            self._while(0.5, 3.0, recover)
+            self._later(0.5, 3.0, recover)
 
-    def _failed_sync(self, happened: Happened) -> None:
-        """The next commit fails; what it was for is on the disk, or is not."""
-        node = self.simulation.any_node()
+    def _sync_failure(self, record: _Record) -> None:
+        """Fail the next commit. Its data reaches the disk in half of the cases."""
+        node = self._world.random_node()
         if node is None or node.disk.volatile:
             return
         disk = node.disk
 
-        def fail() -> bool:
-            happened()
-            disk.fail = None
-            return self._chance.random() < 0.5
+        def fail_once() -> bool:
+            record()
+            disk.sync_failure = None
+            return self._rng.random() < 0.5
 
-        disk.fail = fail
+        disk.sync_failure = fail_once
 
-    def _full_disk(self, happened: Happened) -> None:
-        node = self.simulation.any_node()
+    def _disk_full(self, record: _Record) -> None:
+        node = self._world.random_node()
         if node is not None and not node.disk.volatile:
-            happened()
+            record()
             node.disk.full = True
 
-            def make_room() -> None:
+            def free_space() -> None:
                 node.disk.full = False
 
-            self._while(0.3, 3.0, make_room)
+            self._later(0.3, 3.0, free_space)
 
-    def _torn_write(self, happened: Happened, attempts: int = 100) -> None:
-        """The machine dies while it writes: a part of the batch reached the disk, and the rest is garbage."""
-        candidates = [
+    def _torn_write(self, record: _Record, retries: int = 100) -> None:
+        """Crash a node during a write, so that only a prefix of the last segment reaches the disk."""
+        writing = [
             node
-            for node in self.simulation.running()
-            if node.worker is not None and node.worker.writing and self._is_losable(node)
+            for node in self._world.running_nodes()
+            if node.worker is not None and node.worker.in_flight and self._can_lose_disk(node)
         ]
-        if not candidates:
-            if attempts:
-                again = partial(self._torn_write, happened, attempts - 1)
-                self.simulation.scheduler.after(0.007, lambda: again() if self.active else None)
+        if not writing:
+            if retries:
+                retry = partial(self._torn_write, record, retries - 1)
+                self._world.scheduler.after(0.007, partial(self._if_active, retry))
             return
-        node = self._chance.choice(candidates)
+        node = self._rng.choice(writing)
         last = node.store.last
-        node.crash(lands=True, silent=self._chance.random() < 0.5)
+        node.crash(persist_write=True, power_loss=self._rng.random() < 0.5)
         if node.store.last > last:
-            happened()
-            spoil_from(node.disk, torn, self._chance)
-        self._restart_soon(node)
+            record()
+            corrupt_tail(node.disk, tear, self._rng)
+        self._restart_later(node)
 
-    def _rotten_tail(self, happened: Happened) -> None:
-        """The newest entries of a closed store rot; some were acknowledged, one may change the voters."""
-        node = self._losable()
+    def _corrupt_tail(self, record: _Record) -> None:
+        """Corrupt the last entries of a log. They may be acknowledged or change the configuration."""
+        node = self._choose_victim()
         if node is not None:
-            happened()
+            record()
             node.crash()
-            # The newest row, or all since the newest change, or so much that it takes many writes to replace.
-            starts = (node.store.last, max(node.store.hard_state.configs, default=1))
-            longer = node.store.last - self._chance.randrange(_LONGEST_TAIL)
-            start = self._chance.choice((*starts, max(1, longer)))
-            spoil_from(node.disk, rotten_at_its_end, self._chance, start)
-            self._play(self._restart_twice(node))
+            last_config = max(node.store.hard_state.configs, default=1)
+            # A long tail takes the leader several writes to replace.
+            long_tail = max(1, node.store.last - self._rng.randrange(_MAX_CORRUPT_TAIL))
+            start = self._rng.choice((node.store.last, last_config, long_tail))
+            corrupt_tail(node.disk, flip_bit_near_end, self._rng, start)
+            self._run_script(self._restart_twice(node))
 
-    def _restart_twice(self, node: SimNode) -> Iterator[float]:
-        """What a replica learnt about damage when it started it has to know the next time, too."""
-        yield self._chance.uniform(0.05, 1.0)
-        node.start()
-        yield self._chance.uniform(0.01, 0.5)
-        node.crash()
-        self._restart_soon(node)
-
-    def rot(self, node: SimNode) -> None:
-        """Damages the newest entry on a disk that nobody uses."""
-        spoil_from(node.disk, rotten_at_its_end, self._chance)
-
-    def _flipped_bit(self, happened: Happened) -> None:
-        """One bit of an acknowledged entry flips."""
-        node = self._losable()
+    def _bit_flip(self, record: _Record) -> None:
+        """Flip one bit anywhere in a log."""
+        node = self._choose_victim()
         if node is not None:
-            happened()
+            record()
             node.crash()
-            spoil_any_row(node.disk, flipped, self._chance)
-            self._restart_soon(node)
+            corrupt_random_segment(node.disk, flip_bit, self._rng)
+            self._restart_later(node)
 
-    def _wipe(self, happened: Happened) -> None:
-        """A disk is lost. The node returns with an empty one, as somebody new."""
-        node = self._losable()
+    def _disk_wipe(self, record: _Record) -> None:
+        """Erase a disk. The node rejoins as a new replica."""
+        node = self._choose_victim()
         if node is not None:
-            happened()
+            record()
             node.crash()
             node.disk.wipe()
-            self._restart_soon(node)
+            self._restart_later(node)
 
-    def _roll_back(self, happened: Happened, attempts: int = 20) -> None:
-        """A disk is put back to where it was a moment ago, if that loses something that was confirmed."""
-        node = self.simulation.any_node()
+    def _disk_rollback(self, record: _Record, retries: int = 20) -> None:
+        """Take an image of a disk and restore it a moment later, if that loses entries."""
+        node = self._world.random_node()
         if node is None:
             return
         image = node.disk.image()
 
-        def back() -> None:
-            if not self._put_back(node, image, happened) and attempts:
-                self._roll_back(happened, attempts - 1)
+        def restore() -> None:
+            if not self._try_rollback(node, image, record) and retries:
+                self._disk_rollback(record, retries - 1)
 
-        self._while(0.1, 2.0, back)
+        self._later(0.1, 2.0, restore)
 
-    def _put_back(self, node: SimNode, image: Image, happened: Happened) -> bool:
-        """Whether it could be done within what a group is promised to survive."""
-        if not node.up or image.contents is None or node.disk.contents is None:
+    def _try_rollback(self, node: SimNode, image: DiskImage, record: _Record) -> bool:
+        """Restore an image if the budget allows it. Return whether it was restored."""
+        if not node.is_up or image.contents is None or node.disk.contents is None:
             return False
-        then, now = image.contents.hard_state, node.disk.contents.hard_state
-        same = (then.store, then.incarnation, then.cluster_id, then.term, then.voted_for) == (
-            now.store,
-            now.incarnation,
-            now.cluster_id,
-            now.term,
-            now.voted_for,
+        old, new = image.contents.hard_state, node.disk.contents.hard_state
+        same_replica = (old.store, old.incarnation, old.cluster_id) == (
+            new.store,
+            new.incarnation,
+            new.cluster_id,
         )
-        loses = image.contents.last < node.disk.contents.last
-        if not (same and loses and self._is_losable(node)):
+        same_vote = (old.term, old.voted_for) == (new.term, new.voted_for)
+        loses_entries = image.contents.last < node.disk.contents.last
+        if not (same_replica and same_vote and loses_entries and self._can_lose_disk(node)):
             return False
-        if not self._budget.held_by_others(node):
+        if not self._budget.is_replicated_elsewhere(node):
             return False
-        happened()
-        node.crash(lands=False)
+        record()
+        node.crash(persist_write=False)
         node.disk.roll_back(image)
-        self.simulation.ledger.rolled_back.add(node.replica)
-        self._restart_soon(node)
+        self._world.ledger.rolled_back.add(node.replica)
+        self._restart_later(node)
         return True
 
-    def _lost_commits(self, happened: Happened, attempts: int = 20) -> None:
-        """An engine drops its newest commits and calls itself sound: only the watermark knows of them."""
-        node = self.simulation.any_node()
+    def _lost_writes(self, record: _Record, retries: int = 20) -> None:
+        """Make an engine silently drop its latest commits. Only the watermark reveals the loss."""
+        node = self._world.random_node()
         if node is None or node.disk.contents is None:
             return
-        rows, store = node.disk.rows, node.disk.contents.hard_state.store
-        earlier, commits = rows.copy(), rows.commits
+        data, store = node.disk.data, node.disk.contents.hard_state.store
+        earlier, commits = data.copy(), data.commits
 
         def lose() -> None:
             contents = node.disk.contents
-            # Another disk, or another log on it, has lost nothing that this one held.
-            same = contents is not None and contents.hard_state.store == store
-            lost = same and node.disk.rows is rows and rows.commits > commits
-            if not (lost and self._lose(node, earlier, happened)) and attempts:
-                self._lost_commits(happened, attempts - 1)
+            # The copy is meaningless if the disk or the log has been replaced since.
+            same_log = contents is not None and contents.hard_state.store == store
+            has_new_commits = same_log and node.disk.data is data and data.commits > commits
+            if not (has_new_commits and self._try_losing_writes(node, earlier, record)) and retries:
+                self._lost_writes(record, retries - 1)
 
-        # Soon: later, the log's record has changed, too, and no peer can give that back.
-        self._while(0.02, 0.3, lose)
+        # Keep the window short. A longer one would also lose hard state, which no peer can repair.
+        self._later(0.02, 0.3, lose)
 
-    def _lose(self, node: SimNode, earlier: Rows, happened: Happened) -> bool:
-        """Whether an engine could be put back so that all that it loses is known."""
-        store = node.sim_store
-        if store is None or store.closed or not store.opened or not self._is_losable(node):
+    def _try_losing_writes(self, node: SimNode, earlier: DiskData, record: _Record) -> bool:
+        """Restore earlier engine data if the loss is detectable. Return whether it was restored."""
+        store = node.live_store
+        if (
+            store is None
+            or store.closed
+            or not store.has_opened_log
+            or not self._can_lose_disk(node)
+        ):
             return False
-        happened()
-        store.idle()  # the watermark may be a second late, and nobody misses what it does not know of
-        node.crash(lands=False)
-        node.disk.lose_commits(earlier)
-        self._play(self._restart_twice(node))
+        record()
+        store.idle()  # updates the watermark, which may lag by a second and would then hide the loss
+        node.crash(persist_write=False)
+        node.disk.lose_writes(earlier)
+        self._run_script(self._restart_twice(node))
         return True
 
-    def _losable(self) -> SimNode | None:
-        candidates = list(filter(self._is_losable, self.simulation.running()))
-        return self._chance.choice(candidates) if candidates else None
+    def _choose_victim(self) -> SimNode | None:
+        """Return a random running node whose disk the group can afford to lose."""
+        candidates = list(filter(self._can_lose_disk, self._world.running_nodes()))
+        return self._rng.choice(candidates) if candidates else None
 
-    def _is_losable(self, node: SimNode) -> bool:
-        """Whether it has a disk, and the others can do without that."""
-        return not node.disk.volatile and self._budget.may_lose(node)
+    def _can_lose_disk(self, node: SimNode) -> bool:
+        return not node.disk.volatile and self._budget.can_lose(node)

@@ -1,11 +1,11 @@
-"""Whoever runs the nodes: gives up a store that is spoilt, starts a node again, and asks for changes."""
+"""A simulated human operator, who restarts or resets failed nodes and requests membership changes."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from mosaik.errors import CorruptEntry, GroupTerminated, MosaikError, OutcomeUnknown
 from mosaik.groups import Group
@@ -13,227 +13,195 @@ from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.testing.simulation.checks import Property
-from mosaik.testing.simulation.faults.budget import Budget
+from mosaik.testing.simulation.faults.budget import FaultBudget
+from mosaik.testing.simulation.workload.pending_calls import PendingCalls
 from mosaik.testing.simulation.world.node import SimNode
-
-if TYPE_CHECKING:
-    from mosaik.testing.simulation.simulation import Simulation
+from mosaik.testing.simulation.world.world import World
 
 __all__ = ["Operator"]
 
-#: Virtual seconds for which a removal may be under way after somebody asked for it.
-_UNDER_WAY: Final = 10.0
-
 
 class Operator:
-    """Does what a replica's last words tell people to do, and asks for changes now and then."""
+    """An operator who follows the remedies in error messages and changes the membership.
 
-    def __init__(self, simulation: Simulation) -> None:
-        self.simulation: Final = simulation
-        self._budget: Final = Budget(simulation)
-        self._chance: Final = simulation.chance
-        self._newcomers = 0
-        #: Until when a removal may still be under way, by peer.
-        self._leaving: dict[bytes, float] = {}
+    Attributes:
+        hands_off: Whether failed nodes are left alone. It is set on quorum loss, when any store may
+            contain the last copy of an entry.
+    """
 
-    def ended(self, node: SimNode, cause: BaseException | None) -> None:
-        """The group ended on a node: an operator looks at the reason and sets it right."""
-        simulation = self.simulation
-        if cause is None:
-            return  # it left, which whoever asked for it handles
-        if self._is_careful:
-            return
-        if isinstance(cause, CorruptEntry) or node.disk.contents is None:
-            # What the message says: give the store up, and join as a new replica.
-            node.crash(lands=False)
+    def __init__(self, world: World, budget: FaultBudget, pending: PendingCalls) -> None:
+        self.hands_off = False
+        self._world: Final = world
+        self._budget: Final = budget
+        self._pending: Final = pending
+        self._rng: Final = world.rng
+        self._joiners = 0
+
+    # -- failures -----------------------------------------------------------------------------------
+
+    def on_terminated(self, node: SimNode, cause: BaseException | None) -> None:
+        """Restart a node whose group failed. Wipe its disk first if the log is unusable."""
+        if cause is None or self.hands_off:
+            return  # the code that requests a termination also restarts the node
+        unusable = isinstance(cause, CorruptEntry) or node.disk.contents is None
+        node.crash(persist_write=False)
+        if unusable:
             node.disk.wipe()
-        else:
-            node.crash(lands=False)
-        simulation.scheduler.after(self._chance.uniform(0.1, 2.0), node.start)
+        self._world.scheduler.after(self._rng.uniform(0.1, 2.0), node.start)
 
-    @property
-    def _is_careful(self) -> bool:
-        """Too much was destroyed: with one more store given up, all may be gone that the others lack."""
-        return self.simulation.quorum_loss.chosen
+    def on_quarantined(self, node: SimNode) -> None:
+        """Schedule the reset of a node that has detected a rollback of its disk."""
+        reset = partial(self._reset_quarantined, node, node.store.hard_state.store)
+        self._world.scheduler.after(self._rng.uniform(0.5, 2.0), reset)
 
-    def quarantined(self, node: SimNode) -> None:
-        """A node's replica found that its disk was rolled back: an operator does what it says."""
-        again = partial(self._start_over, node, node.store.hard_state.store)
-        self.simulation.scheduler.after(self._chance.uniform(0.5, 2.0), again)
-
-    def _start_over(self, node: SimNode, store: bytes) -> None:
+    def _reset_quarantined(self, node: SimNode, store: bytes) -> None:
         contents = node.disk.contents
-        if contents is None or contents.hard_state.store != store or self._is_careful:
-            return  # it has another one by now, or is to keep it
+        if contents is None or contents.hard_state.store != store or self.hands_off:
+            return  # the store has already been replaced, or must be kept
         if contents.hard_state.quarantine:
-            node.crash(lands=False)
+            node.crash(persist_write=False)
             node.disk.wipe()
             node.start()
         else:
-            self.quarantined(
-                node
-            )  # its disk did not take that yet: who looks once may look too early
+            self.on_quarantined(node)  # the quarantine is not on disk yet, so look again later
 
-    # -- what is asked for now and then -----------------------------------------------------------
+    # -- membership changes -------------------------------------------------------------------------
 
-    def _ask(
-        self,
-        node: SimNode | None,
-        request: Callable[[Group[Any, Any, Any]], Awaitable[object]],
-        told: Callable[[], bool],
-        what: str,
-    ) -> bool:
-        """Whether somebody could be asked for something; an application that is refused it goes on.
-
-        Args:
-            told: whether it is true when it is said to be done.
-        """
-        if node is None or not node.serving or node.loop is None or node.group is None:
-            return False
-        loop, group, simulation = node.loop, node.group, self.simulation
-
-        async def ask() -> None:
-            try:
-                with simulation.waiting.asking(node, what):
-                    await request(group)
-            except MosaikError:
-                return
-            simulation.ledger.counts[f"told: {what}"] += 1
-            with simulation.judging():
-                simulation.ledger.require(
-                    told(),
-                    Property.CONFIRMED_CHANGE,
-                    f"{node.name} says that this is done, and it is not: {what}",
-                )
-
-        loop.call_soon(lambda: loop.create_task(ask()))
-        return True
-
-    def transfer(self, happened: Callable[[], None]) -> None:
-        """Leadership is handed over."""
-        leader = self.simulation.any_leader()
-        if leader is None or leader.core is None:
-            return
-        cluster_id, term = (
-            self.simulation.ledger.cluster(leader.cluster_id),
-            leader.core.view.term,
-        )
-        if self._ask(
-            leader,
-            lambda group: group.transfer_leadership(),
-            lambda: any(led > term for led in cluster_id.leaders),
-            "somebody else leads",
-        ):
-            happened()
-
-    def leave(self, happened: Callable[[], None]) -> None:
-        """A node leaves for good."""
-        node = self.simulation.any_node()
-        if node is None or not node.serving or not self._budget.may_lose(node):
-            return
-        happened()
-        loop, group = node.loop, node.group
-        assert loop is not None
-        assert group is not None
-
-        async def leave() -> None:
-            replica, cluster_id = node.replica, node.cluster_id
-            while True:
-                self.leaves(node)
-                if node.cluster_id:
-                    replica, cluster_id = node.replica, node.cluster_id
-                try:
-                    with self.simulation.waiting.asking(node, "leaving"):
-                        await group.leave()
-                except OutcomeUnknown:
-                    await asyncio.sleep(0.5)  # whoever is not told asks again
-                except GroupTerminated as error:
-                    if error.__cause__ is not None or node.closing:
-                        return
-                    break  # it was removed when nobody waited for that
-                except MosaikError:
-                    return
-                else:
-                    break
-            self._require_out(node, replica, cluster_id)
-            self.simulation.scheduler.soon(partial(self._gone, node))
-
-        loop.call_soon(lambda: loop.create_task(leave()))
-
-    def _require_out(self, node: SimNode, replica: Replica, cluster_id: bytes) -> None:
-        """Who is told that it has left is no member by the newest committed configuration."""
-        chain = self.simulation.ledger.cluster(cluster_id).chain
-        newest = next((each for each in reversed(chain) if each.kind is EntryKind.CONFIG), None)
-        with self.simulation.judging():
-            self.simulation.ledger.require(
-                newest is None or configuration_codec.decode(newest.payload).find(replica) is None,
-                Property.CONFIRMED_CHANGE,
-                f"{node.name} is told that it has left; {newest} names it",
-            )
-
-    def _gone(self, node: SimNode) -> None:
-        """A node left. It may return, as somebody new."""
-        self.simulation.note(f"{node.name} has left")
-        self.simulation.ledger.counts["left"] += 1
-        node.crash(lands=True)
-        node.disk.contents = None
-        self.simulation.scheduler.after(self._chance.uniform(0.5, 3.0), node.start)
-
-    def remove(self, happened: Callable[[], None]) -> None:
-        """A node removes another one."""
-        node, other = self.simulation.any_node(), self.simulation.any_node()
-        if (
-            node is not None
-            and other is not None
-            and node is not other
-            and self._budget.may_lose(other)
-        ):
-            self.leaves(other)
-            if self.removes(node, other, lambda group, peer: group.remove(peer)):
-                happened()
-
-    def removes(
+    def _request(
         self,
         node: SimNode,
-        other: SimNode,
-        remove: Callable[[Group[Any, Any, Any], PeerId], Awaitable[None]],
+        name: str,
+        call: Callable[[Group[Any, Any, Any]], Awaitable[object]],
+        has_taken_effect: Callable[[], bool],
     ) -> bool:
-        """Whether a node could be asked to remove another one."""
-        cluster_id, gone = node.cluster_id, other.replica
-        chain = self.simulation.ledger.cluster(cluster_id).chain
-        changes = [number for number, each in enumerate(chain) if each.kind is EntryKind.CONFIG]
-        # From the one in force on: who was no member yet needs not be removed, and may join a moment later.
-        began = changes[-1] if changes else 0
+        """Make an administrative call on a node. Return False if the node is not serving.
 
-        def is_gone() -> bool:
-            # A newcomer is asked before it has joined, and learns only then of which group.
-            chain = self.simulation.ledger.cluster(node.cluster_id).chain
-            since = chain[began if node.cluster_id == cluster_id else 0 :]
-            changes = (each for each in since if each.kind is EntryKind.CONFIG)
-            return any(
-                configuration_codec.decode(each.payload).find(gone) is None for each in changes
+        The call may fail. If it succeeds, `has_taken_effect` must be true at that moment.
+        """
+        group, world = node.group, self._world
+        if group is None or not node.is_serving:
+            return False
+
+        async def run() -> None:
+            try:
+                with self._pending.track(node, name):
+                    await call(group)
+            except MosaikError:
+                return
+            world.ledger.counts[f"confirmed: {name}"] += 1
+            world.require(
+                has_taken_effect(),
+                Property.CONFIRMED_CHANGE,
+                f"{node.name} confirmed a {name} that has not taken effect",
             )
 
-        return self._ask(
-            node, lambda group: remove(group, other.peer_id), is_gone, "a node is removed"
+        node.spawn(run)
+        return True
+
+    def transfer_leadership(self, record: Callable[[], None]) -> None:
+        """Ask a leader to transfer its leadership."""
+        leader = self._world.random_leader()
+        if leader is None or leader.core is None:
+            return
+        cluster, term = self._world.ledger.cluster(leader.cluster_id), leader.core.view.term
+        if self._request(
+            leader,
+            "transfer",
+            lambda group: group.transfer_leadership(),
+            lambda: any(later > term for later in cluster.leaders),
+        ):
+            record()
+
+    def leave(self, record: Callable[[], None]) -> None:
+        """Make a random node leave the group. It later rejoins as a new replica."""
+        node = self._world.random_node()
+        if node is None or not node.is_serving or not self._budget.can_lose(node):
+            return
+        record()
+        assert node.group is not None
+        node.spawn(partial(self._leave, node, node.group))
+
+    async def _leave(self, node: SimNode, group: Group[Any, Any, Any]) -> None:
+        replica, cluster_id = node.replica, node.cluster_id
+        while True:
+            self._budget.expect_removal(node)
+            if node.cluster_id:
+                replica, cluster_id = node.replica, node.cluster_id
+            try:
+                with self._pending.track(node, "leave"):
+                    await group.leave()
+            except OutcomeUnknown:
+                await asyncio.sleep(0.5)  # virtual time, before the retry
+            except GroupTerminated as error:
+                if error.__cause__ is not None or node.closing:
+                    return
+                break  # an earlier attempt took effect
+            except MosaikError:
+                return
+            else:
+                break
+        self._require_not_member(node, replica, cluster_id)
+        self._world.scheduler.soon(partial(self._restart_after_leave, node))
+
+    def _require_not_member(self, node: SimNode, replica: Replica, cluster_id: bytes) -> None:
+        """Require that the latest committed configuration does not contain a replica that has left."""
+        committed = self._world.ledger.cluster(cluster_id).committed
+        latest = next((each for each in reversed(committed) if each.kind is EntryKind.CONFIG), None)
+        self._world.require(
+            latest is None or configuration_codec.decode(latest.payload).find(replica) is None,
+            Property.CONFIRMED_CHANGE,
+            f"{node.name} confirmed that it has left, but it is still a member in {latest}",
         )
 
-    def leaves(self, node: SimNode, after: float = 0.0) -> None:
-        """A node may be removed from now on, until some time after so many seconds."""
-        self._leaving[node.peer] = self.simulation.scheduler.now + after + _UNDER_WAY
+    def _restart_after_leave(self, node: SimNode) -> None:
+        self._world.trace(f"{node.name} has left")
+        self._world.ledger.counts["leaves"] += 1
+        node.crash(persist_write=True)
+        node.disk.contents = None
+        self._world.scheduler.after(self._rng.uniform(0.5, 3.0), node.start)
 
-    def leaving(self) -> set[bytes]:
-        """The peers that may be removed soon, because somebody asked for it."""
-        now = self.simulation.scheduler.now
-        return {peer for peer, until in self._leaving.items() if now < until}
+    def remove_member(self, record: Callable[[], None]) -> None:
+        """Ask a random node to remove another one."""
+        node, target = self._world.random_node(), self._world.random_node()
+        if node is None or target is None or node is target or not self._budget.can_lose(target):
+            return
+        self._budget.expect_removal(target)
+        if self.request_removal(node, target, lambda group, peer: group.remove(peer)):
+            record()
 
-    def newcomer(self, happened: Callable[[], None]) -> None:
-        """Somebody new joins."""
-        scenario = self.simulation.scenario
-        if self._newcomers < scenario.joiners:
-            happened()
-            self._newcomers += 1
-            node = self.simulation.add()
-            node.observer = self._newcomers <= scenario.observers
-            node.disk.volatile = self._newcomers > scenario.joiners - scenario.volatile
+    def request_removal(
+        self,
+        node: SimNode,
+        target: SimNode,
+        remove: Callable[[Group[Any, Any, Any], PeerId], Awaitable[None]],
+    ) -> bool:
+        """Ask `node` to remove `target`. Return False if `node` is not serving."""
+        ledger, cluster_id, replica = self._world.ledger, node.cluster_id, target.replica
+        committed = ledger.cluster(cluster_id).committed
+        configs = [offset for offset, each in enumerate(committed) if each.kind is EntryKind.CONFIG]
+        # The current configuration counts too: the target may not be a member yet, and may join later.
+        start = configs[-1] if configs else 0
+
+        def was_removed() -> bool:
+            # A node that was still joining learns its cluster id only after the request.
+            log = ledger.cluster(node.cluster_id).committed
+            return any(
+                configuration_codec.decode(entry.payload).find(replica) is None
+                for entry in log[start if node.cluster_id == cluster_id else 0 :]
+                if entry.kind is EntryKind.CONFIG
+            )
+
+        return self._request(
+            node, "removal", lambda group: remove(group, target.peer_id), was_removed
+        )
+
+    def add_joiner(self, record: Callable[[], None]) -> None:
+        """Start a new node, unless the scenario's limit has been reached."""
+        scenario = self._world.scenario
+        if self._joiners < scenario.joiners:
+            record()
+            self._joiners += 1
+            node = self._world.add_node()
+            node.observer = self._joiners <= scenario.observers
+            node.disk.volatile = self._joiners > scenario.joiners - scenario.volatile_nodes
             node.start()

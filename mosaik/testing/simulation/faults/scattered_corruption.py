@@ -1,38 +1,36 @@
-"""Every disk loses other entries, while all machines are without power.
+"""A scripted fault: every disk loses different entries during a power failure.
 
-No log is whole then, and none can lead as it is; but each entry can be read somewhere, so nothing may be
-missed. Each disk loses something in two places, with what the others lose between them: nobody can lend a
-whole log. The other faults never do this: they leave a majority of the disks alone.
+Afterwards no log is complete, so no replica can lead without repair. Every entry is still intact on
+some disk, so the group must not lose any. Each disk is corrupted in two ranges, with the ranges of the
+other disks in between, which forces each replica to fetch entries from peers that are corrupt too.
+Random faults never cause this, because they leave a majority of the disks intact.
 """
 
 from __future__ import annotations
 
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from mosaik.testing.simulation.faults.corruption import flipped, spoil_within
+from mosaik.testing.simulation.faults.corruption import corrupt_within, flip_bit
+from mosaik.testing.simulation.world.world import World
 
-if TYPE_CHECKING:
-    from mosaik.testing.simulation.simulation import Simulation
+__all__ = ["inject_scattered_corruption"]
 
-__all__ = ["scatter_damage"]
-
-
-#: Machines start within so many virtual seconds of each other.
-_APART: Final = 20.0
+#: The nodes restart at random times within this many virtual seconds.
+_RESTART_WINDOW: Final = 20.0
 
 
-def scatter_damage(simulation: Simulation) -> None:
-    """Does it to a group whose nodes all hold the same log, and starts them again, one after the other."""
-    running = [node for node in simulation.nodes if not node.left]
-    nodes = [node for node in running if not node.disk.volatile]
-    last = min(node.store.last for node in nodes)
-    for node in running:
-        node.crash(silent=True)
-    parts = [last * number // (2 * len(nodes)) for number in range(2 * len(nodes) + 1)]
-    for node, (before, end) in zip([*nodes, *nodes], pairwise(parts), strict=True):
-        spoil_within(node.disk, flipped, simulation.chance, before + 1, end)
-    simulation.note("every disk has lost other entries")
-    simulation.ledger.counts["scattered damage"] += 1
-    for node in running:
-        simulation.scheduler.after(simulation.chance.uniform(0.0, _APART), node.start)
+def inject_scattered_corruption(world: World) -> None:
+    """Stop a group whose nodes have identical logs, corrupt every disk, and schedule the restarts."""
+    durable = [node for node in world.nodes if not node.disk.volatile]
+    last = min(node.store.last for node in durable)
+    for node in world.nodes:
+        node.crash(power_loss=True)
+    ranges = 2 * len(durable)
+    bounds = [last * number // ranges for number in range(ranges + 1)]
+    for node, (before, end) in zip([*durable, *durable], pairwise(bounds), strict=True):
+        corrupt_within(node.disk, flip_bit, world.rng, before + 1, end)
+    world.trace("fault: scattered corruption")
+    world.ledger.counts["scattered corruption"] += 1
+    for node in world.nodes:
+        world.scheduler.after(world.rng.uniform(0.0, _RESTART_WINDOW), node.start)

@@ -1,83 +1,86 @@
-"""The beginning of a group whose nodes cannot see each other: some found histories by themselves, and all but
-one of these dissolve when they meet."""
+"""A scripted fault: the nodes start in a partitioned network and bootstrap separate clusters.
+
+When the partitions heal, all clusters but one must be abandoned.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from mosaik.machines import Map
 from mosaik.testing.simulation.checks import Property
-from mosaik.testing.simulation.workload.clients import PASSING
+from mosaik.testing.simulation.workload.clients import ONE_SHOT_CLIENT, Clients
+from mosaik.testing.simulation.world.world import World
 
-if TYPE_CHECKING:
-    from mosaik.testing.simulation.simulation import Simulation
+__all__ = ["run_split_bootstrap"]
 
-__all__ = ["found_apart"]
-
-#: Virtual seconds for which wires are cut.
-_APART: Final = 7.0
-#: Within so many more, all belong to one history.
-_LIMIT: Final = 60.0
+#: Virtual seconds for which the network is partitioned.
+_SPLIT_SECONDS: Final = 7.0
+#: Virtual seconds after that within which all nodes must belong to one cluster.
+_MERGE_TIMEOUT: Final = 60.0
 
 
-def found_apart(simulation: Simulation) -> None:
-    """Runs until all nodes belong to one history. Commands are given in one of them only: two that both hold
-    some are never merged.
+def run_split_bootstrap(world: World, clients: Clients) -> None:
+    """Run changing partitions, then heal the network and run until the clusters have merged.
+
+    Only one cluster receives commands, because two clusters that both contain commands never merge.
 
     Raises:
-        Violation: a rule was broken, or they did not become one.
+        Violation: The clusters did not merge in time, or a safety property was violated.
     """
-    chance, wires, scheduler = simulation.chance, simulation.wires, simulation.scheduler
-    peers = [node.peer for node in simulation.nodes]
-    served = b""
-    while scheduler.now < _APART:
-        wires.heal()
-        inside = sorted(chance.sample(peers, chance.randrange(1, len(peers))))
+    rng, network = world.rng, world.network
+    peers = [node.peer for node in world.nodes]
+    cluster_in_use = b""
+    while world.now < _SPLIT_SECONDS:
+        network.heal()
+        inside = sorted(rng.sample(peers, rng.randrange(1, len(peers))))
         outside = [peer for peer in peers if peer not in inside]
-        wires.sever(inside, outside, one_way=chance.random() < 0.3)
-        node = simulation.any_node()
-        if node is not None and chance.random() < 0.4:
+        network.partition(inside, outside, one_way=rng.random() < 0.3)
+        node = world.random_node()
+        if node is not None and rng.random() < 0.4:
             node.crash()
-            scheduler.after(0.4, node.start)
-        simulation.run_for(chance.uniform(0.2, 1.5))
-        served = _serve_one(simulation, served)
-    wires.heal()
-    while not _are_one(simulation):
-        shown = {node.name: node.cluster_id[:3].hex() for node in simulation.nodes}
-        in_time = scheduler.now < _APART + _LIMIT
-        simulation.ledger.require(in_time, Property.LIVENESS, f"these never became one: {shown}")
-        simulation.run_for(0.5)
-    simulation.apart = False
+            world.scheduler.after(0.4, node.start)
+        world.run_for(rng.uniform(0.2, 1.5))
+        cluster_in_use = _send_command(world, clients, cluster_in_use)
+    network.heal()
+    while not _has_merged(world):
+        clusters = {node.name: node.cluster_id[:3].hex() for node in world.nodes}
+        in_time = world.now < _SPLIT_SECONDS + _MERGE_TIMEOUT
+        world.ledger.require(in_time, Property.LIVENESS, f"the clusters did not merge: {clusters}")
+        world.run_for(0.5)
+    world.allows_solo_bootstrap = False
 
 
-def _serve_one(simulation: Simulation, cluster_id: bytes) -> bytes:
-    """Gives a command in a history, or in another one if that is no more; answers in which."""
-    chance, known = simulation.chance, simulation.ledger.clusters
+def _send_command(world: World, clients: Clients, cluster_id: bytes) -> bytes:
+    """Send a command to the given cluster, or to another if it has ended. Return the cluster used."""
 
-    def incarnations(cluster_id: bytes) -> bool:
-        ledger = known.get(cluster_id)
+    def is_active(cluster_id: bytes) -> bool:
+        cluster = world.ledger.clusters.get(cluster_id)
         return (
-            ledger is not None and ledger.bootstrapped and not (ledger.abandoned_for or ledger.dead)
+            cluster is not None
+            and cluster.bootstrapped
+            and not (cluster.abandoned_for or cluster.dead)
         )
 
-    serving = [node for node in simulation.nodes if node.serving]
-    if not incarnations(cluster_id):
-        living = sorted({node.cluster_id for node in serving if incarnations(node.cluster_id)})
-        cluster_id = chance.choice(living) if living else b""
-    inside = [node for node in serving if cluster_id and node.cluster_id == cluster_id]
-    if inside:
-        simulation.ledger.counts["asked while apart"] += 1
-        command = Map.Insert("apart", chance.getrandbits(30))
-        simulation.clients.ask(PASSING, chance.choice(inside), command)
+    serving = [node for node in world.nodes if node.is_serving]
+    if not is_active(cluster_id):
+        active = sorted({node.cluster_id for node in serving if is_active(node.cluster_id)})
+        cluster_id = world.rng.choice(active) if active else b""
+    members = [node for node in serving if cluster_id and node.cluster_id == cluster_id]
+    if members:
+        world.ledger.counts["commands while split"] += 1
+        command = Map.Insert("apart", world.rng.getrandbits(30))
+        clients.send(ONE_SHOT_CLIENT, world.rng.choice(members), command)
     return cluster_id
 
 
-def _are_one(simulation: Simulation) -> bool:
-    """Whether all belong to one history for good.
+def _has_merged(world: World) -> bool:
+    """Return whether all nodes permanently belong to one cluster.
 
-    Whoever only asked to be let in, and holds nothing yet, may still give that up and found one alone.
+    A node that has asked to join but has no entries yet may still give up and bootstrap alone.
     """
-    # As the disks have it: a core that has just changed its history still has the old entries there.
-    histories = {node.store.hard_state.cluster_id for node in simulation.nodes}
-    everybody = all(node.serving and node.store.last for node in simulation.nodes)
-    return everybody and len(histories) == 1
+    # Use the disks: a core that has just switched clusters still has the old entries on disk.
+    cluster_ids = {node.store.hard_state.cluster_id for node in world.nodes}
+    return len(cluster_ids) == 1 and all(
+        node.is_serving and node.store.last for node in world.nodes
+    )

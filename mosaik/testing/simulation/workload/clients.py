@@ -1,8 +1,8 @@
-"""What clients ask for, and what they are told; whether that is true is for `answers`.
+"""Clients that send random map operations and record the results in a history.
 
-Each client asks for one thing at a time, or gives several commands in one call, of any node whose process
-runs, by the handle that an application would use. When that process dies the client never hears: the
-operation stays open in the history.
+A client picks a random node for each call and uses its public `Group` handle. It has one call in
+flight at a time: a query, a command or a batch of commands. If the node crashes, the client gets no
+response and the operation stays open in the history.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from mosaik.errors import MosaikError, Offline, OutcomeUnknown, QueryOffline
 from mosaik.groups import AppliedRange, Consistency
@@ -20,283 +20,315 @@ from mosaik.machines import Map
 from mosaik.primitives.position import Applied
 from mosaik.testing.linearizability import History
 from mosaik.testing.simulation.checks import Property
-from mosaik.testing.simulation.checks.results import Answers, Errand, applied_by
+from mosaik.testing.simulation.checks.results import MachineState, ResultChecker, WeakRead
 from mosaik.testing.simulation.world.node import SimNode
+from mosaik.testing.simulation.world.world import World
 
-if TYPE_CHECKING:
-    from mosaik.testing.simulation.simulation import Simulation
+__all__ = ["KEYS", "ONE_SHOT_CLIENT", "ClientRequest", "Clients"]
 
-__all__ = ["KEYS", "PASSING", "Clients"]
-
-#: The client of one question that a fault asks: it does not come back with another.
-PASSING: Final = -1
-
+#: The client id of single requests that a fault sends. This client sends no follow-up request.
+ONE_SHOT_CLIENT: Final = -1
 KEYS: Final = tuple("abcdefgh")
-#: The share of commands that are given in sessions.
-_ONCE: Final = 0.08
-#: The share of calls that give several commands, and the most of these.
-_TOGETHER: Final = 0.08
-_MOST_TOGETHER: Final = 4
-#: Seconds after which a client gives up on a session: it would wait for a majority for ever.
-_PATIENCE: Final = 10.0
-_LOOK_EVERY: Final = 0.25
+#: The fraction of commands that are sent in a session of their own.
+_SESSION_RATE: Final = 0.08
+#: The fraction of calls that send a batch of commands.
+_BATCH_RATE: Final = 0.08
+_MAX_BATCH: Final = 4
+#: Virtual seconds after which a client abandons a session, which would wait for a quorum forever.
+_SESSION_TIMEOUT: Final = 10.0
+_POLL_SECONDS: Final = 0.25
 
 
-class _Asked(NamedTuple):
-    """A call under way.
+class ClientRequest(NamedTuple):
+    """One command or query.
 
     Attributes:
-        errands: what it is for: one thing, or several commands.
-        low: up to where its node had applied; or, for a strong read, how many entries were committed.
-        once: in a session.
+        order: A number that increases with every request of any client.
+        operation_id: Its id in the history. None for a weak read, which need not be linearizable.
+    """
+
+    input: Any
+    order: int
+    operation_id: int | None
+
+
+class _Call(NamedTuple):
+    """A call in flight, with one request or a batch of commands.
+
+    Attributes:
+        min_index: The lowest index that a read may reflect. For a strong read this is the commit
+            index at the time of the call, and for a weak read the node's applied index.
     """
 
     client: int
     node: SimNode
-    errands: Sequence[Errand]
+    requests: Sequence[ClientRequest]
     cluster_id: bytes
-    low: int
+    min_index: int
     weak: bool = False
-    once: bool = False
+    in_session: bool = False
 
     @property
     def order(self) -> int:
-        """The place of the first of them."""
-        return self.errands[0].order
+        return self.requests[0].order
 
     @property
-    def reads(self) -> bool:
-        """It changes nothing."""
-        return isinstance(self.errands[0].input, Map.Get)
+    def is_read(self) -> bool:
+        return isinstance(self.requests[0].input, Map.Get)
 
 
 class Clients:
-    """All clients of a simulation.
+    """All clients of a run.
 
     Attributes:
-        recorded: what they asked for and were told.
-        answers: the same, for what the log of each history says of it.
-        began, active: whether they have begun to ask, and whether they ask for more.
+        history: The operations and their results, for the linearizability checker.
+        results: Compares the results with the committed log.
+        started: Whether `start` has been called.
+        active: Whether the clients are sending new requests.
+        last_order: The order number of the latest request.
     """
 
-    def __init__(self, simulation: Simulation) -> None:
-        self.simulation: Final = simulation
-        self.recorded = History()
-        self.answers: Final = Answers(simulation)
-        self.began = self.active = False
-        self._chance = simulation.chance
-        self._known: dict[tuple[int, str], int | None] = {}
-        self._under_way: dict[int, _Asked] = {}
-        #: By process: which commands failed, and what had been asked by then.
-        self._failed: dict[tuple[str, int], list[tuple[int, int]]] = defaultdict(list)
-        self._order = 0
+    def __init__(self, world: World) -> None:
+        self.history: Final = History()
+        self.results: Final = ResultChecker(world.ledger)
+        self.started = self.active = False
+        self.last_order = 0
+        self._world: Final = world
+        self._rng: Final = world.rng
+        #: The value that each client last read for each key. Its next exchange expects that value.
+        self._last_read: dict[tuple[int, str], int | None] = {}
+        self._in_flight: dict[int, _Call] = {}
+        #: By process: the order of each failed command, and `last_order` at the time of the failure.
+        self._failures: dict[tuple[str, int], list[tuple[int, int]]] = defaultdict(list)
 
-    @property
-    def asked(self) -> int:
-        """The place of the latest question among all that were asked."""
-        return self._order
-
-    def begin(self, count: int) -> None:
-        """So many clients begin to ask."""
-        self.began = self.active = True
-        for client in range(count):
-            self._later(client)
+    def start(self, clients: int) -> None:
+        """Start the given number of clients."""
+        self.started = self.active = True
+        for client in range(clients):
+            self._schedule_next(client)
 
     def stop(self) -> None:
-        """No more questions."""
+        """Stop sending new requests."""
         self.active = False
 
-    # -- asking -------------------------------------------------------------------------------------
+    def drain(self) -> list[str]:
+        """Run until every call has returned or raised. Describe the calls that never do."""
+        deadline = self._world.now + 2 * _SESSION_TIMEOUT
+        while self._in_flight and self._world.now < deadline:
+            self._world.run_for(_POLL_SECONDS)
+        return [f"{call.requests} at {call.node.name}" for call in self._in_flight.values()]
 
-    def _later(self, client: int) -> None:
-        if client == PASSING:
+    def check_results(self) -> None:
+        """Check all results and all running state machines against the committed log."""
+        machines = [
+            MachineState(
+                node=node.name,
+                cluster_id=node.cluster_id,
+                group_id=node.group.id,
+                applied_index=node.applied_index,
+                items=node.machine.query(Map.Items()),
+                contexts=node.machine.contexts,
+            )
+            for node in self._world.nodes
+            if node.machine is not None and node.group is not None and node.cluster_id
+        ]
+        self.results.check_all(self.history.operations(), machines)
+
+    # -- requests -----------------------------------------------------------------------------------
+
+    def _schedule_next(self, client: int) -> None:
+        if client == ONE_SHOT_CLIENT:
             return
-        pause = self._chance.expovariate(1 / self.simulation.scenario.think_seconds)
-        self.simulation.scheduler.after(pause, partial(self._next, client))
+        pause = self._rng.expovariate(1 / self._world.scenario.think_seconds)
+        self._world.scheduler.after(pause, partial(self._send_next, client))
 
-    def _next(self, client: int) -> None:
+    def _send_next(self, client: int) -> None:
         if not self.active:
             return
-        serving = [node for node in self.simulation.nodes if node.serving]
+        serving = [node for node in self._world.nodes if node.is_serving]
         if not serving:
-            self._later(client)
+            self._schedule_next(client)
             return
-        node = self._chance.choice(serving)
-        if self._chance.random() < _TOGETHER:
-            self._ask_together(client, node)
+        node = self._rng.choice(serving)
+        if self._rng.random() < _BATCH_RATE:
+            self._send_batch(client, node)
             return
-        asked, weak = self._draw(client)
-        once = not isinstance(asked, Map.Get) and self._chance.random() < _ONCE
-        self.ask(client, node, asked, weak, once=once)
+        input_, weak = self._draw_input(client)
+        in_session = not isinstance(input_, Map.Get) and self._rng.random() < _SESSION_RATE
+        self.send(client, node, input_, weak=weak, in_session=in_session)
 
-    def _draw(self, client: int) -> tuple[Any, bool]:
-        """A question, and whether a weak answer will do."""
-        key, roll = self._chance.choice(KEYS), self._chance.random()
-        self._order += 1
+    def _draw_input(self, client: int) -> tuple[Any, bool]:
+        """Return a random command or query, and whether it is a weak read.
+
+        Every written value is unique, so a read identifies the write that it observed.
+        """
+        key, roll = self._rng.choice(KEYS), self._rng.random()
+        self.last_order += 1
         if roll < 0.25:
             return Map.Get(key), False
         if roll < 0.35:
             return Map.Get(key), True
         if roll < 0.65:
-            return Map.Exchange(key, self._known.get((client, key)), self._order), False
+            return Map.Exchange(key, self._last_read.get((client, key)), self.last_order), False
         if roll < 0.7:
             return Map.Remove(key), False
-        return Map.Insert(key, self._order), False
+        return Map.Insert(key, self.last_order), False
 
-    def ask(
-        self, client: int, node: SimNode, asked: Any, weak: bool = False, *, once: bool = False
+    def send(
+        self,
+        client: int,
+        node: SimNode,
+        input_: Any,
+        *,
+        weak: bool = False,
+        in_session: bool = False,
     ) -> None:
-        """A client asks a node; once: in a session of its own."""
-        recorded = None if weak else self.recorded.begin(asked.key, asked, client=client)
-        self._order += 1
-        errand = Errand(asked, self._order, recorded)
-        committed = len(self.simulation.ledger.cluster(node.cluster_id).chain)
-        low = committed if isinstance(asked, Map.Get) and not weak else applied_by(node.group)
+        """Send one command or query to a node."""
+        operation_id = None if weak else self.history.begin(input_.key, input_, client=client)
+        self.last_order += 1
+        request = ClientRequest(input_, self.last_order, operation_id)
+        commit_index = len(self._world.ledger.cluster(node.cluster_id).committed)
+        min_index = commit_index if isinstance(input_, Map.Get) and not weak else node.applied_index
 
-        def call(group: Any) -> asyncio.Future[Any]:
-            if isinstance(asked, Map.Get):
+        def invoke(group: Any) -> asyncio.Future[Any]:
+            if isinstance(input_, Map.Get):
                 consistency = Consistency.WEAK if weak else Consistency.STRONG
-                pending: asyncio.Future[Any] = group.query(asked, consistency)
-            elif once:
-                pending = asyncio.get_running_loop().create_task(_in_a_session(group, asked))
+                future: asyncio.Future[Any] = group.query(input_, consistency)
+            elif in_session:
+                future = asyncio.get_running_loop().create_task(_execute_in_session(group, input_))
             else:
-                pending = group.execute(asked)
-            return pending
+                future = group.execute(input_)
+            return future
 
-        self._begin(_Asked(client, node, [errand], node.cluster_id, low, weak, once), call)
+        call = _Call(client, node, [request], node.cluster_id, min_index, weak, in_session)
+        self._start_call(call, invoke)
 
-    def _ask_together(self, client: int, node: SimNode) -> None:
-        """Several commands in one call, which are done one after the other and answered together."""
-        errands = [self.errand() for _ in range(self._chance.randint(2, _MOST_TOGETHER))]
-        commands = [errand.input for errand in errands]
-        asked = _Asked(client, node, errands, node.cluster_id, applied_by(node.group))
-        self._begin(asked, lambda group: group.execute_many(commands))
+    def _send_batch(self, client: int, node: SimNode) -> None:
+        requests = [self.begin_command() for _ in range(self._rng.randint(2, _MAX_BATCH))]
+        commands = [request.input for request in requests]
+        call = _Call(client, node, requests, node.cluster_id, node.applied_index)
+        self._start_call(call, lambda group: group.execute_many(commands))
 
-    def _begin(self, asked: _Asked, call: Callable[[Any], asyncio.Future[Any]]) -> None:
-        """Calls a node's group, and hears what becomes of it."""
-        loop, group = asked.node.loop, asked.node.group
+    def _start_call(self, call: _Call, invoke: Callable[[Any], asyncio.Future[Any]]) -> None:
+        loop, group = call.node.loop, call.node.group
         assert loop is not None
         assert group is not None
-        self._under_way[asked.order] = asked
-        with loop.running():
+        self._in_flight[call.order] = call
+        with loop.as_running():
             try:
-                pending = call(group)
+                future = invoke(group)
             except MosaikError:
-                del self._under_way[asked.order]
-                self.forget(asked.errands, certain=True)
-                self._later(asked.client)
+                del self._in_flight[call.order]
+                self.abandon(call.requests, rejected=True)
+                self._schedule_next(call.client)
                 return
-            pending.add_done_callback(partial(self._answered, asked))
+            future.add_done_callback(partial(self._on_response, call))
 
-    def forget(self, errands: Iterable[Errand], *, certain: bool) -> None:
-        """Nobody is ever told what became of these; certain: nothing did."""
-        for errand in errands:
-            if errand.recorded is not None:
-                (self.recorded.discard if certain else self.recorded.mark_unknown)(errand.recorded)
+    def begin_command(self, command: Any = None) -> ClientRequest:
+        """Record the start of a command, a random one by default.
 
-    def errand(self, asked: Any = None) -> Errand:
-        """A command that comes alone, or together with others; `done` is called when it is.
-
-        Args:
-            asked: which one; drawn when not given.
+        The caller sends it, and then calls `complete_command` or `abandon`.
         """
-        self._order += 1
-        if asked is None:
-            key = self._chance.choice(KEYS)
-            asked = Map.Remove(key) if self._chance.random() < 0.1 else Map.Insert(key, self._order)
-        recorded = self.recorded.begin(asked.key, asked, client=f"errand {self._order}")
-        return Errand(asked, self._order, recorded)
+        self.last_order += 1
+        order = self.last_order
+        if command is None:
+            key = self._rng.choice(KEYS)
+            command = Map.Remove(key) if self._rng.random() < 0.1 else Map.Insert(key, order)
+        operation_id = self.history.begin(command.key, command, client=f"request {order}")
+        return ClientRequest(command, order, operation_id)
 
-    def crashed(self, node: SimNode) -> None:
-        """A process died: whoever waits for it never hears."""
-        for order, asked in list(self._under_way.items()):
-            if asked.node is node:
-                del self._under_way[order]
-                self.forget(asked.errands, certain=False)
-                self._later(asked.client)
+    # -- responses ----------------------------------------------------------------------------------
 
-    # -- being told ---------------------------------------------------------------------------------
+    def complete_command(
+        self, request: ClientRequest, node: SimNode, applied: Applied[Any], *, in_session: bool
+    ) -> None:
+        """Record that `node` reported a command as applied."""
+        assert request.operation_id is not None
+        self._world.ledger.counts["session commands"] += in_session
+        # A session retries its commands, so they are not ordered with the other commands of the process.
+        source = f"session {request.order}" if in_session else node.name
+        self.results.add_acknowledgement(
+            (source, node.starts), request.order, node.cluster_id, request.input, applied
+        )
+        self.history.end(request.operation_id, applied.result)
 
-    def _answered(self, asked: _Asked, answer: asyncio.Future[Any]) -> None:
-        if self._under_way.pop(asked.order, None) is None:
+    def abandon(self, requests: Iterable[ClientRequest], *, rejected: bool) -> None:
+        """Record that requests will never get a result. Unless `rejected`, they may still take effect."""
+        for request in requests:
+            if request.operation_id is not None:
+                (self.history.discard if rejected else self.history.mark_unknown)(
+                    request.operation_id
+                )
+
+    def on_crashed(self, node: SimNode) -> None:
+        """Abandon the calls in flight on a node that crashed."""
+        for order, call in list(self._in_flight.items()):
+            if call.node is node:
+                del self._in_flight[order]
+                self.abandon(call.requests, rejected=False)
+                self._schedule_next(call.client)
+
+    def _on_response(self, call: _Call, future: asyncio.Future[Any]) -> None:
+        if self._in_flight.pop(call.order, None) is None:
             return
-        error = answer.exception()
-        counts = self.simulation.ledger.counts
+        node, error = call.node, future.exception()
         if error is not None:
             if not isinstance(error, MosaikError):
-                self.simulation.failed(error, f"{asked.errands} at {asked.node.name}")
-            counts[f"refused: {type(error).__name__}"] += 1
-            if not (asked.reads or asked.once):
-                self._failed[asked.node.name, asked.node.starts].append((asked.order, self._order))
-            self.forget(asked.errands, certain=isinstance(error, Offline | QueryOffline))
-        elif asked.weak:
-            key = asked.errands[0].input.key
-            self.answers.read_weakly(asked.node, asked.low, key, answer.result())
-        elif asked.reads:
-            self._read(asked, answer.result())
+                self._world.report_error(error, f"{call.requests} at {node.name}")
+            self._world.ledger.counts[f"error: {type(error).__name__}"] += 1
+            if not (call.is_read or call.in_session):
+                self._failures[node.name, node.starts].append((call.order, self.last_order))
+            self.abandon(call.requests, rejected=isinstance(error, Offline | QueryOffline))
+        elif call.weak:
+            key, value = call.requests[0].input.key, future.result()
+            self.results.add_weak_read(
+                WeakRead(node.name, node.cluster_id, call.min_index, node.applied_index, key, value)
+            )
+        elif call.is_read:
+            self._on_strong_read(call, future.result())
         else:
-            self._told(asked, answer.result())
-        self._later(asked.client)
+            self._on_applied(call, future.result())
+        self._schedule_next(call.client)
 
-    def _read(self, asked: _Asked, value: int | None) -> None:
-        [errand], ledger = asked.errands, self.simulation.ledger
-        assert errand.recorded is not None
+    def _on_strong_read(self, call: _Call, value: int | None) -> None:
+        [request], ledger = call.requests, self._world.ledger
+        assert request.operation_id is not None
         ledger.counts["strong reads"] += 1
-        # The history of all clients shows a stale read only if somebody wrote in between and was told so.
-        applied = applied_by(asked.node.group)
+        # This is stricter than the history, which reveals a stale read only after an acknowledged write.
+        applied = call.node.applied_index
         ledger.require(
-            asked.node.cluster_id != asked.cluster_id or applied >= asked.low,
+            call.node.cluster_id != call.cluster_id or applied >= call.min_index,
             Property.READ_LINEARIZABLE,
-            f"{asked.node.name} answers a read after {applied} entries; when it was asked {asked.low} were "
-            "committed",
+            f"{call.node.name} served a strong read at applied index {applied}, but the commit index "
+            f"was {call.min_index} when the read started",
         )
-        self._known[asked.client, errand.input.key] = value
-        self.recorded.end(errand.recorded, value)
+        self._last_read[call.client, request.input.key] = value
+        self.history.end(request.operation_id, value)
 
-    def _told(self, asked: _Asked, applied: Applied[Any] | AppliedRange[Any]) -> None:
-        if not asked.once:
-            self._require_no_gap(asked)
+    def _on_applied(self, call: _Call, applied: Applied[Any] | AppliedRange[Any]) -> None:
+        if not call.in_session:
+            self._require_no_gap(call)
         if isinstance(applied, AppliedRange):
-            self.simulation.ledger.counts["together"] += 1
-            told = list(map(Applied, count(applied.start), applied.results))
+            self._world.ledger.counts["batches"] += 1
+            results = list(map(Applied, count(applied.start), applied.results))
         else:
-            told = [applied]
-        for errand, each in zip(asked.errands, told, strict=True):
-            self.done(errand, asked.node, each, once=asked.once)
+            results = [applied]
+        for request, result in zip(call.requests, results, strict=True):
+            self.complete_command(request, call.node, result, in_session=call.in_session)
 
-    def _require_no_gap(self, asked: _Asked) -> None:
-        """Of the commands given by one handle, none is done that was under way when an earlier one failed."""
-        for failed, latest in self._failed[asked.node.name, asked.node.starts]:
-            self.simulation.ledger.require(
-                not failed < asked.order <= latest,
+    def _require_no_gap(self, call: _Call) -> None:
+        """Require that a command fails if it is in flight when an earlier one of its process fails."""
+        for failed_order, last_order in self._failures[call.node.name, call.node.starts]:
+            self._world.ledger.require(
+                not failed_order < call.order <= last_order,
                 Property.ACKNOWLEDGED,
-                f"{asked.node.name} applied {asked.errands}, given after one that failed",
+                f"{call.node.name} applied {call.requests}, which was queued behind a failed command",
             )
 
-    def done(
-        self, errand: Errand, node: SimNode, applied: Applied[Any], *, once: bool = True
-    ) -> None:
-        """A client is told by a node that its command was applied; once: in a session."""
-        assert errand.recorded is not None
-        self.simulation.ledger.counts["in sessions"] += once
-        self.answers.acknowledge(errand, node, applied, once=once)
-        self.recorded.end(errand.recorded, applied.result)
 
-    def hear_the_last(self) -> list[str]:
-        """Runs until everybody who asked was told something, if only that nobody knows the outcome.
-
-        Returns:
-            What somebody asked who is never told anything.
-        """
-        deadline = self.simulation.scheduler.now + 2 * _PATIENCE
-        while self._under_way and self.simulation.scheduler.now < deadline:
-            self.simulation.run_for(_LOOK_EVERY)
-        return [f"{each.errands} at {each.node.name}" for each in self._under_way.values()]
-
-
-async def _in_a_session(group: Any, command: Any) -> Any:
+async def _execute_in_session(group: Any, command: Any) -> Any:
     try:
-        async with asyncio.timeout(_PATIENCE), await group.session() as session:
+        async with asyncio.timeout(_SESSION_TIMEOUT), await group.session() as session:
             return await session.execute(command)
     except TimeoutError as error:
-        raise OutcomeUnknown(f"no answer in {_PATIENCE:g} s", [command]) from error
+        raise OutcomeUnknown(f"no response within {_SESSION_TIMEOUT:g} s", [command]) from error

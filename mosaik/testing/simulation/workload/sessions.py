@@ -1,13 +1,15 @@
-"""Applications that each keep one session, whichever process of their node runs, and lose no command.
+"""Clients that keep one session across restarts of their node and need exactly-once execution.
 
 Theory of operation
 -------------------
-An application does what `docs/reference/groups.md` asks of it: before it gives a command it notes its number and the
-next one, where no fault reaches. It gives several at a time. What it has no answer for, since it gave it up
-or since its process died, it gives again under its number, and before anything new.
+Each node has one such client. Before it sends a command, it saves the command, its sequence number
+and the next sequence number in a journal that no fault affects. It keeps several commands in flight.
+After a timeout or a crash it retries each unanswered command under its original sequence number,
+before it sends any new command.
 
-So the log holds commands twice, between others of their session, while the lowest number without an answer
-rises. Each must be applied once, and its answer must be there for whoever has not got it.
+The log therefore contains duplicates, interleaved with other commands of the same session, while the
+lowest unanswered sequence number rises. Each command must be applied once, and the group must keep
+its result until the client has received it.
 """
 
 from __future__ import annotations
@@ -15,161 +17,161 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from mosaik.errors import ClusterLost, GroupTerminated, OutcomeUnknown, SessionExpired
+from mosaik.groups import Group, Session
 from mosaik.machines import Map
 from mosaik.testing.simulation.checks import Property
-from mosaik.testing.simulation.checks.results import Errand
-from mosaik.testing.simulation.workload.clients import KEYS
+from mosaik.testing.simulation.workload.clients import KEYS, ClientRequest, Clients
+from mosaik.testing.simulation.workload.pending_calls import PendingCalls
 from mosaik.testing.simulation.world.node import SimNode
+from mosaik.testing.simulation.world.world import World
 
-if TYPE_CHECKING:
-    from mosaik.groups import Group, Session
-    from mosaik.testing.simulation.simulation import Simulation
+__all__ = ["SessionClients"]
 
-__all__ = ["Applications"]
-
-#: Mean seconds between the commands that one of them gives together, and the most of these.
-_PAUSE: Final = 6.0
-_TOGETHER: Final = 4
-#: Seconds after which it gives up on a new command, and asks later what became of it.
-_PATIENCE: Final = 2.0
-#: How often it gives one more that it does not note, as a share.
-_UNNOTED: Final = 0.3
+#: The mean time between two bursts of commands, in virtual seconds.
+_THINK_SECONDS: Final = 6.0
+#: The maximum number of new journaled commands in a burst.
+_MAX_BURST: Final = 4
+#: Virtual seconds after which the first attempt of a command times out. A retry has no timeout.
+_TIMEOUT: Final = 2.0
+#: The fraction of bursts that include a command which is not journaled.
+_UNJOURNALED_RATE: Final = 0.3
 
 
 @dataclass
-class _Notes:
-    """What an application notes of its session.
+class _Journal:
+    """The session state that a client keeps across crashes.
 
     Attributes:
-        next: the number that comes after all that were given.
-        unanswered: what it has no answer for, by its numbers.
-        expired: the replicas have forgotten the session.
+        unanswered: The commands without a result, by sequence number.
+        expired: Whether the group has expired the session.
     """
 
-    session: int
-    next: int
-    unanswered: dict[int, Errand] = field(default_factory=dict[int, Errand])
+    session_id: int
+    next_sequence: int
+    unanswered: dict[int, ClientRequest] = field(default_factory=dict[int, ClientRequest])
     expired: bool = False
 
 
-class Applications:
-    """One for each node."""
+class SessionClients:
+    """The session clients of all nodes."""
 
-    def __init__(self, simulation: Simulation) -> None:
-        self._simulation = simulation
-        self._notes: dict[str, _Notes] = {}
+    def __init__(self, world: World, clients: Clients, pending: PendingCalls) -> None:
+        self._world: Final = world
+        self._clients: Final = clients
+        self._pending: Final = pending
+        self._journals: dict[str, _Journal] = {}
 
     async def run(self, node: SimNode, group: Group[Any, Any, Any]) -> None:
-        """What a process of a node does, once it has joined the group."""
-        clients = self._simulation.clients
-        while not clients.began:  # noqa: ASYNC110 - they begin on no loop, so that none could await it
+        """Run the client of `node` in its current process. Open or resume its session."""
+        clients = self._clients
+        while not clients.started:  # noqa: ASYNC110 - it is set outside any event loop
             await asyncio.sleep(1.0)  # virtual time
-        with suppress(GroupTerminated, ClusterLost):  # the next process goes on
-            while clients.active and node.serving:
-                notes = self._notes.get(node.name)
-                if notes is None:
-                    with self._simulation.waiting.asking(node, "a session"):
+        with suppress(GroupTerminated, ClusterLost):  # the next process resumes the session
+            while clients.active and node.is_serving:
+                journal = self._journals.get(node.name)
+                if journal is None:
+                    with self._pending.track(node, "opening a session"):
                         session = await group.session()
-                    notes = self._notes[node.name] = _Notes(session.id, session.next_sequence)
+                    journal = self._journals[node.name] = _Journal(
+                        session.id, session.next_sequence
+                    )
                 else:
-                    session = await group.session(notes.session, next_sequence=notes.next)
-                await _Process(self._simulation, node, session, notes).run()
-                if notes.expired:
-                    del self._notes[node.name]
+                    session = await group.session(
+                        journal.session_id, next_sequence=journal.next_sequence
+                    )
+                await _OpenSession(
+                    self._world, clients, self._pending, node, session, journal
+                ).run()
+                if journal.expired:
+                    del self._journals[node.name]
 
 
-class _Process:
-    """What one process does in the session."""
+@dataclass
+class _OpenSession:
+    """The use of one session by one process."""
 
-    def __init__(
-        self,
-        simulation: Simulation,
-        node: SimNode,
-        session: Session[Any, Any, Any],
-        notes: _Notes,
-    ) -> None:
-        self._simulation = simulation
-        self._node = node
-        self._session = session
-        self._notes = notes
-        self._under_way: set[int] = set()
+    world: World
+    clients: Clients
+    pending: PendingCalls
+    node: SimNode
+    session: Session[Any, Any, Any]
+    journal: _Journal
+    in_flight: set[int] = field(default_factory=set[int])
 
     async def run(self) -> None:
-        """Gives commands for as long as the session is there."""
-        simulation, notes, loop = self._simulation, self._notes, asyncio.get_running_loop()
-        while simulation.clients.active and self._node.serving and not notes.expired:
-            together: list[int | None] = [*sorted(notes.unanswered.keys() - self._under_way)]
-            again = len(together)
-            simulation.ledger.counts["given again"] += again
-            together += [None] * simulation.chance.randint(1, _TOGETHER)
-            commands = list(map(self._give, together))
-            if simulation.chance.random() < _UNNOTED:
-                # It is new, so it follows the retries.
-                place = simulation.chance.randint(again, len(commands))
-                commands.insert(place, self._give_unnoted())
-            for command in commands:
-                loop.create_task(command).add_done_callback(self._given)
-            # Virtual time: an application that thinks.
-            await asyncio.sleep(simulation.chance.expovariate(1 / _PAUSE))
+        """Send bursts of commands until the session expires, the node stops or the workload ends."""
+        rng, journal, loop = self.world.rng, self.journal, asyncio.get_running_loop()
+        while self.clients.active and self.node.is_serving and not journal.expired:
+            retries = sorted(journal.unanswered.keys() - self.in_flight)
+            self.world.ledger.counts["session retries"] += len(retries)
+            calls = [self._execute(sequence) for sequence in retries]
+            calls += [self._execute(None) for _ in range(rng.randint(1, _MAX_BURST))]
+            if rng.random() < _UNJOURNALED_RATE:
+                # It is a new command, so it must follow the retries.
+                calls.insert(rng.randint(len(retries), len(calls)), self._execute_unjournaled())
+            for call in calls:
+                loop.create_task(call).add_done_callback(self._on_task_done)
+            await asyncio.sleep(rng.expovariate(1 / _THINK_SECONDS))  # virtual time
 
-    def _given(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         error = task.exception()
         if error is not None and not isinstance(error, GroupTerminated | ClusterLost):
-            self._simulation.failed(error, f"an application at {self._node.name}")
+            self.world.report_error(error, f"the session client of {self.node.name}")
 
-    async def _give(self, number: int | None) -> None:
-        """Gives the command that was noted under a number, or a new one."""
-        notes, new = self._notes, number is None
-        if number is None:
-            number = self._note()
-        command = notes.unanswered[number]
-        self._under_way.add(number)
+    async def _execute(self, sequence: int | None) -> None:
+        """Retry the journaled command with this sequence number, or send a new command for None."""
+        is_new = sequence is None
+        if sequence is None:
+            sequence = self._journal_new_command()
+        request = self.journal.unanswered[sequence]
+        self.in_flight.add(sequence)
         try:
-            with self._simulation.waiting.asking(self._node, f"the answer to {command}"):
-                applied = await self._session.execute(
-                    command.input,
-                    sequence=None if new else number,
-                    timeout=_PATIENCE if new else None,
+            with self.pending.track(self.node, f"executing {request}"):
+                applied = await self.session.execute(
+                    request.input,
+                    sequence=None if is_new else sequence,
+                    timeout=_TIMEOUT if is_new else None,
                 )
         except OutcomeUnknown as error:
-            self._under_way.discard(number)
-            self._simulation.ledger.require(
-                new, Property.SESSION_RESULT_KEPT, f"{self._node.name}: {error}"
+            self.in_flight.discard(sequence)
+            self.world.ledger.require(
+                is_new, Property.SESSION_RESULT_KEPT, f"{self.node.name}: {error}"
             )
         except SessionExpired:
-            self._expired()
+            self._on_expired()
         else:
-            del notes.unanswered[number]
-            self._simulation.clients.done(command, self._node, applied)
+            del self.journal.unanswered[sequence]
+            self.clients.complete_command(request, self.node, applied, in_session=True)
 
-    async def _give_unnoted(self) -> None:
-        """Gives a command that it can do without, and so notes nothing of it. It is the same each time: if
-        the next process used its number again, it would be told what this one did."""
-        clients = self._simulation.clients
-        command = clients.errand(Map.Remove(KEYS[0]))
+    async def _execute_unjournaled(self) -> None:
+        """Send a command without journaling it.
+
+        It is always the same command. If the next process reused its sequence number, that process
+        would get the cached result of this one, and the checks would notice.
+        """
+        request = self.clients.begin_command(Map.Remove(KEYS[0]))
         try:
-            applied = await self._session.execute(command.input, timeout=_PATIENCE)
+            applied = await self.session.execute(request.input, timeout=_TIMEOUT)
         except OutcomeUnknown:
-            clients.forget([command], certain=False)
+            self.clients.abandon([request], rejected=False)
         except SessionExpired:
-            clients.forget([command], certain=False)
-            self._expired()
+            self.clients.abandon([request], rejected=False)
+            self._on_expired()
         else:
-            clients.done(command, self._node, applied)
+            self.clients.complete_command(request, self.node, applied, in_session=True)
 
-    def _note(self) -> int:
-        """Notes a new command, before it is given."""
-        notes, number = self._notes, self._session.next_sequence
-        notes.next = number + 1
-        notes.unanswered[number] = self._simulation.clients.errand()
-        return number
+    def _journal_new_command(self) -> int:
+        """Save a new command in the journal and return its sequence number."""
+        sequence = self.session.next_sequence
+        self.journal.next_sequence = sequence + 1
+        self.journal.unanswered[sequence] = self.clients.begin_command()
+        return sequence
 
-    def _expired(self) -> None:
-        """What had no answer never gets one."""
-        notes = self._notes
-        self._simulation.clients.forget(notes.unanswered.values(), certain=False)
-        notes.unanswered.clear()
-        notes.expired = True
+    def _on_expired(self) -> None:
+        """Abandon the unanswered commands. Their results can no longer be retrieved."""
+        self.clients.abandon(self.journal.unanswered.values(), rejected=False)
+        self.journal.unanswered.clear()
+        self.journal.expired = True

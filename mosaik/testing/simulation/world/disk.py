@@ -1,307 +1,214 @@
-"""A simulated disk: what a process wrote on it outlives the process, as far as it was synced.
+"""A simulated disk, and the storage engine that a process uses to access it.
 
-The engine is the one of `mosaik.storage.backends.memory`; everything above it is what ships: plans, seals, identity,
-watermark and recovery (`EngineStore`). The watermark lies in a real file, in a directory that the
-system keeps in memory.
+Data that was synced survives a crash. The engine keeps its data in memory. The layers above it are
+production code: batching, checksums, ownership, the watermark and crash recovery. The watermark is a
+real file in the scratch directory.
 """
 
 from __future__ import annotations
 
 import errno
-import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from mosaik.errors import (
-    CorruptEntry,
-    MosaikError,
-    StorageError,
-    StorageFull,
-    StoragePoisoned,
-    StorageUnavailable,
-)
-from mosaik.primitives.hard_state import WriteBatch
+from mosaik.errors import CorruptEntry, StorageFull, StoragePoisoned, StorageUnavailable
 from mosaik.storage.backends.memory import MemoryEngine
-from mosaik.storage.contract import Capability, Description, GroupLog, LogIdentity, SyncMode
+from mosaik.storage.contract import Capability, Description, SyncMode
 from mosaik.storage.engine import Change
 from mosaik.storage.store.format.metadata import STORE_KEY
-from mosaik.storage.store.log import EngineLog
-from mosaik.storage.store.ownership import claim
-from mosaik.storage.store.state import LogSlot
-from mosaik.storage.store.store import EngineStore
-from mosaik.testing.simulation.checks.store import PlainStore
+from mosaik.testing.simulation.checks import PlainStore
 
-if TYPE_CHECKING:
-    from mosaik.testing.simulation.world.node import SimNode
+__all__ = ["NORMAL_COMMIT_SECONDS", "DiskData", "DiskImage", "SimDisk", "SimEngine"]
 
-__all__ = ["Image", "Rows", "SimDisk", "SimEngine", "SimEnvironment", "groups_on"]
+#: The minimum and maximum duration of a commit on a healthy disk, in virtual seconds.
+NORMAL_COMMIT_SECONDS: Final = (0.001, 0.008)
 
 _CAPABILITIES: Final = frozenset(
     {Capability.KILL_SAFE, Capability.POWER_SAFE, Capability.CORRUPTION_DETECTING}
 )
 
 
-class Rows(MemoryEngine):
-    """What is durable.
+class DiskData(MemoryEngine):
+    """The durable segments and metadata on a disk.
 
     Attributes:
-        commits: how many transactions reached it.
+        commits: Number of transactions that reached the disk.
     """
 
     def __init__(self, url: str) -> None:
         super().__init__(url)
         self.commits = 0
-        #: What a row was before it rotted, by what it is now.
-        self._whole: dict[bytes, bytes] = {}
+        #: The original content of each corrupt segment, by its current content.
+        self._originals: dict[bytes, bytes] = {}
 
     def commit(self, changes: Sequence[Change]) -> None:
         super().commit(changes)
         self.commits += 1
 
-    def copy(self) -> Rows:
-        """The same, as it is now."""
-        twin = Rows(self._url)
-        twin._metas, twin._logs, twin._whole = dict(self._metas), {}, dict(self._whole)
+    def copy(self) -> DiskData:
+        """Return an independent copy."""
+        copy = DiskData(self._url)
+        copy._metas, copy._logs, copy._originals = dict(self._metas), {}, dict(self._originals)
         for key, log in self._logs.items():
             for first in log.first_indexes:
-                twin._logs.setdefault(key, type(log)()).put(first, log.blobs[first])
-        return twin
+                copy._logs.setdefault(key, type(log)()).put(first, log.blobs[first])
+        return copy
 
-    def spoil(self, log: bytes, first: int, rot: Callable[[bytes], bytes]) -> None:
-        """Puts something else in the place of a row. A bit that flips twice heals nothing."""
+    def corrupt(self, log: bytes, first: int, mutate: Callable[[bytes], bytes]) -> None:
+        """Replace a segment with a mutated copy. A second mutation never restores the original."""
         blob = self._logs[log].blobs[first]
-        whole = self._whole.get(blob, blob)
-        while (spoilt := rot(blob)) == whole:
+        original = self._originals.get(blob, blob)
+        while (mutated := mutate(blob)) == original:
             pass
-        self._whole[spoilt] = whole
-        self._logs[log].put(first, spoilt)
+        self._originals[mutated] = original
+        self._logs[log].put(first, mutated)
 
-    def firsts(self, log: bytes) -> list[int]:
-        """Where the rows of a log begin."""
-        held = self._logs.get(log)
-        return list(held.first_indexes) if held is not None else []
+    def group_logs(self) -> list[bytes]:
+        """Return the keys of all group logs, without the store's own record."""
+        return [key for key in self.logs() if key != STORE_KEY]
+
+    def segment_starts(self, log: bytes) -> list[int]:
+        """Return the first index of each segment of a log."""
+        segments = self._logs.get(log)
+        return list(segments.first_indexes) if segments is not None else []
 
 
-class Image(NamedTuple):
-    """Everything that a disk held at one moment."""
+class DiskImage(NamedTuple):
+    """A point-in-time copy of a disk."""
 
-    rows: Rows
+    data: DiskData
     watermark: bytes | None
     contents: PlainStore | None
 
 
 class SimDisk:
-    """One node's disk.
+    """The disk of one node.
 
     Attributes:
-        rows: what is durable.
-        contents: the log on it as a plain list, kept beside; None while there is no log.
-        fail: decides what becomes of the next commits; None when all is well.
-        full: nothing more fits.
-        volatile: it is no disk but memory, which goes with the process.
+        data: What the engine has stored.
+        contents: The reference model of the log on this disk, or None if there is no log.
+        commit_seconds: Minimum and maximum duration of a commit.
+        sync_failure: If set, commits fail. It returns whether the data reached the disk anyway.
+        full: Whether commits fail for lack of space.
+        volatile: Whether this "disk" is memory, which a crash wipes.
+        corrupted_since_open: Whether data was destroyed since the log was last read back in full.
+        corrupted_since_wipe: Whether data was destroyed since the disk was last empty.
+        has_failed_commit: Whether a commit has failed since the disk was last empty.
+        last_before_rollback: The last index before the latest rollback. The node may have
+            acknowledged entries up to it.
     """
 
     def __init__(self, name: str, directory: Path) -> None:
         self.name: Final = name
-        self.directory: Final = directory / name
-        self.directory.mkdir()
-        self.rows = Rows(f"sim://{name}")
+        self.url: Final = f"sim://{name}"
+        (directory / name).mkdir()
+        self.watermark: Final = directory / name / "mosaik.watermark"
+        self.data = DiskData(self.url)
         self.contents: PlainStore | None = None
-        self.fail: Callable[[], bool] | None = None
+        self.commit_seconds = NORMAL_COMMIT_SECONDS
+        self.sync_failure: Callable[[], bool] | None = None
         self.full = self.volatile = False
-        #: Somebody destroyed data on it since the store was last opened; and since it was last empty.
-        self.tampered = self.spoilt = False
-        #: A commit has failed on it.
-        self.failed = False
-        #: Up to where it once held the log, and confirmed it perhaps, before it was rolled back.
-        self.owes = 0
-
-    @property
-    def watermark(self) -> Path:
-        return self.directory / "mosaik.watermark"
+        self.corrupted_since_open = self.corrupted_since_wipe = False
+        self.has_failed_commit = False
+        self.last_before_rollback = 0
 
     def wipe(self) -> None:
-        """Everything is gone."""
-        self.rows = Rows(f"sim://{self.name}")
+        """Erase the disk and clear its faults."""
+        self.data = DiskData(self.url)
         self.contents = None
         self.watermark.unlink(missing_ok=True)
-        self.full, self.fail = False, None
-        self.tampered, self.spoilt, self.failed, self.owes = False, False, False, 0
+        self.full, self.sync_failure = False, None
+        self.corrupted_since_open = self.corrupted_since_wipe = False
+        self.has_failed_commit = False
+        self.last_before_rollback = 0
 
-    def image(self) -> Image:
-        """A copy of all that is on it."""
-        mark = self.watermark.read_bytes() if self.watermark.exists() else None
+    def image(self) -> DiskImage:
+        """Return a copy of everything on the disk."""
+        watermark = self.watermark.read_bytes() if self.watermark.exists() else None
         contents = self.contents.copy() if self.contents is not None else None
-        return Image(self.rows.copy(), mark, contents)
+        return DiskImage(self.data.copy(), watermark, contents)
 
-    def roll_back(self, image: Image) -> None:
-        """Puts back what was there at an earlier moment."""
-        self.owes = self.contents.last if self.contents is not None else 0
-        self.rows = image.rows.copy()
+    def roll_back(self, image: DiskImage) -> None:
+        """Restore an earlier image, including its watermark."""
+        self.last_before_rollback = self.contents.last if self.contents is not None else 0
+        self.data = image.data.copy()
         self.contents = image.contents.copy() if image.contents is not None else None
         self.watermark.unlink(missing_ok=True)
         if image.watermark is not None:
             self.watermark.write_bytes(image.watermark)
-        self.tamper()
+        self.mark_corrupted()
 
-    def lose_commits(self, earlier: Rows) -> None:
-        """The engine goes back to an earlier state, and the watermark stays."""
-        self.rows = earlier
-        self.tamper()
+    def lose_writes(self, earlier: DiskData) -> None:
+        """Restore earlier engine data but keep the current watermark."""
+        self.data = earlier
+        self.mark_corrupted()
 
-    def tamper(self) -> None:
-        """Somebody destroys data on it."""
-        self.tampered = self.spoilt = True
+    def mark_corrupted(self) -> None:
+        """Record that a fault destroyed data on this disk."""
+        self.corrupted_since_open = self.corrupted_since_wipe = True
 
-    def may_have_done(self, error: BaseException) -> bool:
-        """Whether it can be the cause of what ended a group. Nothing else is here: machines do not fail, and
-        the core asks for no batch that does not fit."""
+    def can_explain(self, error: BaseException) -> bool:
+        """Return whether a fault on this disk explains an error that terminated the group.
+
+        Any other error is a bug: the state machine never fails, and the core writes only valid batches.
+        """
         if isinstance(error, CorruptEntry):
-            return self.spoilt
-        return isinstance(error, StorageFull | StoragePoisoned) and self.failed
-
-    def remove(self) -> None:
-        """The simulation is over."""
-        shutil.rmtree(self.directory, ignore_errors=True)
+            return self.corrupted_since_wipe
+        return isinstance(error, StorageFull | StoragePoisoned) and self.has_failed_commit
 
 
 class SimEngine:
-    """Implements `Engine` on a disk, for one process."""
+    """An `Engine` that gives one process access to a `SimDisk`."""
 
     def __init__(self, disk: SimDisk) -> None:
         self._disk = disk
-        self._rows: Rows | None = disk.rows
+        self._data: DiskData | None = disk.data
 
     def kill(self) -> None:
-        """The process is gone: whatever still holds this reaches nothing."""
-        self._rows = None
+        """Detach from the disk because the process crashed. Every later call fails."""
+        self._data = None
 
-    def _alive(self) -> Rows:
-        if self._rows is None:
-            raise StorageUnavailable(f"the process that opened {self._disk.name} is gone")
-        return self._rows
+    def _attached(self) -> DiskData:
+        if self._data is None:
+            raise StorageUnavailable(f"the process that opened {self._disk.name} has exited")
+        return self._data
 
     def sync(self) -> None:
-        """What is read is durable."""
+        """Do nothing. Everything that can be read is already durable."""
 
     def logs(self) -> list[bytes]:
-        return self._alive().logs()
+        return self._attached().logs()
 
     def meta(self, log: bytes) -> bytes | None:
-        return self._alive().meta(log)
+        return self._attached().meta(log)
 
     def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
-        return self._alive().segments(log, first, last, limit)
+        return self._attached().segments(log, first, last, limit)
 
     def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
-        return self._alive().last_segment(log)
+        return self._attached().last_segment(log)
 
     def commit(self, changes: Sequence[Change]) -> None:
-        rows, disk = self._alive(), self._disk
-        disk.failed = disk.failed or disk.full or disk.fail is not None
+        data, disk = self._attached(), self._disk
+        disk.has_failed_commit |= disk.full or disk.sync_failure is not None
         if disk.full:
-            raise StorageFull("no space left", url=f"sim://{disk.name}")
-        if disk.fail is None:
-            rows.commit(changes)
-        elif disk.fail():
-            rows.commit(changes)
-            raise OSError(errno.EIO, "the sync failed; what it was for is on the disk")
+            raise StorageFull("no space left", url=disk.url)
+        if disk.sync_failure is None:
+            data.commit(changes)
+        elif disk.sync_failure():
+            data.commit(changes)
+            raise OSError(errno.EIO, "sync failed, but the data reached the disk")
         else:
-            raise OSError(errno.EIO, "the sync failed; what it was for is not on the disk")
+            raise OSError(errno.EIO, "sync failed, and the data did not reach the disk")
 
     def describe(self) -> Description:
         return Description(
-            url=f"sim://{self._disk.name}",
+            url=self._disk.url,
             engine="simulated",
             sync=SyncMode.FULL,
             capabilities=frozenset() if self._disk.volatile else _CAPABILITIES,
         )
 
     def close(self) -> None:
-        self._rows = None
-
-
-class SimEnvironment(EngineStore):
-    """The shipped environment, which tells an observer what became durable.
-
-    Attributes:
-        opened: its log was opened. From then on the watermark can be made to say all that the log holds.
-    """
-
-    def __init__(self, disk: SimDisk, node: SimNode) -> None:
-        url = f"sim://{disk.name}"
-        engine = SimEngine(disk)
-        record, watermark = claim(engine, node.peer, url, SyncMode.FULL, disk.watermark)
-        assert watermark is not None
-        super().__init__(
-            engine,
-            key=url,
-            url=url,
-            record=record,
-            watermark=watermark,
-            released=lambda _: watermark.close(),
-        )
-        self.disk: Final = disk
-        self._sim_engine = engine
-        self._sim_watermark = watermark
-        self._descriptor: Final = watermark._descriptor  # pyright: ignore[reportPrivateUsage]  # a disk sees it
-        self.node: Final = node
-        self.opened = False
-        node.simulation.durable.pop(self._descriptor, None)  # of whoever had this number before
-
-    def log(
-        self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None
-    ) -> EngineLog[Any]:
-        try:
-            log: EngineLog[Any] = super().log(identity, decode)
-        except CorruptEntry as error:
-            self.node.called_damaged(error)
-            raise
-        self.node.opened(self, log)
-        self.opened = True
-        return log
-
-    def commit(self, batches: Sequence[tuple[GroupLog[Any], WriteBatch[Any]]]) -> None:
-        for _, batch in batches:
-            self.node.writing(batch)
-        landed = self.disk.rows.commits
-        try:
-            super().commit(batches)
-        except StorageError as error:
-            cause = error.__cause__
-            if cause is not None and not isinstance(cause, OSError | MosaikError):
-                self.node.simulation.failed(cause, f"the store of {self.node.name}")
-            raise
-        finally:
-            if self.disk.rows.commits > landed:
-                for _, batch in batches:
-                    self.node.written(batch)
-
-    def first_corrupt(self, identity: LogIdentity, index: int) -> int:
-        """Asked by whoever met damage: there has to be some."""
-        self.node.called_damaged(CorruptEntry(index, "it is asked of others"), since_empty=True)
-        return super().first_corrupt(identity, index)
-
-    def delete_log(self, slot: LogSlot) -> None:
-        landed = self.disk.rows.commits
-        try:
-            super().delete_log(slot)
-        finally:
-            if self.disk.rows.commits > landed:
-                self.disk.contents = None  # also where the process does not live to hear of it
-
-    def kill(self, *, machine: bool) -> None:
-        """The process is gone, and closed nothing; if the machine is, too, so is what was not synced."""
-        self._sim_engine.kill()
-        if self._sim_watermark._descriptor < 0:  # pyright: ignore[reportPrivateUsage]  # as above
-            return  # it was closed, and its number may be somebody else's by now
-        durable = self.node.simulation.durable.pop(self._descriptor, None)
-        self._sim_watermark.close()
-        if machine and durable is not None:
-            self.disk.watermark.write_bytes(durable)
-
-
-def groups_on(rows: Rows) -> list[bytes]:
-    """The keys of the logs on a disk."""
-    return [key for key in rows.logs() if key != STORE_KEY]
+        self._data = None

@@ -1,15 +1,16 @@
-"""An event loop of its own for each simulated process, all of them driven by one scheduler.
+"""One asyncio event loop per simulated process, all driven by one scheduler.
 
 Theory of operation
 -------------------
-The shipped code runs on asyncio and asks it for three things: to call something soon, to call something
-at a time, and what time it is. A `VirtualLoop` answers from a `Scheduler`. Since every process has a loop
-of its own, its clock may go wrong without the others', it can be frozen, and it can die as a process dies:
-in the middle of whatever it did, with nothing called afterwards.
+The library needs three things from asyncio: to run a callback soon, to run it at a given time, and
+to read the time. `VirtualLoop` implements them with a `Scheduler`. Each process has its own loop,
+so its clock can drift independently, it can be paused, and it can be killed at any point without
+running another callback.
 
-What a dead process leaves are tasks that will never go on. Python would run their ``finally`` blocks whenever
-it collects them, at some other point in each run; `die` does it at once. Nothing of it reaches anybody: the
-loop takes no calls any more, the links are cut before, and the disk does not know the process any longer.
+A killed process leaves tasks that will never resume. Python would run their `finally` blocks during
+garbage collection, at a nondeterministic time, so `kill` runs them immediately. They have no
+visible effect: the loop accepts no more callbacks, and the process has already been detached from
+its links and its disk.
 """
 
 from __future__ import annotations
@@ -28,24 +29,25 @@ __all__ = ["VirtualLoop"]
 
 T = TypeVar("T")
 
-#: Virtual seconds that something takes which is done off the loop.
-_THREAD_HOP: Final = 0.0005
-#: A timer that is early by less has not to be set again …
+#: The duration of a `run_in_executor` call, in virtual seconds.
+_EXECUTOR_SECONDS: Final = 0.0005
+#: A timer that fires less than this many seconds early counts as due.
 _RESOLUTION: Final = 1e-9
-#: … and waits at least so long when it is.
-_TICK: Final = 1e-6
+#: The minimum delay of a timer that is not yet due, in seconds.
+_MIN_DELAY: Final = 1e-6
 
 
 class VirtualLoop(asyncio.AbstractEventLoop):
-    """One process's event loop.
+    """The event loop of one simulated process.
 
     Args:
-        scheduler: drives it.
-        owner: whose loop it is, for those who ask the running loop.
-        failed: is called with an exception that nobody caught.
+        scheduler: The scheduler that drives it.
+        owner: The node that runs the process. Code under test reaches it through the running loop.
+        on_error: Called with each unhandled exception and its description.
 
     Attributes:
-        wall_ms: what the process's calendar clock shows at virtual time 0.
+        wall_offset_ms: The process's wall-clock time when its monotonic clock is 0.
+        dead: Whether the process has been killed.
     """
 
     def __init__(
@@ -53,33 +55,35 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         scheduler: Scheduler,
         owner: Any,
         *,
-        failed: Callable[[BaseException | None, str], None],
+        on_error: Callable[[BaseException | None, str], None],
     ) -> None:
         self.scheduler: Final = scheduler
         self.owner: Final = owner
-        self.wall_ms = 0
+        self.wall_offset_ms = 0
         self.dead = False
-        self._failed = failed
-        self._frozen: list[Callable[[], None]] | None = None
+        self._on_error = on_error
+        self._deferred: list[Callable[[], None]] | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}
-        #: Its clock: at virtual time ``_since`` it showed ``_shown``, and goes at ``_rate``.
-        self._since, self._shown, self._rate = scheduler.now, scheduler.now, 1.0
+        #: The monotonic clock read `_base_time` at virtual time `_base_now`, and runs at `_rate`.
+        self._base_now, self._base_time, self._rate = scheduler.now, scheduler.now, 1.0
 
-    # -- its clocks ---------------------------------------------------------------------------------
+    # -- clocks
+    # -------------------------------------------------------------------------------------
 
     def time(self) -> float:
-        return self._shown + (self.scheduler.now - self._since) * self._rate
+        return self._base_time + (self.scheduler.now - self._base_now) * self._rate
 
-    def drift(self, rate: float) -> None:
-        """From now on its clock goes at this rate."""
-        self._shown, self._since = self.time(), self.scheduler.now
+    def set_clock_rate(self, rate: float) -> None:
+        """Change the speed of the process's clocks. A rate of 1.0 is correct."""
+        self._base_time, self._base_now = self.time(), self.scheduler.now
         self._rate = rate
 
-    def calendar_ms(self) -> int:
-        """What its calendar clock shows, in milliseconds."""
-        return self.wall_ms + int(self.time() * 1000)
+    def wall_ms(self) -> int:
+        """Return the process's wall-clock time in milliseconds since 1970."""
+        return self.wall_offset_ms + int(self.time() * 1000)
 
-    # -- calling ------------------------------------------------------------------------------------
+    # -- callbacks
+    # ----------------------------------------------------------------------------------
 
     def call_soon(  # type: ignore[override]  # typeshed ties the arguments to the callback
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
@@ -111,81 +115,81 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
         handle = asyncio.TimerHandle(when, callback, args, self, context)
-        self._set(handle)
+        self._schedule_timer(handle)
         return handle
 
-    def _set(self, handle: asyncio.TimerHandle) -> None:
+    def _schedule_timer(self, handle: asyncio.TimerHandle) -> None:
         if not self.dead:
             seconds = (handle.when() - self.time()) / self._rate
-            # What is not yet due must find that time has passed, however little of it was left.
+            # The delay must be large enough to advance the floating-point clock.
             self.scheduler.after(
-                max(_TICK, seconds) if seconds > 0 else 0.0, partial(self._due, handle)
+                max(_MIN_DELAY, seconds) if seconds > 0 else 0.0, partial(self._on_timer, handle)
             )
 
-    def _due(self, handle: asyncio.TimerHandle) -> None:
+    def _on_timer(self, handle: asyncio.TimerHandle) -> None:
         if handle.cancelled():
             return
         if handle.when() - self.time() > _RESOLUTION:
-            self._set(handle)  # the clock has slowed down meanwhile
+            self._schedule_timer(handle)  # the clock has slowed down since the timer was set
         else:
             self._run(handle)
 
     def _run(self, handle: asyncio.Handle) -> None:
         if self.dead or handle.cancelled():
             return
-        if self._frozen is not None:
-            self._frozen.append(partial(self._run, handle))
+        if self._deferred is not None:
+            self._deferred.append(partial(self._run, handle))
             return
-        before = self._enter()
+        previous = self._enter()
         try:
             handle._run()
         finally:
-            self._leave(before)
+            self._leave(previous)
 
     def deliver(self, event: Callable[[], None]) -> None:
-        """Something reaches the process from outside, at once or when it goes on; never when it is dead."""
-        if self._frozen is not None:
-            self._frozen.append(partial(self.deliver, event))
+        """Run an external event in this process: now, on resume if it is paused, or never if it is dead."""
+        if self._deferred is not None:
+            self._deferred.append(partial(self.deliver, event))
         elif not self.dead:
-            before = self._enter()
+            previous = self._enter()
             try:
                 event()
             finally:
-                self._leave(before)
+                self._leave(previous)
 
     @contextmanager
-    def running(self) -> Generator[None]:
-        """Whoever asks for the running loop gets this one."""
-        told, before = _get_running_loop(), self._enter()
+    def as_running(self) -> Generator[None]:
+        """Make this the running asyncio loop for the duration of the block."""
+        outer_loop, previous = _get_running_loop(), self._enter()
         try:
             yield
         finally:
-            self._leave(before)
-            if before is None:
-                self.scheduler.running = None
-                _set_running_loop(told)
+            self._leave(previous)
+            if previous is None:
+                self.scheduler.registered_loop = None
+                _set_running_loop(outer_loop)
 
-    def _enter(self) -> VirtualLoop | None:
-        """What is done from now on is done in this process; answers in which one it was until then."""
+    def _enter(self) -> asyncio.AbstractEventLoop | None:
+        """Switch to this process, and return the loop of the process that was executing."""
         scheduler = self.scheduler
-        before, scheduler.inside = scheduler.inside, self
-        # To tell asyncio costs a system call, which for everything that ever happens is a sixth of all time.
-        # So it hears of a process only when another one's turn comes.
-        if scheduler.running is not self:
-            scheduler.running = self
+        previous, scheduler.current_loop = scheduler.current_loop, self
+        # Registering a loop with asyncio costs a system call, which would add up to a sixth of the
+        # run time. It is therefore done only when the process changes.
+        if scheduler.registered_loop is not self:
+            scheduler.registered_loop = self
             _set_running_loop(self)
-        return before
+        return previous
 
-    def _leave(self, before: VirtualLoop | None) -> None:
-        self.scheduler.inside = before
-        if before is not None and before is not self:
-            self.scheduler.running = before
-            _set_running_loop(before)
+    def _leave(self, previous: asyncio.AbstractEventLoop | None) -> None:
+        self.scheduler.current_loop = previous
+        if previous is not None and previous is not self:
+            self.scheduler.registered_loop = previous
+            _set_running_loop(previous)
 
     def run_in_executor(  # type: ignore[override]  # as above
         self, executor: Any, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
-        """What blocks takes a moment of virtual time, and is done by the time it ends."""
+        """Run a blocking function after a short virtual delay, without a thread."""
         del executor
         future: asyncio.Future[T] = self.create_future()
 
@@ -194,10 +198,10 @@ class VirtualLoop(asyncio.AbstractEventLoop):
                 return
             try:
                 future.set_result(func(*args))
-            except Exception as error:  # noqa: BLE001  # it is handed to whoever asked
+            except Exception as error:  # noqa: BLE001  # passed on to the caller
                 future.set_exception(error)
 
-        self.call_later(_THREAD_HOP, work)
+        self.call_later(_EXECUTOR_SECONDS, work)
         return future
 
     # -- tasks --------------------------------------------------------------------------------------
@@ -216,44 +220,45 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             coro, loop=self, name=None if name is None else str(name), context=context
         )
         if self.dead:
-            _end(task)
+            _unwind(task)
         else:
             self._tasks[task] = None
-            task.add_done_callback(self._forget)
+            task.add_done_callback(self._on_task_done)
         return task
 
-    def _forget(self, task: asyncio.Task[Any]) -> None:
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.pop(task, None)
 
-    # -- its life -----------------------------------------------------------------------------------
+    # -- process control
+    # ----------------------------------------------------------------------------
 
-    def freeze(self) -> None:
-        """Stops the process, as SIGSTOP does: what happens meanwhile waits."""
-        if self._frozen is None:
-            self._frozen = []
+    def pause(self) -> None:
+        """Pause the process, as SIGSTOP does. Its events are queued until `resume`."""
+        if self._deferred is None:
+            self._deferred = []
 
-    def thaw(self) -> None:
-        """Lets it go on."""
-        waiting, self._frozen = self._frozen or [], None
-        for event in waiting:
+    def resume(self) -> None:
+        """Resume the process if it is paused."""
+        deferred, self._deferred = self._deferred or [], None
+        for event in deferred:
             self.scheduler.soon(event)
 
     @property
-    def frozen(self) -> bool:
-        return self._frozen is not None
+    def is_paused(self) -> bool:
+        return self._deferred is not None
 
-    def die(self) -> None:
-        """Nothing is called any more."""
+    def kill(self) -> None:
+        """Kill the process. Its tasks are unwound, and no further callback runs."""
         self.dead = True
-        self._frozen = None
-        with self.running():
+        self._deferred = None
+        with self.as_running():
             for task in list(self._tasks):
-                _end(task)
+                _unwind(task)
         self._tasks.clear()
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         if not self.dead:
-            self._failed(context.get("exception"), str(context.get("message")))
+            self._on_error(context.get("exception"), str(context.get("message")))
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         self.call_exception_handler(context)
@@ -268,14 +273,14 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         return False
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """It stays in the scheduler until its time comes, and does nothing then."""
+        """Do nothing. A cancelled timer stays in the scheduler and is skipped when it is due."""
 
 
-def _end(task: asyncio.Task[Any]) -> None:
-    """Unwinds a task that will never go on."""
-    task._log_destroy_pending = False  # type: ignore[attr-defined]  # it is meant to be left pending
+def _unwind(task: asyncio.Task[Any]) -> None:
+    """Run the `finally` blocks of a task that will never resume."""
+    task._log_destroy_pending = False  # type: ignore[attr-defined]  # it stays pending on purpose
     coroutine: Any = task.get_coro()
     for _ in range(100):
-        with suppress(RuntimeError):  # a ``finally`` that awaits: it gets as far as the next one
+        with suppress(RuntimeError):  # a `finally` block awaited, so close the coroutine again
             coroutine.close()
             return

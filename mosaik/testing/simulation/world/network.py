@@ -1,8 +1,9 @@
-"""The wires between simulated processes: slow, cut, and broken off.
+"""The simulated network, with delays, partitions and connection resets.
 
-Links are what the transport promises: ordered, and all or nothing until they break. A cut holds back what was
-sent, as TCP does, and hands it over when it heals. Messages of consensus are the exception: its protocol
-is meant to stand networks that lose, double and overtake, so they are, at the rates of `NetworkQuality`.
+A link has the guarantees of the transport contract: it delivers complete frames in order until it
+breaks. A partition buffers frames, as TCP does, and delivers them when it heals. Raft messages are
+the exception. Raft must tolerate loss, duplication and reordering, so these are injected at the
+rates in `NetworkQuality`.
 """
 
 from __future__ import annotations
@@ -11,7 +12,6 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import Callable, Container, Iterable
-from dataclasses import dataclass
 from functools import partial
 from itertools import product
 from typing import Final, NamedTuple
@@ -19,110 +19,96 @@ from typing import Final, NamedTuple
 from mosaik.errors import DialError
 from mosaik.groups.bonds.wire import PROTOCOL as BONDS
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.testing.simulation.scenario import RELIABLE
 from mosaik.testing.simulation.world.loop import VirtualLoop
 from mosaik.testing.simulation.world.scheduler import Scheduler
 from mosaik.transport.contract import CloseReason, Link
 from mosaik.transport.link import BaseLink
 
-__all__ = ["PERFECT", "NetworkQuality", "SimTransport", "Wires"]
+__all__ = ["SimNetwork", "SimTransport"]
 
-#: What a message of consensus begins with on a bond: an array, whose first element is its number.
-_RAFT: Final = 6
-#: Virtual seconds between attempts to reach somebody who does not answer.
-_KNOCK_EVERY: Final = 0.25
-
-
-@dataclass(frozen=True)
-class NetworkQuality:
-    """How bad the wires are.
-
-    Attributes:
-        seconds: range of the ordinary delay.
-        loss, duplicate: shares of consensus messages that vanish, or come twice.
-        overtaken: share of them that take up to ``late`` seconds longer than what was sent after them.
-    """
-
-    seconds: tuple[float, float] = (0.0005, 0.005)
-    loss: float = 0.0
-    duplicate: float = 0.0
-    overtaken: float = 0.0
-    late: float = 0.5
+#: The tag of a Raft message on a bond. A frame is a MessagePack array whose first element is the
+#: tag.
+_RAFT_TAG: Final = 6
+#: Virtual seconds between retransmissions to a peer that does not respond.
+_RETRY_SECONDS: Final = 0.25
 
 
-PERFECT: Final = NetworkQuality()
-
-
-class _Closing(NamedTuple):
+class _CloseFrame(NamedTuple):
     code: int
     reason: str
     died: bool
 
 
-class Wires:
-    """Who can reach whom, and how.
+class SimNetwork:
+    """The connectivity and the delays between all peers.
 
     Attributes:
-        listening: by address.
-        cut: ``(from, to)``: nothing passes in this direction.
-        slow: seconds that a peer's every frame takes longer.
+        listening: The transports that accept connections, by address.
+        blocked: The `(sender, receiver)` pairs that a partition separates.
+        extra_delay: By peer: seconds that are added to every frame from or to it.
+        links: All open link ends. It is a dictionary because iteration order must be deterministic.
     """
 
-    def __init__(self, scheduler: Scheduler, chance: random.Random) -> None:
+    def __init__(self, scheduler: Scheduler, rng: random.Random) -> None:
         self.scheduler: Final = scheduler
-        self.chance: Final = chance
-        self.quality = PERFECT
+        self.rng: Final = rng
+        self.quality = RELIABLE
         self.listening: dict[str, SimTransport] = {}
-        self.cut: set[tuple[bytes, bytes]] = set()
-        self._cuts: dict[int, set[tuple[bytes, bytes]]] = {}
-        self.slow: dict[bytes, float] = {}
+        self.blocked: set[tuple[bytes, bytes]] = set()
+        self._partitions: dict[int, set[tuple[bytes, bytes]]] = {}
+        self.extra_delay: dict[bytes, float] = {}
         self.links: dict[SimLink, None] = {}
         self.serial = 0
 
-    def sever(
+    def partition(
         self, inside: Iterable[bytes], outside: Iterable[bytes], *, one_way: bool
     ) -> Callable[[], None]:
-        """Cuts between two sets of peers; one way: what the inside says is not heard.
+        """Block the traffic between two sets of peers.
+
+        Args:
+            one_way: Block only the traffic from `inside` to `outside`.
 
         Returns:
-            What mends this cut, and no other.
+            A function that heals this partition and leaves the others in place.
         """
-        ways = set(product(inside, outside))
+        directions = set(product(inside, outside))
         if not one_way:
-            ways |= {(other, one) for one, other in ways}
+            directions |= {(other, one) for one, other in directions}
         self.serial += 1
         number = self.serial
-        self._cuts[number] = ways
-        self.cut |= ways
+        self._partitions[number] = directions
+        self.blocked |= directions
 
-        def repair() -> None:
-            if self._cuts.pop(number, None) is not None:
-                self._let_pass()
+        def heal_partition() -> None:
+            if self._partitions.pop(number, None) is not None:
+                self._update_blocked()
 
-        return repair
+        return heal_partition
 
     def heal(self) -> None:
-        """Everything passes again; what was held back arrives."""
-        self._cuts.clear()
-        self._let_pass()
+        """Heal all partitions and deliver the buffered frames."""
+        self._partitions.clear()
+        self._update_blocked()
 
-    def _let_pass(self) -> None:
-        self.cut = set().union(*self._cuts.values())
+    def _update_blocked(self) -> None:
+        self.blocked = set().union(*self._partitions.values())
         for link in list(self.links):
             link.flush()
 
     def delay(self, sender: bytes, receiver: bytes) -> float:
-        """Seconds that a frame takes."""
-        low, high = self.quality.seconds
-        more = self.slow.get(sender, 0.0) + self.slow.get(receiver, 0.0)
-        return low + (high - low) * self.chance.random() + more
+        """Draw the delay of one frame, in virtual seconds."""
+        low, high = self.quality.delay_seconds
+        extra = self.extra_delay.get(sender, 0.0) + self.extra_delay.get(receiver, 0.0)
+        return low + (high - low) * self.rng.random() + extra
 
     def drop(self, link: SimLink) -> None:
-        """A link that has nothing to deliver any more."""
+        """Forget a link end that has nothing left to deliver."""
         self.links.pop(link, None)
 
 
 class SimLink(BaseLink):
-    """One end of a link."""
+    """One end of a simulated connection."""
 
     def __init__(
         self, transport: SimTransport, remote: PeerId, protocol: str, initiator: bool, serial: int
@@ -131,112 +117,112 @@ class SimLink(BaseLink):
         binding = Digest.hash(b"simulated link", serial.to_bytes(8, "big"), *pair)
         super().__init__(remote, protocol, initiator, binding)
         self._transport = transport
-        self._wires = transport.wires
-        self._end_of_pair: SimLink | None = None
-        self._held: deque[bytes | _Closing] = deque()
-        #: When the last ordered frame arrives: the next one does not overtake it.
-        self._last = 0.0
-        self._wires.links[self] = None
+        self._network = transport.network
+        self._other_end: SimLink | None = None
+        self._buffer: deque[bytes | _CloseFrame] = deque()
+        #: The arrival time of the last in-order frame. The next one must not arrive earlier.
+        self._last_arrival = 0.0
+        self._network.links[self] = None
         transport.links[self] = None
 
-    def join(self, other: SimLink) -> None:
-        """Makes this the other end of that one."""
-        self._end_of_pair = other
+    def pair_with(self, other: SimLink) -> None:
+        """Set the other end of this link."""
+        self._other_end = other
 
     @property
     def backlog(self) -> int:
-        """Bytes that a cut holds back."""
-        return sum(len(item) for item in self._held if isinstance(item, bytes))
+        """The number of bytes that are buffered because of a partition."""
+        return sum(len(item) for item in self._buffer if isinstance(item, bytes))
 
     def send(self, frame: bytes) -> None:
-        """Queues a frame. Does nothing on a closed link."""
+        """Queue a frame, unless the link is closed."""
         if self._end is not None:
             return
         self.check_size(frame)
-        wires = self._wires
-        if self.protocol == BONDS and len(frame) > 1 and frame[1] == _RAFT:
-            quality, chance = wires.quality, wires.chance
-            if chance.random() < quality.loss:
+        network = self._network
+        if self.protocol == BONDS and len(frame) > 1 and frame[1] == _RAFT_TAG:
+            quality, rng = network.quality, network.rng
+            if rng.random() < quality.loss:
                 return
-            if chance.random() < quality.duplicate:
-                self._late(frame)
-            if chance.random() < quality.overtaken:
-                self._late(frame)
+            if rng.random() < quality.duplicate:
+                self._send_unordered(frame)
+            if rng.random() < quality.reorder:
+                self._send_unordered(frame)
                 return
-        self._held.append(frame)
+        self._buffer.append(frame)
         self.flush()
 
-    def _late(self, frame: bytes) -> None:
-        """Sends a frame outside of the order, unless the wire is cut."""
-        wires = self._wires
-        if (self._transport.peer, self.remote) not in wires.cut:
-            delay = wires.delay(self._transport.peer, self.remote)
-            delay += wires.quality.late * wires.chance.random()
-            wires.scheduler.after(delay, partial(self._arrive, frame))
+    def _send_unordered(self, frame: bytes) -> None:
+        """Deliver a frame out of order, or drop it if the link is partitioned."""
+        network = self._network
+        if (self._transport.peer, self.remote) not in network.blocked:
+            delay = network.delay(self._transport.peer, self.remote)
+            delay += network.quality.reorder_seconds * network.rng.random()
+            network.scheduler.after(delay, partial(self._arrive, frame))
 
     def close(self, code: int = CloseReason.SUCCESS, reason: str = "") -> None:
-        """Tells the other side why, and ends the link."""
+        """Close the link and send the reason to the other end."""
         if self._end is None:
             self._stopped = True
-            self._held.append(_Closing(code, reason, died=False))
+            self._buffer.append(_CloseFrame(code, reason, died=False))
             self._mark_closed(code, reason, died=False)
             self.flush()
             self._transport.links.pop(self, None)
 
-    def broken(self, *, died: bool) -> None:
-        """This end notices that the link is gone, or that the process at the other end is."""
+    def _on_reset(self, *, died: bool) -> None:
+        """Handle the loss of the connection. `died` means that the remote process exited."""
         if self._end is None:
             self._mark_closed(CloseReason.UNEXPECTED_CLOSE, "the connection was lost", died)
         self._transport.links.pop(self, None)
-        self._wires.drop(self)
+        self._network.drop(self)
 
     def flush(self) -> None:
-        """Puts on the wire what was held back, unless it still is."""
-        wires = self._wires
-        if (self._transport.peer, self.remote) in wires.cut:
+        """Send the buffered frames, unless the link is partitioned."""
+        network = self._network
+        if (self._transport.peer, self.remote) in network.blocked:
             return
-        while self._held:
-            item = self._held.popleft()
-            arrival = wires.scheduler.now + wires.delay(self._transport.peer, self.remote)
-            self._last = max(arrival, self._last)
-            wires.scheduler.at(self._last, partial(self._arrive, item))
+        while self._buffer:
+            item = self._buffer.popleft()
+            arrival = network.scheduler.now + network.delay(self._transport.peer, self.remote)
+            self._last_arrival = max(arrival, self._last_arrival)
+            network.scheduler.at(self._last_arrival, partial(self._arrive, item))
         if self._end is not None:
-            wires.drop(self)
+            network.drop(self)
 
-    def _arrive(self, item: bytes | _Closing) -> None:
-        other = self._end_of_pair
+    def _arrive(self, item: bytes | _CloseFrame) -> None:
+        other = self._other_end
         if other is not None:
             other.deliver(item)
 
-    def deliver(self, item: bytes | _Closing) -> None:
-        """Something arrives from the other end."""
-        self._transport.loop.deliver(partial(self._take, item))
+    def deliver(self, item: bytes | _CloseFrame) -> None:
+        """Pass a frame or a close notification from the other end to this process."""
+        self._transport.loop.deliver(partial(self._receive, item))
 
     def reset(self, *, died: bool) -> None:
-        """The kernel tells this end's process that the link is gone."""
-        self._transport.loop.deliver(partial(self.broken, died=died))
+        """Notify this end's process that the connection was reset."""
+        self._transport.loop.deliver(partial(self._on_reset, died=died))
 
-    def _take(self, item: bytes | _Closing) -> None:
+    def _receive(self, item: bytes | _CloseFrame) -> None:
         if self._end is not None:
             return
-        if isinstance(item, _Closing):
+        if isinstance(item, _CloseFrame):
             self._mark_closed(item.code, item.reason, item.died)
             self._transport.links.pop(self, None)
-            self._wires.drop(self)
+            self._network.drop(self)
             return
         try:
             self._deliver(item)
         except Exception as error:  # noqa: BLE001 - reported by `_handler_failed`, never swallowed
             self._handler_failed(error)
 
-    def vanish(self) -> None:
-        """The process at this end is gone, and its kernel says nothing."""
-        self._end_of_pair, self._held = None, deque()
-        self._wires.drop(self)
+    def discard(self) -> None:
+        """Discard this end without notifying the other, because its process has crashed."""
+        self._other_end, self._buffer = None, deque()
+        self._network.drop(self)
 
     @property
-    def other(self) -> SimLink | None:
-        return self._end_of_pair
+    def other_end(self) -> SimLink | None:
+        return self._other_end
 
 
 def _refuse(link: Link) -> None:
@@ -244,10 +230,10 @@ def _refuse(link: Link) -> None:
 
 
 class SimTransport:
-    """Implements `Transport` for one process."""
+    """The `Transport` of one simulated process."""
 
-    def __init__(self, wires: Wires, loop: VirtualLoop, peer: PeerId) -> None:
-        self.wires: Final = wires
+    def __init__(self, network: SimNetwork, loop: VirtualLoop, peer: PeerId) -> None:
+        self.network: Final = network
         self.loop: Final = loop
         self.peer: Final = peer
         self.address: Final = address_of(peer)
@@ -260,7 +246,7 @@ class SimTransport:
 
     async def start(self, accept: Callable[[Link], None]) -> None:
         self._accept = accept
-        self.wires.listening[self.address] = self
+        self.network.listening[self.address] = self
 
     async def dial(
         self,
@@ -273,70 +259,72 @@ class SimTransport:
     ) -> Link:
         try:
             async with asyncio.timeout(timeout):
-                target = await self._reach(address)
+                target = await self._connect(address)
         except TimeoutError:
             raise DialError(f"{address} did not answer within {timeout:g} s") from None
         if expect is not None and target.peer != expect:
             raise DialError(f"{target.peer.short} answered at {address}, not {expect.short}")
         if target.peer in avoid:
-            raise DialError(f"{target.peer.short} answered at {address}, and is known")
-        self.wires.serial += 1
-        serial = self.wires.serial
+            raise DialError(f"{target.peer.short} answered at {address}, and is already known")
+        self.network.serial += 1
+        serial = self.network.serial
         ours = SimLink(self, target.peer, protocol, True, serial)
-        with target.loop.running():
+        with target.loop.as_running():
             theirs = SimLink(target, self.peer, protocol, False, serial)
-            ours.join(theirs)
-            theirs.join(ours)
+            ours.pair_with(theirs)
+            theirs.pair_with(ours)
             target._accept(theirs)
         return ours
 
-    async def _reach(self, address: str) -> SimTransport:
+    async def _connect(self, address: str) -> SimTransport:
         while True:
-            target = self.wires.listening.get(address)
+            target = self.network.listening.get(address)
             other = target.peer if target is not None else b""
-            ways = (self.peer, other), (other, self.peer)
-            await asyncio.sleep(2 * self.wires.delay(self.peer, other))  # virtual: there and back
-            if target is None or self.wires.listening.get(address) is not target:
-                raise DialError(f"nobody listens at {address}")
-            if not target.loop.frozen and not any(way in self.wires.cut for way in ways):
+            directions = (self.peer, other), (other, self.peer)
+            await asyncio.sleep(2 * self.network.delay(self.peer, other))  # one virtual round trip
+            if target is None or self.network.listening.get(address) is not target:
+                raise DialError(f"nothing is listening at {address}")
+            if not target.loop.is_paused and not any(
+                direction in self.network.blocked for direction in directions
+            ):
                 return target
-            await asyncio.sleep(_KNOCK_EVERY)  # virtual, too
+            await asyncio.sleep(_RETRY_SECONDS)  # virtual time
 
-    def crash(self, *, silent: bool) -> list[SimLink]:
-        """The process is gone.
+    def crash(self, *, power_loss: bool) -> list[SimLink]:
+        """Drop all links because the process has crashed.
 
         Args:
-            silent: with its machine: nobody hears of it.
+            power_loss: The machine stopped too, so its kernel sends no resets.
 
         Returns:
-            the other ends of its links, which do not know yet.
+            The remote ends that are left half-open.
         """
-        self.wires.listening.pop(self.address, None)
-        left: list[SimLink] = []
+        self.network.listening.pop(self.address, None)
+        half_open: list[SimLink] = []
         for link in list(self.links):
-            if (other := link.other) is not None and not silent:
-                delay, peer = self.wires.delay(self.peer, link.remote), link.remote
-                self.wires.scheduler.after(delay, partial(self._reset, peer, other))
+            if (other := link.other_end) is not None and not power_loss:
+                delay, peer = self.network.delay(self.peer, link.remote), link.remote
+                self.network.scheduler.after(delay, partial(self._send_reset, peer, other))
             elif other is not None:
-                left.append(other)
-            link.vanish()
+                half_open.append(other)
+            link.discard()
         self.links.clear()
-        return left
+        return half_open
 
-    def _reset(self, peer: PeerId, other: SimLink) -> None:
-        """The kernel of a process that died closes its sockets, which a cut keeps from being heard."""
-        if (self.peer, peer) in self.wires.cut:
-            self.wires.scheduler.after(_KNOCK_EVERY, partial(self._reset, peer, other))
+    def _send_reset(self, peer: PeerId, other: SimLink) -> None:
+        """Deliver the kernel's reset to a peer, as soon as no partition blocks it."""
+        if (self.peer, peer) in self.network.blocked:
+            self.network.scheduler.after(_RETRY_SECONDS, partial(self._send_reset, peer, other))
         else:
             other.reset(died=True)
 
     async def close(self) -> None:
-        self.wires.listening.pop(self.address, None)
+        self.network.listening.pop(self.address, None)
         for link in list(self.links):
             link.close(CloseReason.GRACEFUL_SHUTDOWN, "the node shut down")
-        await asyncio.sleep(0)  # whoever is told of it hears it before this returns
+        await asyncio.sleep(0)  # lets the close callbacks run before this returns
 
 
 def address_of(peer: PeerId) -> str:
-    """Where a peer listens."""
+    """Return the address at which a peer listens."""
     return f"sim:{peer}"

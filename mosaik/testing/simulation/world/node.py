@@ -1,71 +1,92 @@
-"""One simulated node: its disk, and the process on it that runs what ships."""
+"""A simulated node: a disk, and a process that runs the production code."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Coroutine, Iterable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
-from mosaik.discovery import BootstrapStatus, Discovery
+from mosaik.discovery import BootstrapStatus, Discovery, DiscoveryConfig
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY
-from mosaik.errors import CorruptEntry, MosaikError
-from mosaik.groups import Group, Groups
+from mosaik.errors import MosaikError
+from mosaik.groups import ConsensusConfig, Group, GroupKey, Groups
 from mosaik.groups.bonds.wire import PROTOCOL as BONDS
+from mosaik.groups.config import Observer
 from mosaik.machines import ApplyContext, Map
-from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
-from mosaik.storage.store.log import EngineLog
-from mosaik.testing.simulation.checks import MonitoredNode, PlainStore, Property, monitor
-from mosaik.testing.simulation.world.disk import SimDisk, SimEnvironment
+from mosaik.storage import writer
+from mosaik.testing.simulation.checks import MonitoredNode, PlainStore
+from mosaik.testing.simulation.world.context import RunContext
+from mosaik.testing.simulation.world.disk import SimDisk
 from mosaik.testing.simulation.world.loop import VirtualLoop
 from mosaik.testing.simulation.world.network import SimTransport, address_of
-from mosaik.testing.simulation.world.scheduler import Scheduler
+from mosaik.testing.simulation.world.patches import EPOCH_MS
+from mosaik.testing.simulation.world.store import SimStore
+from mosaik.testing.simulation.world.writer import SimWorker
 from mosaik.transport.contract import CloseReason, Link
 
-if TYPE_CHECKING:
-    from mosaik.testing.simulation.simulation import Simulation
-    from mosaik.testing.simulation.world.writer import SimWorker
+__all__ = ["NodeListener", "RecordingMap", "SimNode"]
 
-__all__ = ["ORDINARY_DISK", "SimNode"]
+_NETWORK_ID: Final = Digest("simulation")
+_GROUP_KEY: Final = GroupKey.from_secret("a simulated group")
+_DISCOVERY_CONFIG: Final = DiscoveryConfig(max_backoff=2.0)
+#: Every node uses this many of the first nodes as its bootstrap peers.
+_BOOTSTRAP_PEERS: Final = 3
 
-#: Range of the seconds that a commit takes.
-ORDINARY_DISK: Final = (0.001, 0.008)
+
+class NodeListener(Protocol):
+    """Callbacks through which the workload and the operator react to the events of a node."""
+
+    async def on_joined(self, node: SimNode, group: Group[Any, Any, Any]) -> None:
+        """Run the application in a process that has just joined the group."""
+        ...
+
+    def on_crashed(self, node: SimNode) -> None:
+        """Handle the exit of the node's process."""
+        ...
+
+    def on_terminated(self, node: SimNode, cause: BaseException | None) -> None:
+        """Handle the termination of the group on the node. `cause` is None if it was requested."""
+        ...
+
+    def on_quarantined(self, node: SimNode) -> None:
+        """Handle the replica's report that its disk was rolled back."""
+        ...
 
 
-class NotingMap(Map[str, int]):
-    """Most commands leave the same map when they are applied twice, and none asks when it was given. So this
-    notes what it is told with each.
+class RecordingMap(Map[str, int]):
+    """A map that records the context of every command that it applies.
 
-    Attributes:
-        told: the context of each command that was applied.
+    The content of the map would not reveal a command that is applied twice or with a wrong timestamp.
     """
 
     def __init__(self) -> None:
         super().__init__(str, int)
-        self.told: list[ApplyContext] = []
+        self.contexts: list[ApplyContext] = []
 
     def apply(self, command: Any, context: ApplyContext) -> Any:
-        self.told.append(context)
+        self.contexts.append(context)
         return super().apply(command, context)
 
     def reset(self) -> None:
-        self.told = []
+        self.contexts = []
         super().reset()
 
 
-class _Here:
-    """The node, as its groups see it (`mosaik.groups._host.HostNode`)."""
+class _SimHost:
+    """The host interface that `Groups` needs. It takes the place of `Network`."""
 
-    def __init__(self, node: SimNode, transport: SimTransport, discovery: Discovery) -> None:
-        self.peer: Final = node.peer_id
-        self.network_id: Final = node.simulation.network_id
+    def __init__(self, transport: SimTransport, discovery: Discovery) -> None:
+        self.peer: Final = transport.peer
+        self.network_id: Final = _NETWORK_ID
         self.durable: Final = True
         self.data_dir: Final[Path | None] = None
         self.storage_url: Final[str | None] = None
         self.consensus: Final[dict[str, Any]] = {}
-        self.handlers: Final[dict[str, Callable[[Link], Any]]] = {}
+        self._handlers: Final[dict[str, Callable[[Link], Any]]] = {}
         self._transport = transport
         self._discovery = discovery
 
@@ -103,257 +124,217 @@ class _Here:
         return await self._transport.dial(address, BONDS, expect=peer, timeout=timeout)
 
     def accept(self, protocol: str, handler: Callable[[Link], Any]) -> None:
-        self.handlers[protocol] = handler
+        self._handlers[protocol] = handler
+
+    def dispatch(self, link: Link) -> None:
+        """Pass an incoming link to the handler of its protocol."""
+        handler = self._handlers.get(link.protocol)
+        if handler is None:
+            link.close(CloseReason.INVALID_PROTOCOL, "unsupported protocol")
+        else:
+            handler(link)
 
 
 class SimNode(MonitoredNode):
-    """A node, up or down.
+    """A node, running or not. The attributes that belong to the process are None while it is down.
 
     Attributes:
-        disk: outlives the process.
-        loop: the process's event loop, while it is up.
-        group: the process's handle of the group.
-        machine: the process's copy of what is replicated.
-        worker: who writes on the disk.
-        left: it left the group for good.
-        closing: its application closes the group, and ends.
-        terminated: the group ended on it by itself, and nobody has looked at it yet.
-        disk_seconds: range of the seconds that a commit takes.
+        disk: The disk, which survives crashes.
+        loop: The event loop of the process.
+        group: The group handle of the process.
+        machine: The state machine of the process.
+        live_store: The store that the process has opened.
+        worker: The writer of that store.
+        observer: Whether the node joins as an observer.
+        closing: Whether the application is closing the group in order to exit.
+        terminated: Whether the group has terminated in the current process.
+        starts: Number of times that the process was started.
     """
 
-    def __init__(self, simulation: Simulation, number: int, directory: Path) -> None:
-        chance = simulation.chance
-        self.secret: Final = SecretKey.from_bytes(chance.randbytes(32))
-        self.peer_id: Final = self.secret.peer
-        self.disk: Final = SimDisk(f"n{number}", directory)
-        super().__init__(f"n{number}", bytes(self.peer_id), PlainStore(b""))
-        self.simulation: Final = simulation
-        self.scheduler: Final[Scheduler] = simulation.scheduler
+    def __init__(
+        self, context: RunContext, listener: NodeListener, name: str, directory: Path
+    ) -> None:
+        self._secret: Final = SecretKey.from_bytes(context.rng.randbytes(32))
+        self.peer_id: Final = self._secret.peer
+        super().__init__(name, bytes(self.peer_id), PlainStore(b""))
+        self.disk: Final = SimDisk(name, directory)
         self.loop: VirtualLoop | None = None
-        self.transport: SimTransport | None = None
         self.group: Group[Any, Any, Any] | None = None
-        self.machine: NotingMap | None = None
+        self.machine: RecordingMap | None = None
+        self.live_store: SimStore | None = None
         self.worker: SimWorker | None = None
-        self.sim_store: SimEnvironment | None = None
-        self.left = False
-        self.terminated = self.closing = False
-        self.disk_seconds = ORDINARY_DISK
-        self.observer = False
+        self.observer = self.closing = self.terminated = False
         self.starts = 0
-        self._calendar_error_ms = chance.randrange(-2000, 2000)
-
-    # -- what it is ---------------------------------------------------------------------------------
+        self._context: Final = context
+        self._listener: Final = listener
+        self._transport: SimTransport | None = None
+        self._clock_error_ms = context.rng.randrange(-2000, 2000)
+        context.addresses.append(address_of(self.peer_id))
 
     @property
-    def up(self) -> bool:
+    def is_up(self) -> bool:
+        """Whether the process is running."""
         return self.loop is not None
 
     @property
-    def serving(self) -> bool:
-        """Its process runs, is not frozen, and its group has not ended."""
+    def is_serving(self) -> bool:
+        """Whether the process is running, is not paused, and has a group that has not terminated."""
         loop, group = self.loop, self.group
-        return loop is not None and group is not None and not loop.frozen and not self.terminated
+        return loop is not None and group is not None and not loop.is_paused and not self.terminated
 
     @property
-    def leading(self) -> bool:
+    def is_leader(self) -> bool:
+        """Whether the replica considers itself the leader."""
         core = self.core
-        return self.up and core is not None and core.view.is_leader
+        return self.is_up and core is not None and core.view.is_leader
 
-    def disk_delay(self) -> float:
-        """Seconds that the next commit takes."""
-        low, high = self.disk_seconds
-        return low + (high - low) * self.simulation.chance.random()
+    @property
+    def configuration(self) -> Configuration:
+        """The configuration that the running replica uses."""
+        assert self.core is not None
+        return self.core.view.configuration
 
-    # -- its process --------------------------------------------------------------------------------
+    @property
+    def applied_index(self) -> int:
+        """The index of the last entry that the running replica has applied."""
+        assert self.group is not None
+        return self.group._driver.applier.applied  # pyright: ignore[reportPrivateUsage]  # the public index lags behind
 
     def start(self) -> None:
-        """Starts the process on whatever the disk holds."""
-        if self.up or self.left:
+        """Start the process on the current disk contents, unless it is already running."""
+        if self.is_up:
             return
-        simulation = self.simulation
+        context = self._context
         self.starts += 1
         if self.starts > 1:
-            simulation.ledger.counts["restarts"] += 1
+            context.ledger.counts["restarts"] += 1
         self.terminated = self.closing = False
-        simulation.note(f"{self.name} starts")
-        loop = self.loop = VirtualLoop(  # type: ignore[abstract]  # it has no sockets and no processes
-            self.scheduler, self, failed=simulation.failed
+        context.trace(f"{self.name} starts")
+        loop = self.loop = VirtualLoop(  # type: ignore[abstract]  # it has no sockets or subprocesses
+            context.scheduler, self, on_error=context.report_error
         )
-        self.set_calendar()
-        loop.call_soon(lambda: loop.create_task(self._main(loop)))
+        self.sync_wall_clock()
+        self.spawn(partial(self._main, loop))
 
-    def set_calendar(self) -> None:
-        """Somebody sets its calendar clock, nearly right, if it is up."""
+    def spawn(self, function: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        """Run a coroutine function as a task of the running process."""
+        loop = self.loop
+        assert loop is not None
+        loop.call_soon(lambda: loop.create_task(function()))
+
+    def sync_wall_clock(self) -> None:
+        """Set the wall clock of a running process to within two seconds of the correct time."""
         if self.loop is not None:
-            self.loop.wall_ms = self.simulation.calendar_ms + self._calendar_error_ms
+            self.loop.wall_offset_ms = EPOCH_MS + self._clock_error_ms
+
+    def open_store(self) -> SimStore:
+        """Open the store on behalf of the running process."""
+        store = self.live_store = SimStore(self._context, self, self.disk)
+        return store
 
     async def _main(self, loop: VirtualLoop) -> None:
-        simulation = self.simulation
-        transport = self.transport = SimTransport(simulation.wires, loop, self.peer_id)
+        transport = self._transport = SimTransport(self._context.network, loop, self.peer_id)
+        addresses = self._context.addresses[:_BOOTSTRAP_PEERS]
         discovery = Discovery(
-            self.secret,
-            simulation.network_id,
+            self._secret,
+            _NETWORK_ID,
             transport,
-            bootstrap=[
-                address_of(node.peer_id) for node in simulation.nodes[:3] if node is not self
-            ],
-            config=simulation.discovery,
+            bootstrap=[address for address in addresses if address != transport.address],
+            config=_DISCOVERY_CONFIG,
         )
-        here = _Here(self, transport, discovery)
-
-        def dispatch(link: Link) -> None:
-            handler = here.handlers.get(link.protocol)
-            if handler is None:
-                link.close(CloseReason.INVALID_PROTOCOL, "nobody here speaks it")
-            else:
-                handler(link)
-
-        here.accept(DISCOVERY, discovery.accept)
-        await transport.start(dispatch)
+        host = _SimHost(transport, discovery)
+        host.accept(DISCOVERY, discovery.accept)
+        await transport.start(host.dispatch)
         await discovery.start()
-        groups = Groups(here)
-        machine = self.machine = NotingMap()
-        stage = groups.with_key(simulation.key).with_state_machine(machine)
-        config = simulation.consensus(observer=self.observer)
-        storage = stage.with_log_storage(f"sim://{self.name}", allow_volatile=self.disk.volatile)
-        group = storage.with_consensus_config(config).join()
-        self.group = group
-        # How a group ended is heard by whoever asks it for something next; here it is heard at once.
-        group._running.task.add_done_callback(partial(self._ended, loop))  # pyright: ignore[reportPrivateUsage]
-        await simulation.applications.run(self, group)
+        groups = Groups(host)
+        machine = self.machine = RecordingMap()
+        group = self.group = (
+            groups.with_key(_GROUP_KEY)
+            .with_state_machine(machine)
+            .with_log_storage(self.disk.url, allow_volatile=self.disk.volatile)
+            .with_consensus_config(self._consensus_config())
+            .join()
+        )
+        # An application sees a termination on its next call. The simulator must see it immediately.
+        group._running.task.add_done_callback(partial(self._on_terminated, loop))  # pyright: ignore[reportPrivateUsage]
+        await self._listener.on_joined(self, group)
 
-    def _ended(self, loop: VirtualLoop, _: object) -> None:
-        """The group ended on this node: it was told to, or it cannot go on."""
-        if self.loop is loop and not self.terminated:
-            self.terminated = True
-            assert self.group is not None
-            error = self.group._running.terminated()  # pyright: ignore[reportPrivateUsage]  # as above
-            self.simulation.terminated(self, error.__cause__)
+    def _consensus_config(self) -> ConsensusConfig:
+        """Return the group's configuration, with timeouts at about a third of the defaults."""
+        scenario = self._context.scenario
+        return ConsensusConfig(
+            heartbeat_interval=0.2,
+            election_timeout=0.7,
+            election_timeout_jitter=0.3,
+            bootstrap_delay=0.5,
+            forward_timeout=1.0,
+            query_timeout=1.0,
+            bootstrap_expect=1 if scenario.split_bootstrap else scenario.initial_voters,
+            max_voters=scenario.max_voters,
+            dead_voter_timeout=6.0,
+            leadership=Observer() if self.observer else None,
+        )
 
-    def crash(self, *, lands: bool | None = None, silent: bool = False) -> None:
-        """Ends the process: what was not written is gone, and the write in flight lands or not.
+    def _on_terminated(self, loop: VirtualLoop, _: object) -> None:
+        if self.loop is not loop or self.terminated:
+            return
+        self.terminated = True
+        assert self.group is not None
+        cause = self.group._running.terminated().__cause__  # pyright: ignore[reportPrivateUsage]  # as above
+        context = self._context
+        reason = "on request" if cause is None else type(cause).__name__
+        context.trace(f"{self.name}: group terminated: {reason}")
+        context.ledger.counts[f"terminated: {reason}"] += 1
+        if cause is not None and not self.disk.can_explain(cause):
+            context.report_error(cause, f"{self.name}: the group terminated")
+        else:
+            self._listener.on_terminated(self, cause)
+
+    def crash(self, *, persist_write: bool | None = None, power_loss: bool = False) -> None:
+        """Kill the process, unless it is already down. Queued writes are lost.
 
         Args:
-            lands: whether it does; decided by chance when not given.
-            silent: the machine goes with it, so that nobody sees its links close.
+            persist_write: Whether the write in flight reaches the disk. Random by default.
+            power_loss: Also stop the machine. Peers then do not see the connections close, and
+                unsynced file contents are lost.
         """
-        loop, transport = self.loop, self.transport
+        loop, transport, context = self.loop, self._transport, self._context
         if loop is None:
             return
-        simulation = self.simulation
         worker, self.worker = self.worker, None
-        writing = worker.writing if worker is not None and not worker.dead else None
-        landed = lands if lands is not None else simulation.chance.random() < 0.5
-        simulation.note(f"{self.name} crashes{', its write lands' if writing and landed else ''}")
-        self.loop = self.transport = None
+        if persist_write is None:
+            persist_write = context.rng.random() < 0.5
+        persists = bool(persist_write and worker and not worker.stopped and worker.in_flight)
+        context.trace(f"{self.name} crashes{', its last write persists' if persists else ''}")
+        self.loop = self._transport = None
         if worker is not None:
-            worker.dead = True
-            if writing and landed and worker.store.poisoned is None:
-                try:
-                    worker.store.commit([(write.log, write.batch) for write in writing])
-                except MosaikError as error:
-                    simulation.note(f"{self.name}'s last write: {error}")
-                except Exception as error:  # noqa: BLE001  # reported as a violation
-                    simulation.failed(error, f"{self.name}'s last write")
-        left = transport.crash(silent=silent) if transport is not None else []
-        if self.sim_store is not None:
-            self.sim_store.kill(machine=silent)
-            simulation.forget_worker(self.sim_store)
-            self.sim_store = None
+            worker.stopped = True
+            if persists and worker.sim_store.poisoned is None:
+                self._persist_last_write(worker)
+        half_open = transport.crash(power_loss=power_loss) if transport is not None else []
+        if self.live_store is not None:
+            self.live_store.kill(power_loss=power_loss)
+            writer.workers.pop(id(self.live_store), None)
+            self.live_store = None
         if self.disk.volatile:
             self.disk.wipe()
         self.core = None
-        loop.die()
+        loop.kill()
         group, self.group, self.machine = self.group, None, None
         if group is not None:
-            group._open = False  # pyright: ignore[reportPrivateUsage]  # a process that is gone forgets nothing
-        simulation.clients.crashed(self)
-        for link in left:
-            # Whoever still holds an end of it hears when the machine is back, or by missed heartbeats.
-            simulation.scheduler.after(
-                simulation.chance.uniform(1.0, 3.0), partial(link.reset, died=False)
-            )
+            group._open = False  # pyright: ignore[reportPrivateUsage]  # avoids the warning about an unclosed group
+        self._listener.on_crashed(self)
+        for link in half_open:
+            # The peer gets a reset when the machine is back, unless its heartbeats time out first.
+            context.scheduler.after(context.rng.uniform(1.0, 3.0), partial(link.reset, died=False))
 
-    # -- what its disk does -------------------------------------------------------------------------
-
-    def open_store(self) -> SimEnvironment:
-        """A process opens the store."""
-        store = self.sim_store = SimEnvironment(self.disk, self)
-        return store
-
-    def opened(self, store: SimEnvironment, log: EngineLog[Any]) -> None:
-        del store
-        known = self.disk.contents
-        if known is not None:
-            self._require_remembered(known, log)
-            if self.disk.tampered and log.last_id.index < known.last:
-                self._require_missed(known, log)
+    def _persist_last_write(self, worker: SimWorker) -> None:
         try:
-            found = PlainStore.read(log)
-        except CorruptEntry:
-            # Opening scans nothing, so that whoever needs the entry finds this out, and not the observer.
-            assert known is not None
-            self.disk.contents = self.store = known.seen_by(log)
-            self.simulation.ledger.counts["opened with damage inside"] += 1
-            self.simulation.note(f"{self.name} opens {self.store}, which is damaged")
-            return
-        if found.suspect:
-            self.simulation.ledger.counts["suspect tails"] += 1
-        if known is not None:
-            # Damage may shorten a log, and never changes it; nor does what peers give back.
-            kept = known if not self.disk.tampered else known.seen_by(log)
-            with self.simulation.judging():
-                self.simulation.ledger.require(
-                    found.same_as(kept),
-                    Property.STORE_CONTRACT,
-                    f"{self.name} opens a store that holds {found}; {known} was written",
-                )
-            found.behind = kept.behind  # peers may give that back, too
-        self.simulation.note(f"{self.name} opens {found}")
-        self.disk.tampered = False
-        self.disk.contents = self.store = found
-
-    def called_damaged(self, error: CorruptEntry, *, since_empty: bool = False) -> None:
-        """Somebody has to have destroyed data on the disk: since it was opened, or since it was empty."""
-        with self.simulation.judging():
-            self.simulation.ledger.require(
-                self.disk.spoilt if since_empty else self.disk.tampered,
-                Property.STORE_CONTRACT,
-                f"{self.name} calls a log damaged that is whole: {error}",
-            )
-
-    def _require_missed(self, known: PlainStore, log: EngineLog[Any]) -> None:
-        """A log that damage made shorter says that something is missing."""
-        with self.simulation.judging():
-            self.simulation.ledger.require(
-                log.suspect is not None,
-                Property.STORE_CONTRACT,
-                f"{self.name} opens a log that ends at {log.last_id.index} and misses nothing; it held {known}",
-            )
-
-    def _require_remembered(self, known: PlainStore, log: EngineLog[Any]) -> None:
-        """Damage to entries changes no vote, and nobody forgets without a write that there was some."""
-        suspect = log.suspect.end if log.suspect is not None else 0
-        with self.simulation.judging():
-            self.simulation.ledger.require(
-                log.hard_state == known.hard_state,
-                Property.STORE_CONTRACT,
-                f"{self.name} opens a store with {log.hard_state}; {known.hard_state} was written",
-            )
-            self.simulation.ledger.require(
-                self.disk.tampered or suspect == known.suspect,
-                Property.STORE_CONTRACT,
-                f"{self.name} opens {known}, and suspects what is up to {suspect}",
-            )
-
-    def writing(self, batch: WriteBatch[Any]) -> None:
-        with self.simulation.judging():
-            monitor.before_write(self.simulation.ledger, self, batch)
-
-    def written(self, batch: WriteBatch[Any]) -> None:
-        with self.simulation.judging():
-            self.store.apply(batch)
-            monitor.after_write(self.simulation.ledger, self, batch)
+            worker.sim_store.commit([(write.log, write.batch) for write in worker.in_flight or ()])
+        except MosaikError as error:
+            self._context.trace(f"{self.name}'s last write: {error}")
+        except Exception as error:  # noqa: BLE001  # reported as a violation
+            self._context.report_error(error, f"{self.name}'s last write")
 
     def __repr__(self) -> str:
-        return f"SimNode({self.name}, {'up' if self.up else 'down'})"
+        return f"SimNode({self.name}, {'up' if self.is_up else 'down'})"

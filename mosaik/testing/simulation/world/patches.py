@@ -1,7 +1,7 @@
-"""What the shipped code asks its surroundings for, answered by the simulation while it runs.
+"""Redirect the library's access to the operating system into the simulation.
 
-The core takes time and chance as arguments. The driver around it asks the system: for the time, for random
-bytes, for a thread to write with, for a store by its URL. All of that is here, and nowhere else.
+The consensus core receives time and randomness as arguments. The runtime around it asks the system
+for the time, random bytes, a writer thread and a store. This module replaces all of those.
 """
 
 from __future__ import annotations
@@ -12,97 +12,80 @@ import random
 import time
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from mosaik.consensus import Consensus
 from mosaik.groups.runtime import lifecycle
-from mosaik.groups.runtime.log import open
+from mosaik.groups.runtime.log import open as log_open
 from mosaik.storage import writer
 from mosaik.storage.contract import Store
-from mosaik.testing.simulation.world.scheduler import Scheduler
-from mosaik.testing.simulation.world.writer import SimWorker
+from mosaik.testing.simulation.world.context import RunContext
+from mosaik.testing.simulation.world.loop import VirtualLoop
 
-__all__ = ["Surroundings", "surrounded"]
+__all__ = ["EPOCH_MS", "patch_system"]
 
-#: What the calendar says when nobody's clock is asked: some day in 2026.
+#: The wall-clock time at virtual time 0, in milliseconds since 1970. It is a day in 2026.
 EPOCH_MS: Final = 1_790_000_000_000
-#: Seconds that some work takes at most between two looks at the stopwatch.
-_WORK: Final = 0.0008
-
-
-class Surroundings(Protocol):
-    """Whoever runs the simulation."""
-
-    @property
-    def scheduler(self) -> Scheduler: ...
-
-    @property
-    def entropy(self) -> random.Random: ...
-
-    @property
-    def tail_entries(self) -> int:
-        """How many of the newest entries are kept in memory."""
-        ...
-
-    @property
-    def core(self) -> Callable[..., Consensus]:
-        """What makes a replica's core."""
-        ...
-
-    def synced(self, descriptor: int) -> None:
-        """What a file holds is durable from now on."""
-        ...
-
-    def open_storage(self, url: str, **_: Any) -> Store:
-        """Opens the store of a node."""
-        ...
+#: The maximum simulated CPU time between two reads of `time.perf_counter`, in seconds.
+_MAX_CPU_SECONDS: Final = 0.0008
 
 
 @contextmanager
-def surrounded(by: Surroundings) -> Generator[None]:
-    """Answers from the simulation until it is left."""
+def patch_system(
+    context: RunContext,
+    *,
+    open_store: Callable[..., Store],
+    create_worker: Callable[[Store], writer.Worker],
+    create_core: Callable[..., Consensus],
+) -> Generator[None]:
+    """Patch the clocks, random sources, `fdatasync` and the given factories until the block exits."""
+    scheduler = context.scheduler
+    cpu_seconds, cpu_rng = 0.0, random.Random(context.entropy.random())
 
-    def seconds() -> float:
-        loop = by.scheduler.inside
-        return loop.time() if loop is not None else by.scheduler.now
+    def monotonic() -> float:
+        loop = scheduler.current_loop
+        return loop.time() if loop is not None else scheduler.now
 
-    worked, stopwatch = 0.0, random.Random(by.entropy.random())
+    def perf_counter() -> float:
+        # Each read adds a little, so that code with a time budget eventually exhausts it.
+        nonlocal cpu_seconds
+        cpu_seconds += cpu_rng.random() * _MAX_CPU_SECONDS
+        return monotonic() + cpu_seconds
 
-    def work() -> float:
-        """A stopwatch; each look at it shows up to a millisecond more, as if the work had taken that long."""
-        nonlocal worked
-        worked += stopwatch.random() * _WORK
-        return seconds() + worked
+    def wall_ms() -> int:
+        loop = scheduler.current_loop
+        if isinstance(loop, VirtualLoop):
+            return loop.wall_ms()
+        return EPOCH_MS + int(scheduler.now * 1000)
 
-    def calendar_ms() -> int:
-        loop = by.scheduler.inside
-        return loop.calendar_ms() if loop is not None else EPOCH_MS + int(by.scheduler.now * 1000)
+    def fdatasync(descriptor: int) -> None:
+        context.synced_files[descriptor] = os.pread(descriptor, os.fstat(descriptor).st_size, 0)
 
-    replaced: list[tuple[Any, str, Any]] = [
-        (time, "monotonic", seconds),
-        (time, "perf_counter", work),
-        (time, "time_ns", lambda: calendar_ms() * 1_000_000),
-        (time, "time", lambda: calendar_ms() / 1000),
-        (os, "urandom", by.entropy.randbytes),
-        (os, "fdatasync", by.synced),
-        (writer, "Worker", SimWorker),
-        (open, "open_unrecorded", by.open_storage),
-        (open, "_NEWEST_ENTRIES", by.tail_entries),
-        (lifecycle, "Consensus", by.core),
+    patches: list[tuple[Any, str, Any]] = [
+        (time, "monotonic", monotonic),
+        (time, "perf_counter", perf_counter),
+        (time, "time_ns", lambda: wall_ms() * 1_000_000),
+        (time, "time", lambda: wall_ms() / 1000),
+        (os, "urandom", context.entropy.randbytes),
+        (os, "fdatasync", fdatasync),
+        (writer, "Worker", create_worker),
+        (log_open, "open_unrecorded", open_store),
+        (log_open, "_NEWEST_ENTRIES", context.scenario.tail_entries),
+        (lifecycle, "Consensus", create_core),
     ]
-    before = [(module, name, getattr(module, name)) for module, name, _ in replaced]
-    chance, disabled = random.getstate(), logging.root.manager.disable
+    originals = [(module, name, getattr(module, name)) for module, name, _ in patches]
+    random_state, disabled_level = random.getstate(), logging.root.manager.disable
     workers = dict(writer.workers)
     try:
-        for module, name, value in replaced:
+        for module, name, value in patches:
             setattr(module, name, value)
-        random.seed(by.entropy.random())
-        logging.disable(logging.CRITICAL)  # thousands of faults are not news
+        random.seed(context.entropy.random())
+        logging.disable(logging.CRITICAL)  # injected faults would flood the log
         yield
     finally:
-        for module, name, value in before:
+        for module, name, value in originals:
             setattr(module, name, value)
-        random.setstate(chance)
-        logging.disable(disabled)
+        random.setstate(random_state)
+        logging.disable(disabled_level)
         writer.workers.clear()
         writer.workers.update(workers)

@@ -1,84 +1,81 @@
-"""Virtual time: one queue of everything that will happen."""
+"""Virtual time: a single queue of all future events."""
 
 from __future__ import annotations
 
 import heapq
-from asyncio.events import _get_running_loop, _set_running_loop
+from asyncio.events import AbstractEventLoop, _get_running_loop, _set_running_loop
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from mosaik.testing.simulation.world.loop import VirtualLoop
+from typing import Final
 
 __all__ = ["Scheduler"]
 
-#: So many timers in a row at one moment are a loop without end.
-_SPINNING: Final = 10_000
+#: More events than this at one virtual instant are treated as an endless loop.
+_MAX_EVENTS_PER_INSTANT: Final = 10_000
 
 
 class Scheduler:
-    """Does what is due, in the order of virtual time, and at equal times in the order of asking.
+    """A discrete-event scheduler. Events run in time order, and in scheduling order at equal times.
 
     Attributes:
-        now: virtual seconds since the beginning.
-        events: how many things were done.
-        inside: the process in which something is done at this moment, if it is one.
-        running: the last one that asyncio was told of.
+        now: Virtual seconds since the start.
+        events: Number of events run so far.
+        current_loop: The event loop of the process that is executing, or None between processes.
+        registered_loop: The loop that was last registered with asyncio as the running loop.
     """
 
     def __init__(self) -> None:
         self.now = 0.0
         self.events = 0
-        self.inside: VirtualLoop | None = None
-        self.running: VirtualLoop | None = None
+        self.current_loop: AbstractEventLoop | None = None
+        self.registered_loop: AbstractEventLoop | None = None
         self._order = 0
-        self._due: deque[Callable[[], object]] = deque()
-        self._later: list[tuple[float, int, Callable[[], object]]] = []
+        self._ready: deque[Callable[[], object]] = deque()
+        self._timers: list[tuple[float, int, Callable[[], object]]] = []
 
     def soon(self, event: Callable[[], object]) -> None:
-        """Has something done at this moment, after all that was asked for before."""
-        self._due.append(event)
+        """Schedule an event at the current time, after those that are already ready."""
+        self._ready.append(event)
 
     def at(self, time: float, event: Callable[[], object]) -> None:
-        """Has something done at a virtual time."""
+        """Schedule an event at a virtual time."""
         self._order += 1
-        heapq.heappush(self._later, (max(time, self.now), self._order, event))
+        heapq.heappush(self._timers, (max(time, self.now), self._order, event))
 
     def after(self, seconds: float, event: Callable[[], object]) -> None:
-        """Has something done so many virtual seconds from now."""
+        """Schedule an event after a delay in virtual seconds."""
         self.at(self.now + seconds, event)
 
     def run_until(self, time: float) -> None:
-        """Does everything that is due up to a virtual time.
+        """Run all events that are due up to a virtual time.
 
         Raises:
-            RuntimeError: time does not pass any more.
+            RuntimeError: Events keep scheduling other events without letting time advance.
         """
-        told = _get_running_loop()
+        outer_loop = _get_running_loop()
         try:
             self._run_until(time)
         finally:
-            # Whoever asks from now on is in none of the processes.
-            self.running = None
-            _set_running_loop(told)
+            # The caller is outside all simulated processes.
+            self.registered_loop = None
+            _set_running_loop(outer_loop)
 
     def _run_until(self, time: float) -> None:
-        due, later, spins = self._due, self._later, 0
+        ready, timers, events_at_instant = self._ready, self._timers, 0
         while True:
-            spins += 1
-            if due:
-                event = due.popleft()
-            elif later and later[0][0] <= time:
-                at, _, event = heapq.heappop(later)
-                if at > self.now:
-                    self.now, spins = at, 0
+            events_at_instant += 1
+            if ready:
+                event = ready.popleft()
+            elif timers and timers[0][0] <= time:
+                due, _, event = heapq.heappop(timers)
+                if due > self.now:
+                    self.now, events_at_instant = due, 0
             else:
                 break
             self.events += 1
             event()
-            if spins > _SPINNING:
+            if events_at_instant > _MAX_EVENTS_PER_INSTANT:
                 raise RuntimeError(
-                    f"time stands still at {self.now}: somebody asks to be called at once"
+                    f"virtual time is stuck at {self.now}: a callback keeps rescheduling itself"
                 )
         self.now = time

@@ -1,4 +1,4 @@
-"""Where the files of simulated disks lie: in memory, in a directory that names its process."""
+"""Temporary directories for the real files of a run, on a RAM disk if there is one."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-__all__ = ["SCRATCH", "remove_those_of", "scratch_directory"]
+__all__ = ["SCRATCH", "remove_scratch_of", "scratch_directory"]
 
-_MEMORY: Final = Path("/dev/shm")  # noqa: S108  # directories of our own are made in it
-SCRATCH: Final = _MEMORY if _MEMORY.is_dir() else Path(tempfile.gettempdir())
+_RAM_DISK: Final = Path("/dev/shm")  # noqa: S108  # only `mkdtemp` creates entries in it
+SCRATCH: Final = _RAM_DISK if _RAM_DISK.is_dir() else Path(tempfile.gettempdir())
 
 
 @contextmanager
 def scratch_directory() -> Generator[Path]:
-    """A directory for one run, which is gone after it."""
+    """Create a directory for one run and remove it on exit. Its name contains the process id."""
     directory = Path(tempfile.mkdtemp(prefix=_prefix(os.getpid()), dir=SCRATCH))
     try:
         yield directory
@@ -26,11 +26,11 @@ def scratch_directory() -> Generator[Path]:
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def remove_those_of(process: int) -> None:
-    """Removes what a process left that was killed."""
-    for directory in SCRATCH.glob(f"{_prefix(process)}*"):
+def remove_scratch_of(pid: int) -> None:
+    """Remove the directories that a killed process left behind."""
+    for directory in SCRATCH.glob(f"{_prefix(pid)}*"):
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def _prefix(process: int) -> str:
-    return f"mosaik-simulation-{process}-"
+def _prefix(pid: int) -> str:
+    return f"mosaik-simulation-{pid}-"

@@ -1,4 +1,4 @@
-"""The writer of a store without a thread: its commits take virtual time."""
+"""A store's writer without a thread. Its commits take virtual time."""
 
 from __future__ import annotations
 
@@ -6,81 +6,84 @@ from functools import partial
 from queue import Empty
 from typing import Final
 
-from mosaik.storage.contract import Store
 from mosaik.storage.writer import IDLE_DELAY, Job, Stop, Worker, WriteRequest
-from mosaik.testing.simulation.world.disk import SimEnvironment
-from mosaik.testing.simulation.world.scheduler import Scheduler
+from mosaik.testing.simulation.world.context import RunContext
+from mosaik.testing.simulation.world.store import SimStore
 
 __all__ = ["SimWorker"]
 
-#: Virtual seconds that a job takes which is not a commit.
-_JOB: Final = 0.0003
+#: The duration of a job other than a commit, in virtual seconds.
+_JOB_SECONDS: Final = 0.0003
 
 
 class SimWorker(Worker):
-    """What the shipped worker does, driven by a scheduler.
+    """The production worker, driven by the scheduler instead of a thread.
 
     Attributes:
-        store: its environment.
-        writing: the transaction that is under way.
+        sim_store: The store that it writes to.
+        in_flight: The writes of the transaction in progress, or None.
+        stopped: Whether it was stopped or its process crashed.
     """
 
-    def __init__(self, store: Store) -> None:
-        assert isinstance(store, SimEnvironment)
+    def __init__(self, context: RunContext, store: SimStore) -> None:
         super().__init__(store)
-        self.writing: list[WriteRequest] | None = None
-        self.dead = False
-        self._busy = False
-        self._worked = 0.0
-        self._node: Final = store.node
-        self._scheduler: Final[Scheduler] = store.node.scheduler
-        store.node.worker = self
         self.sim_store: Final = store
+        self.in_flight: list[WriteRequest] | None = None
+        self.stopped = False
+        self._context: Final = context
+        self._scheduler: Final = context.scheduler
+        self._busy = False
+        self._idle_since = 0.0
 
     def start(self) -> None:
-        """It begins when there is something to do."""
+        """Do nothing. `submit` schedules the work."""
 
     def submit(self, item: WriteRequest | Job | Stop) -> None:
         super().submit(item)
         if not self._busy:
             self._busy = True
-            self._scheduler.soon(self._next_item)
+            self._scheduler.soon(self._start_next_item)
 
-    def _next_item(self) -> None:
-        if self.dead:
+    def _start_next_item(self) -> None:
+        if self.stopped:
             return
         item, self.carried_over = self.carried_over, None
         if item is None:
             try:
                 item = self.queue.get_nowait()
             except Empty:
-                self._busy, self._worked = False, self._scheduler.now
-                self._scheduler.after(IDLE_DELAY, partial(self._rest, self._worked))
+                self._busy, self._idle_since = False, self._scheduler.now
+                self._scheduler.after(IDLE_DELAY, partial(self._on_idle_timeout, self._idle_since))
                 return
         if isinstance(item, Stop):
-            self.dead = True
+            self.stopped = True
         elif isinstance(item, Job):
-            self._scheduler.after(_JOB, partial(self._done, item))
+            self._scheduler.after(_JOB_SECONDS, partial(self._finish_job, item))
         else:
-            self.writing = self.gather(item)
-            self._scheduler.after(self._node.disk_delay(), self._landed)
+            self.in_flight = self.gather(item)
+            seconds = self._context.rng.uniform(*self.sim_store.disk.commit_seconds)
+            self._scheduler.after(seconds, self._finish_commit)
 
     def _fail(self, error: Exception) -> None:
-        """A store may fail as its disk does, and in no other way."""
+        """Fail the run. A store may raise storage errors only, so any other exception is a bug."""
         super()._fail(error)
-        self._node.simulation.failed(error, f"the store of {self._node.name}")
+        self._context.report_error(error, f"the store of {self.sim_store.disk.name}")
 
-    def _done(self, job: Job) -> None:
-        if not self.dead:
+    def _finish_job(self, job: Job) -> None:
+        if not self.stopped:
             self.work(job)
-            self._scheduler.soon(self._next_item)
+            self._scheduler.soon(self._start_next_item)
 
-    def _landed(self) -> None:
-        if not self.dead and self.writing is not None:
-            writes, self.writing = self.writing, None
+    def _finish_commit(self) -> None:
+        if not self.stopped and self.in_flight is not None:
+            writes, self.in_flight = self.in_flight, None
             self.commit(writes)
-            self._scheduler.soon(self._next_item)
+            self._scheduler.soon(self._start_next_item)
 
-    def _rest(self, since: float) -> None:
-        if not (self.dead or self._busy) and self._worked == since and not self.sim_store.closed:
+    def _on_idle_timeout(self, since: float) -> None:
+        if (
+            not (self.stopped or self._busy)
+            and self._idle_since == since
+            and not self.sim_store.closed
+        ):
             self.idle()

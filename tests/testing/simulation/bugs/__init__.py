@@ -1,12 +1,10 @@
-"""Planted bugs: a whole group with one rule taken out, and the rule of the simulator that notices.
+"""Planted bugs, which prove that the simulator's checks can fail.
 
-Each replaces functions by name, for one test. The correct group, given the very seed that found the bug,
-breaks nothing; the test asks for that too.
+Each bug replaces functions of the library by name for the duration of one test. The simulator must
+detect it, and the correct code must pass the same seed.
 """
 
-from __future__ import annotations
+from tests.testing.simulation.bugs import consensus, runtime, storage
+from tests.testing.simulation.bugs.registry import BUGS, MIN_COMMANDS, Bug
 
-from tests.testing.simulation.bugs import core, disk, driver
-from tests.testing.simulation.bugs.registry import BUGS, COMMANDS, Bug
-
-__all__ = ["BUGS", "COMMANDS", "Bug", "core", "disk", "driver"]
+__all__ = ["BUGS", "MIN_COMMANDS", "Bug", "consensus", "runtime", "storage"]

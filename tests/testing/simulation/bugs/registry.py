@@ -1,4 +1,4 @@
-"""What a bug that is planted in a whole group is, and the list of them all."""
+"""The registry of planted bugs."""
 
 from __future__ import annotations
 
@@ -10,54 +10,54 @@ import pytest
 
 from mosaik.testing.simulation import Property
 
-__all__ = ["BUGS", "COMMANDS", "Bug", "Plant", "bug"]
+__all__ = ["BUGS", "MIN_COMMANDS", "Bug", "Plant", "bug"]
 
-#: So many are enough where faults happen more often: they leave a group little time to serve.
-COMMANDS: Final = 120
+#: The `min_commands` of scenarios with extra faults, which leave the group less time to serve.
+MIN_COMMANDS: Final = 120
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 
 
 @dataclass(frozen=True)
 class Bug:
-    """One planted bug.
+    """One planted bug, and the runs that must detect it.
 
     Attributes:
-        name: what is wrong.
-        plant: puts it in place.
-        finds: the rules of which one has to notice it.
-        seeds: within so many seeds.
-        faults: that happen more often than a seed draws them: mean seconds between two.
-        clients: that ask, in the place of what a seed draws.
-        quorum_loss: in seeds that destroy more than a group can stand.
-        corrupt_tails: it is the newest entries that are destroyed.
-        ignoring: rules that would notice it early and are left out, to show what it leads to.
+        plant: Installs the bug.
+        detected_by: One of these properties must be violated.
+        seeds: The violation must occur within this many seeds.
+        faults: Overrides the mean seconds between faults of these types.
+        clients: Overrides the number of clients.
+        quorum_loss: Use scenarios that destroy data on a majority of the voters.
+        corrupt_tails: The quorum loss corrupts log tails instead of wiping disks.
+        ignored: Properties that would detect the bug earlier. They are disabled to show its
+            consequence.
     """
 
     name: str
     plant: Plant
-    finds: frozenset[Property]
+    detected_by: frozenset[Property]
     seeds: int
     faults: Mapping[str, float]
     clients: int | None
     quorum_loss: bool
     corrupt_tails: bool
-    ignoring: frozenset[Property]
+    ignored: frozenset[Property]
 
 
 BUGS: list[Bug] = []
 
 
 def bug(
-    *finds: Property,
+    *detected_by: Property,
     seeds: int,
     faults: Mapping[str, float] | None = None,
     clients: int | None = None,
     quorum_loss: bool = False,
     corrupt_tails: bool = False,
-    ignoring: Iterable[Property] = (),
+    ignored: Iterable[Property] = (),
 ) -> Callable[[Plant], Plant]:
-    """Registers a planted bug under the name of its function."""
+    """Register a planted bug under the name of its function. See `Bug` for the arguments."""
 
     def register(plant: Plant) -> Plant:
         name = plant.__name__.strip("_").replace("_", " ")
@@ -65,13 +65,13 @@ def bug(
             Bug(
                 name=name,
                 plant=plant,
-                finds=frozenset(finds),
+                detected_by=frozenset(detected_by),
                 seeds=seeds,
                 faults=faults or {},
                 clients=clients,
                 quorum_loss=quorum_loss,
                 corrupt_tails=corrupt_tails,
-                ignoring=frozenset(ignoring),
+                ignored=frozenset(ignored),
             )
         )
         return plant
