@@ -19,7 +19,7 @@ from bench.group_etcd import Etcd
 from bench.group_mosaik import Mosaik
 from bench.group_pysyncobj import PySyncObj
 from bench.groups import Results, compare, table
-from bench.load import summary
+from bench.load import summarize
 from bench.report import DOCS, write
 from bench.storage import run as run_storage
 
@@ -69,8 +69,8 @@ def _draw_chart(contestants: Sequence[Contestant], results: Results) -> None:
             file=sys.stderr,
         )
         return
-    throughput = {name: summary(results[name, CHART_LOAD]).rate for name in names}
-    latency = {name: summary(results[name, 1]).p50 for name in names}
+    throughput = {name: summarize(results[name, CHART_LOAD]).rate for name in names}
+    latency = {name: summarize(results[name, 1]).p50 for name in names}
     draw(DOCS / "images" / "benchmark.svg", throughput, latency, CHART_LOAD)
 
 

@@ -49,8 +49,7 @@ def run_node(load: Callable[[], Config], *, events: bool, control: bool, apply_t
         stream=sys.stderr,
     )
     if config.group.has_tickets:
-        # Until the handler is installed, SIGHUP must not kill the node. Startup reads the files
-        # anyway.
+        # Until the handler is installed, SIGHUP must not kill the node. Startup reads the files anyway.
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
     writer = EventWriter() if events else None
     try:
@@ -144,8 +143,7 @@ async def _serve(
         async with builder.with_consensus_config(
             ConsensusConfig.from_mapping(config.consensus.settings())
         ).join() as group:
-            # Exempt all objects so far from collection. Scanning them stalls the loop for 10 to 20
-            # ms.
+            # Exempt all objects so far from collection. Scanning them stalls the loop for 10 to 20 ms.
             gc.freeze()
             renewal = _renew_tickets(renew, network, reload)
             coroutines: list[Coroutine[Any, Any, Any]] = [
