@@ -17,6 +17,8 @@ MosaikError
 │   ├── StorageFormatTooNew       a newer version of mosaik wrote the store
 │   ├── StoragePoisoned           a write or sync failed; the store must be reopened
 │   │   └── StorageLost           the connection to the database server was lost
+│   ├── SnapshotUnavailable       a snapshot is missing, or its store cannot be used
+│   ├── InvalidSnapshot           a snapshot is corrupt, truncated, foreign or too new
 │   └── StorageClosed             the store was used after close()
 ├── NetworkError
 │   ├── BindError                 the listen address is in use or not local
@@ -70,6 +72,7 @@ __all__ = [
     "IdentityError",
     "InternalError",
     "InvalidBatch",
+    "InvalidSnapshot",
     "InvalidTicket",
     "JoinConflict",
     "LastVoter",
@@ -85,6 +88,7 @@ __all__ = [
     "SequenceConflict",
     "SessionExpired",
     "SessionFull",
+    "SnapshotUnavailable",
     "StorageClosed",
     "StorageError",
     "StorageFormatTooNew",
@@ -214,6 +218,14 @@ class StorageLost(StoragePoisoned):
 
     The store itself is not known to be faulty.
     """
+
+
+class SnapshotUnavailable(StorageError):
+    """A snapshot does not exist, or the snapshot store cannot be read or written."""
+
+
+class InvalidSnapshot(StorageError):
+    """A snapshot is corrupt, truncated, from another group, or in a newer format. It was not used."""
 
 
 class StorageClosed(StorageError):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from mosaik.primitives.ids import Digest
@@ -103,3 +103,37 @@ class StateMachine(ABC, Generic[C, Q, R]):
         This is also called whenever the group starts. It discards anything that the application put
         into the machine before joining, so all state must come from commands.
         """
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Return the current state as a series of chunks (thesis §5.1). Optional.
+
+        A machine that overrides this method and `restore` lets mosaik prune the log.
+
+        The chunks must describe the state at the time of the call. mosaik calls this method and takes
+        the first chunk on the event loop, between two commands. It takes the remaining chunks on a
+        worker thread while further commands are applied. So copy the state before the first `yield`,
+        and encode the copy afterwards. Chunks of up to about 1 MiB keep the event loop responsive.
+
+        Raises:
+            Exception: Any exception is logged, and the log is not pruned.
+        """
+        raise NotImplementedError(f"{type(self).__name__} does not implement snapshot()")
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Replace the whole state with that of a snapshot. Optional; see `snapshot`.
+
+        It runs on a worker thread and may block. No other method is called until it returns.
+
+        Args:
+            chunks: The chunks that `snapshot` produced on any member, unchanged and in order.
+
+        Raises:
+            Exception: Any exception stops the group on this node. Nothing is deleted.
+        """
+        raise NotImplementedError(f"{type(self).__name__} does not implement restore()")
+
+    @property
+    def supports_snapshots(self) -> bool:
+        """True if the machine overrides both `snapshot` and `restore`."""
+        cls, base = type(self), StateMachine[Any, Any, Any]
+        return cls.snapshot is not base.snapshot and cls.restore is not base.restore

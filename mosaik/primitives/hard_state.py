@@ -13,13 +13,14 @@ import msgspec
 
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.membership import BootstrapProposal, Replica
+from mosaik.primitives.membership import BootstrapProposal, Configuration, Replica
 from mosaik.primitives.position import Count, Cursor
 
 __all__ = [
     "ABANDONED_KEPT",
     "HardState",
     "LogId",
+    "SnapshotMetadata",
     "SnapshotRef",
     "WriteBatch",
     "hard_state_codec",
@@ -51,20 +52,44 @@ class LogId(NamedTuple):
         return Cursor(self.term, self.index)
 
 
-class SnapshotRef(msgspec.Struct, frozen=True, array_like=True):
-    """A reference to a snapshot of the state machine.
+class SnapshotMetadata(msgspec.Struct, frozen=True, array_like=True):
+    """What a replica needs to know about the entries that a snapshot replaces (thesis §5.1).
+
+    It is a function of the log up to the snapshot's last entry, so it is equal on all replicas.
 
     Attributes:
-        last_pruned: The last entry that the snapshot includes.
-        name: The name of the snapshot file in the node's data directory.
-        size: The size of the file in bytes.
-        digest: The BLAKE3 hash of the file.
+        cluster_id: The cluster whose log the snapshot summarizes.
+        time_ms: The log time of the last entry.
+        configs: The two newest configurations with their indices, oldest first.
+        bootstrapped: The index of the `BOOTSTRAPPED` entry, or 0.
+        first_command: The index of the first `COMMAND` entry, or 0.
+        abandon: The index of the `ABANDON` entry, or 0.
     """
 
-    last_pruned: LogId
+    cluster_id: bytes = b""
+    time_ms: Count = 0
+    configs: tuple[tuple[Count, Configuration], ...] = ()
+    bootstrapped: Count = 0
+    first_command: Count = 0
+    abandon: Count = 0
+
+
+class SnapshotRef(msgspec.Struct, frozen=True, array_like=True):
+    """A reference to a snapshot, with everything that consensus needs to know about it.
+
+    Attributes:
+        last_included: The last entry that the snapshot includes.
+        name: The name of the snapshot in the node's snapshot store.
+        size: The stored size of the snapshot in bytes.
+        digest: The BLAKE3 hash of the stored bytes.
+        metadata: The summary of the entries up to `last_included`.
+    """
+
+    last_included: LogId
     name: str
-    size: int
+    size: Count
     digest: bytes
+    metadata: SnapshotMetadata = SnapshotMetadata()
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True):
