@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncGenerator, AsyncIterable
-from typing import Protocol, runtime_checkable
+from typing import Final, Protocol, runtime_checkable
 
-__all__ = ["SnapshotStore"]
+from mosaik.errors import SnapshotUnavailable
+
+__all__ = ["READ_SIZE", "SnapshotStore", "is_valid_name", "require_valid_name"]
+
+#: The maximum size in bytes of a block that a built-in store yields.
+READ_SIZE: Final = 1 << 20
+
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,199}")
 
 
 @runtime_checkable
@@ -30,12 +38,13 @@ class SnapshotStore(Protocol):
     async def put(self, name: str, blocks: AsyncIterable[bytes]) -> None:
         """Store an object atomically, replacing any object of that name.
 
-        If `blocks` raises, the call is cancelled or the process dies, nothing is published.
+        If `blocks` raises, nothing is published and the error is passed on unchanged. If the call is
+        cancelled or the process dies, the object is published either whole or not at all.
         """
         ...
 
     def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
-        """Yield the bytes of an object from `offset` on, in blocks of bounded size."""
+        """Yield the bytes of an object from `offset` on, in blocks of at most 16 MiB."""
         ...
 
     async def names(self, prefix: str) -> list[str]:
@@ -53,3 +62,14 @@ class SnapshotStore(Protocol):
     async def close(self) -> None:
         """Release the store's connections."""
         ...
+
+
+def is_valid_name(name: str) -> bool:
+    """Return True if an object may have this name. Such a name cannot lead out of a directory."""
+    return _NAME.fullmatch(name) is not None
+
+
+def require_valid_name(name: str, url: str) -> None:
+    """Raise `SnapshotUnavailable` if no object of the store at `url` may have this name."""
+    if not is_valid_name(name):
+        raise SnapshotUnavailable(f"{name[:200]!r} is not a valid name for a snapshot", url=url)

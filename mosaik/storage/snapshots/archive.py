@@ -1,0 +1,146 @@
+"""`SnapshotArchive`: the snapshots of one log in a snapshot store."""
+
+from __future__ import annotations
+
+import builtins
+import os
+from collections.abc import AsyncGenerator, AsyncIterable, Iterable
+from contextlib import aclosing, suppress
+
+import msgspec
+
+from mosaik._util.threads import run_in_thread
+from mosaik.errors import InvalidSnapshot, SnapshotUnavailable
+from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
+from mosaik.storage.snapshots.contract import SnapshotStore
+from mosaik.storage.snapshots.format import Decoder, Encoder, Header
+
+__all__ = ["SnapshotArchive"]
+
+
+class SnapshotArchive:
+    """The snapshots of one node's log of one group. It compresses and checks them off the loop.
+
+    Names start with the group and the node, so many logs can share a store. The stored bytes do not
+    depend on the node.
+
+    Every method raises `SnapshotUnavailable` if the store fails or lacks the snapshot. Writing can
+    also raise `StorageFull`. Close a generator that is not read to its end, as with `aclosing`.
+
+    Args:
+        store: The store. The caller closes it.
+        group: The group's id.
+        peer: The node's id.
+    """
+
+    def __init__(self, store: SnapshotStore, *, group: bytes, peer: bytes) -> None:
+        self.store = store
+        self._group = bytes(group)
+        self._prefix = f"{group[:8].hex()}-{peer[:8].hex()}-"
+
+    async def write(
+        self, last_included: LogId, metadata: SnapshotMetadata, chunks: AsyncIterable[bytes]
+    ) -> SnapshotRef:
+        """Store a new snapshot. If `chunks` raises, the error is passed on and nothing is stored.
+
+        Raises:
+            CodecError: A chunk is not `bytes`.
+            FrameTooLarge: A chunk exceeds 256 MiB.
+        """
+        encoder = Encoder(Header(self._group, last_included, metadata))
+
+        async def encode() -> AsyncGenerator[bytes, None]:
+            yield encoder.start()
+            async for chunk in chunks:
+                encoder.add(chunk)
+                while encoder.has_block:
+                    yield await run_in_thread(encoder.block)
+            yield await run_in_thread(encoder.finish)
+
+        # Two snapshots of one index can differ. The second must not replace a file that the log names.
+        name = self._name(last_included, os.urandom(8))
+        async with aclosing(encode()) as blocks:
+            await self.store.put(name, blocks)
+        return encoder.ref(name)
+
+    async def write_raw(self, ref: SnapshotRef, blocks: AsyncIterable[bytes]) -> SnapshotRef:
+        """Store the bytes that `read_raw` produced on any node, and return the local reference.
+
+        Raises:
+            InvalidSnapshot: The bytes are not the snapshot `ref` of this group. Nothing is stored.
+        """
+        name = self._name(ref.last_included, ref.digest)
+        decoder = self._decoder(name, ref)
+
+        async def check() -> AsyncGenerator[bytes, None]:
+            async for block in blocks:
+                await _check_block(decoder, block)
+                yield block
+            decoder.finish()
+
+        async with aclosing(check()) as checked:
+            await self.store.put(name, checked)
+        return msgspec.structs.replace(ref, name=name)
+
+    async def read(self, ref: SnapshotRef) -> AsyncGenerator[bytes, None]:
+        """Yield the chunks that were passed to `write`.
+
+        Raises:
+            InvalidSnapshot: As for `verify`, but possibly after some chunks.
+        """
+        decoder = self._decoder(ref.name, ref)
+        async with aclosing(self.store.get(ref.name)) as blocks:
+            async for block in blocks:
+                decoder.feed(block)
+                while decoder.has_record():
+                    for chunk in await run_in_thread(decoder.record):
+                        yield chunk
+        decoder.finish()
+
+    def read_raw(self, ref: SnapshotRef, offset: int = 0) -> AsyncGenerator[bytes, None]:
+        """Yield the stored bytes from `offset` on, without checking them."""
+        return self.store.get(ref.name, offset)
+
+    async def verify(self, ref: SnapshotRef) -> None:
+        """Read and check a whole snapshot.
+
+        Raises:
+            InvalidSnapshot: It is corrupt, truncated, from another group, in a newer format, or not
+                the file that `ref` describes.
+        """
+        await self._scan(ref.name, ref)
+
+    async def list(self) -> builtins.list[SnapshotRef]:
+        """Return the valid snapshots, oldest first. This reads and checks each of them in full."""
+        refs: builtins.list[SnapshotRef] = []
+        for name in sorted(await self.store.names(self._prefix)):
+            with suppress(InvalidSnapshot, SnapshotUnavailable):
+                refs.append(await self._scan(name, None))
+        return sorted(refs, key=lambda ref: ref.last_included.index)
+
+    async def retain(self, refs: Iterable[SnapshotRef]) -> None:
+        """Delete this log's other snapshots and its partial files. Never call it during a write."""
+        kept = {ref.name for ref in refs}
+        await self.store.delete_partial(self._prefix)
+        for name in sorted(await self.store.names(self._prefix)):
+            if name not in kept:
+                await self.store.delete(name)
+
+    def _name(self, last_included: LogId, unique: bytes) -> str:
+        return f"{self._prefix}{last_included.index:020}-{unique[:8].hex()}.snap"
+
+    def _decoder(self, name: str, expected: SnapshotRef | None) -> Decoder:
+        return Decoder(name, url=self.store.url, group=self._group, expected=expected)
+
+    async def _scan(self, name: str, expected: SnapshotRef | None) -> SnapshotRef:
+        decoder = self._decoder(name, expected)
+        async with aclosing(self.store.get(name)) as blocks:
+            async for block in blocks:
+                await _check_block(decoder, block)
+        return decoder.finish()
+
+
+async def _check_block(decoder: Decoder, block: bytes) -> None:
+    decoder.feed(block)
+    while decoder.has_record():
+        await run_in_thread(decoder.record)

@@ -1,0 +1,179 @@
+"""A snapshot store in a local directory."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import AsyncGenerator, AsyncIterable, Generator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Literal
+
+import aiofiles
+
+from mosaik._util.fs import make_directory, sync_directory
+from mosaik._util.threads import run_in_thread, run_to_completion
+from mosaik.errors import ConfigError, SnapshotUnavailable, StorageFull
+from mosaik.storage.snapshots.contract import READ_SIZE, is_valid_name, require_valid_name
+from mosaik.storage.url import StorageURL
+
+if TYPE_CHECKING:
+    from aiofiles.threadpool.binary import AsyncBufferedReader
+
+__all__ = ["FileSnapshotStore", "open_file_store"]
+
+#: Separates a partial file's name from its unique ending. No valid name contains `~`.
+_PARTIAL: Final = "~partial-"
+#: A file is synced after this many bytes. One large sync at its end would delay the log's syncs.
+_SYNC_INTERVAL: Final = 8 << 20
+
+
+class FileSnapshotStore:
+    """A `SnapshotStore` with one file per object, readable only by its owner.
+
+    A file is written under a temporary name, synced and renamed. Then the directory is synced.
+
+    Args:
+        directory: An absolute path. The first `put` creates the directory.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self._url = str(StorageURL.from_path("file", directory))
+
+    @property
+    def url(self) -> str:
+        return self._url
+
+    @property
+    def durable(self) -> bool:
+        return True
+
+    async def put(self, name: str, blocks: AsyncIterable[bytes]) -> None:
+        path = self._path(name)
+        partial = path.with_name(f"{name}{_PARTIAL}{os.urandom(4).hex()}")
+        action = f"write snapshot {name}"
+        try:
+            with self._translate_errors(action):
+                await run_to_completion(run_in_thread(self._create_directory))
+            async with self._open(partial, "xb", action) as file:
+                unsynced = 0
+                async for block in blocks:  # Its errors are the caller's and are not translated.
+                    with self._translate_errors(action):
+                        unsynced += await file.write(block)
+                        if unsynced >= _SYNC_INTERVAL:
+                            await run_to_completion(_sync(file))
+                            unsynced = 0
+                with self._translate_errors(action):
+                    await run_to_completion(_sync(file))
+            with self._translate_errors(action):
+                await run_to_completion(run_in_thread(lambda: _publish(partial, path)))
+        except BaseException:
+            with suppress(OSError):
+                await run_to_completion(run_in_thread(partial.unlink))
+            raise
+
+    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+        action = f"read snapshot {name}"
+        async with self._open(self._path(name), "rb", action) as file:
+            with self._translate_errors(action):
+                await file.seek(offset)
+                while block := await file.read(READ_SIZE):
+                    yield block
+
+    async def names(self, prefix: str) -> list[str]:
+        return [name for name in await self._list(prefix) if is_valid_name(name)]
+
+    async def delete(self, name: str) -> None:
+        await self._unlink(self._path(name))
+
+    async def delete_partial(self, prefix: str) -> None:
+        for name in await self._list(prefix):
+            if _PARTIAL in name:
+                await self._unlink(self.directory / name)
+
+    async def close(self) -> None:
+        """Do nothing: each call closes its own file."""
+
+    def _path(self, name: str) -> Path:
+        require_valid_name(name, self.url)
+        return self.directory / name
+
+    def _create_directory(self) -> None:
+        make_directory(self.directory)
+        # Another thread, or a process that was killed, may have created it without syncing yet.
+        sync_directory(self.directory.parent)
+
+    async def _list(self, prefix: str) -> list[str]:
+        with self._translate_errors("list the snapshots"):
+            try:
+                names = await run_in_thread(lambda: os.listdir(self.directory))
+            except FileNotFoundError:
+                return []
+        return [name for name in names if name.startswith(prefix)]
+
+    async def _unlink(self, path: Path) -> None:
+        # The directory is not synced: a file that returns after a power loss is deleted again.
+        with self._translate_errors(f"delete snapshot {path.name}"):
+            await run_to_completion(run_in_thread(lambda: path.unlink(missing_ok=True)))
+
+    @asynccontextmanager
+    async def _open(
+        self, path: Path, mode: Literal["rb", "xb"], action: str
+    ) -> AsyncGenerator[AsyncBufferedReader, None]:
+        """Open a file, and close it even if the task is cancelled while the file is being opened."""
+        opened: list[AsyncBufferedReader] = []
+
+        async def open_file() -> None:
+            opened.append(await aiofiles.open(path, mode, opener=_open_for_owner))
+
+        try:
+            with self._translate_errors(action):
+                await run_to_completion(open_file())
+            yield opened[0]
+        finally:
+            # A complete file is already synced, so an error here concerns only discarded bytes.
+            with suppress(OSError):
+                for file in opened:
+                    await run_to_completion(file.close())
+
+    @contextmanager
+    def _translate_errors(self, action: str) -> Generator[None]:
+        try:
+            yield
+        except OSError as error:
+            problem = f"cannot {action}: {error.strerror or error}"
+            if error.errno in {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}:
+                raise StorageFull(f"{problem}. Free some space", url=self.url) from error
+            raise SnapshotUnavailable(
+                f"{problem}. Check the directory and its permissions", url=self.url
+            ) from error
+
+
+def _open_for_owner(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
+async def _sync(file: AsyncBufferedReader) -> None:
+    await file.flush()
+    await run_in_thread(lambda: os.fsync(file.fileno()))
+
+
+def _publish(partial: Path, path: Path) -> None:
+    partial.replace(path)
+    sync_directory(path.parent)
+
+
+def open_file_store(url: StorageURL, *, data_dir: Path | None) -> FileSnapshotStore:
+    """Return the store for `file:///absolute/path`, or for `file`: `snapshots` in `data_dir`."""
+    if url.query:
+        raise ConfigError("the file snapshot store has no options; remove them from its URL")
+    directory = url.file_path()
+    if directory is not None:
+        return FileSnapshotStore(directory)
+    if data_dir is None:
+        raise ConfigError(
+            "snapshots are kept in the node's data directory, but the node has none; give it one, or "
+            "name a directory as in file:///var/lib/app/snapshots"
+        )
+    return FileSnapshotStore(data_dir.absolute() / "snapshots")

@@ -1,0 +1,291 @@
+"""The snapshot file format. This module does no I/O.
+
+Theory of operation
+-------------------
+
+A file is `MOSAIKSN`, a 16-bit format version, and a series of records. Integers are big-endian.
+
+    record = kind (1 byte), payload length (4), payload, checksum (16)
+
+    H  once, first   the `Header`, as MessagePack
+    B  any number    one zstd frame that states its uncompressed size, at most `BLOCK_SIZE`
+    E  once, last    the length (8) and BLAKE3 hash (32) of all uncompressed bytes
+
+The uncompressed bytes are the chunks, each after its length (4). Chunks and blocks are independent:
+a block can hold many chunks, and a chunk can span many blocks.
+
+A record's checksum is the BLAKE3 hash of the whole file before it. So a corrupt, missing or
+reordered record is detected before it is decompressed, and a reader never hands out a wrong chunk.
+The last record detects truncation and a fault in the compressor.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import deque
+from typing import Final
+
+import msgspec
+import zstandard
+from blake3 import blake3
+
+from mosaik.errors import CodecError, FrameTooLarge, InvalidSnapshot
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
+
+__all__ = ["BLOCK_SIZE", "MAGIC", "MAX_CHUNK_SIZE", "VERSION", "Decoder", "Encoder", "Header"]
+
+MAGIC: Final = b"MOSAIKSN"
+VERSION: Final = 1
+#: The maximum number of uncompressed bytes in a block.
+BLOCK_SIZE: Final = 1 << 20
+#: The maximum size of a chunk in bytes. A reader holds one whole chunk in memory.
+MAX_CHUNK_SIZE: Final = 256 << 20
+
+#: This leaves room for a block that zstd cannot compress.
+_MAX_PAYLOAD: Final = 2 * BLOCK_SIZE
+_CHECKSUM_SIZE: Final = 16
+_PREAMBLE: Final = struct.Struct(">8sH")
+_RECORD: Final = struct.Struct(">cI")
+_CHUNK: Final = struct.Struct(">I")
+_TOTALS: Final = struct.Struct(">Q32s")
+_HEADER, _BLOCK, _END = b"H", b"B", b"E"
+
+
+class Header(msgspec.Struct, frozen=True, array_like=True):
+    """What a snapshot is a snapshot of. It does not name the node that wrote it."""
+
+    group: bytes
+    last_included: LogId
+    metadata: SnapshotMetadata
+
+
+_header_codec: Final[Codec[Header]] = Codec(Header, limit=_MAX_PAYLOAD)
+
+
+class _Tally:
+    """The length and hash of a stream of bytes."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        self._hash = blake3()
+
+    def add(self, data: bytes) -> None:
+        self.size += len(data)
+        self._hash.update(data)
+
+    def digest(self) -> bytes:
+        return self._hash.digest()
+
+
+class Encoder:
+    """Turns chunks into the bytes of a file: `start`, then `add` and `block`, then `finish`."""
+
+    def __init__(self, header: Header) -> None:
+        self._header = header
+        self._compressor = zstandard.ZstdCompressor(level=1)
+        self._pending: deque[memoryview] = deque()
+        self._pending_size = 0
+        self._stored, self._plain = _Tally(), _Tally()
+
+    def start(self) -> bytes:
+        """Return the beginning of the file."""
+        preamble = _PREAMBLE.pack(MAGIC, VERSION)
+        self._stored.add(preamble)
+        return preamble + self._record(_HEADER, _header_codec.encode(self._header))
+
+    def add(self, chunk: object) -> None:
+        """Queue a chunk without copying it.
+
+        Raises:
+            CodecError: The chunk is not `bytes`. A mutable buffer could change while it is queued.
+            FrameTooLarge: The chunk exceeds `MAX_CHUNK_SIZE`.
+        """
+        if not isinstance(chunk, bytes):
+            raise CodecError(f"a snapshot's chunks must be bytes, not {type(chunk).__name__}")
+        if len(chunk) > MAX_CHUNK_SIZE:
+            raise FrameTooLarge(
+                f"a chunk of a snapshot has {len(chunk)} bytes; the limit is {MAX_CHUNK_SIZE}. "
+                "Split the state into smaller chunks"
+            )
+        self._pending += (memoryview(_CHUNK.pack(len(chunk))), memoryview(chunk))
+        self._pending_size += _CHUNK.size + len(chunk)
+
+    @property
+    def has_block(self) -> bool:
+        """True if the queued chunks fill a block."""
+        return self._pending_size >= BLOCK_SIZE
+
+    def block(self) -> bytes:
+        """Compress up to one block of the queued chunks, and return its record."""
+        parts: list[memoryview] = []
+        room = BLOCK_SIZE
+        while room and self._pending:
+            part = self._pending.popleft()
+            if len(part) > room:
+                self._pending.appendleft(part[room:])
+                part = part[:room]
+            parts.append(part)
+            room -= len(part)
+        plain = b"".join(parts)
+        self._pending_size -= len(plain)
+        self._plain.add(plain)
+        return self._record(_BLOCK, self._compressor.compress(plain))
+
+    def finish(self) -> bytes:
+        """Return the rest of the file."""
+        rest = b""
+        while self._pending_size:
+            rest += self.block()
+        return rest + self._record(_END, _TOTALS.pack(self._plain.size, self._plain.digest()))
+
+    def ref(self, name: str) -> SnapshotRef:
+        """Return the reference to the finished file."""
+        return _ref(self._header, name, self._stored)
+
+    def _record(self, kind: bytes, payload: bytes) -> bytes:
+        body = _RECORD.pack(kind, len(payload)) + payload
+        self._stored.add(body)
+        checksum = self._stored.digest()[:_CHECKSUM_SIZE]
+        self._stored.add(checksum)
+        return body + checksum
+
+
+class Decoder:
+    """Checks the bytes of a file and extracts its chunks: `feed` and `record`, then `finish`.
+
+    Every method raises `InvalidSnapshot` as soon as the bytes are known to be wrong.
+
+    Args:
+        name: The file's name.
+        url: The store's URL, for error messages.
+        group: The group that the file must belong to.
+        expected: The reference that the file must match, except for its name.
+    """
+
+    def __init__(
+        self, name: str, *, url: str, group: bytes, expected: SnapshotRef | None = None
+    ) -> None:
+        self._name, self._url, self._group, self._expected = name, url, group, expected
+        self._decompressor = zstandard.ZstdDecompressor()
+        self._input = bytearray()
+        self._output = bytearray()
+        self._stored, self._plain = _Tally(), _Tally()
+        self._header: Header | None = None
+        self._has_ended = False
+
+    def feed(self, data: bytes) -> None:
+        """Queue the next bytes of the file."""
+        self._input += data
+        if not self._stored.size and len(self._input) >= _PREAMBLE.size:
+            self._read_preamble()
+
+    def has_record(self) -> bool:
+        """Return True if the queued bytes hold a whole record."""
+        if self._has_ended and self._input:
+            raise self._invalid("is corrupt: it continues after its last record")
+        if not self._stored.size or len(self._input) < _RECORD.size:
+            return False
+        length: int = _RECORD.unpack_from(self._input)[1]
+        if length > _MAX_PAYLOAD:
+            raise self._invalid(f"is corrupt: the record at byte {self._stored.size} is too long")
+        return len(self._input) >= _RECORD.size + length + _CHECKSUM_SIZE
+
+    def record(self) -> list[bytes]:
+        """Decode the next record, and return the chunks that it completes."""
+        offset = self._stored.size
+        kind, length = _RECORD.unpack_from(self._input)
+        payload = self._take(_RECORD.size + length)[_RECORD.size :]
+        checksum = self._stored.digest()[:_CHECKSUM_SIZE]
+        if self._take(_CHECKSUM_SIZE) != checksum:
+            raise self._invalid(f"is corrupt: the record at byte {offset} fails its checksum")
+        if self._expected is not None and self._stored.size > self._expected.size:
+            raise self._invalid(f"is longer than the expected {self._expected.size} bytes")
+        if kind not in ((_HEADER,) if self._header is None else (_BLOCK, _END)):
+            raise self._invalid(f"is corrupt: the record at byte {offset} is out of place")
+        if kind == _BLOCK:
+            return self._read_block(payload)
+        if kind == _HEADER:
+            self._read_header(payload)
+        else:
+            self._read_end(payload)
+        return []
+
+    def finish(self) -> SnapshotRef:
+        """Check that the file is complete, and return the reference to it."""
+        if self._header is None or not self._has_ended:
+            size = self._stored.size + len(self._input)
+            raise self._invalid(f"is truncated: it ends after {size} bytes")
+        ref, expected = _ref(self._header, self._name, self._stored), self._expected
+        if expected is not None and (ref.size, ref.digest) != (expected.size, expected.digest):
+            raise self._invalid("is not the expected file: its size or digest differs")
+        return ref
+
+    def _take(self, size: int) -> bytes:
+        data = bytes(self._input[:size])
+        del self._input[:size]
+        self._stored.add(data)
+        return data
+
+    def _read_preamble(self) -> None:
+        magic, version = _PREAMBLE.unpack(self._take(_PREAMBLE.size))
+        if magic != MAGIC or not version:
+            raise self._invalid("is corrupt, or is not a mosaik snapshot")
+        if version > VERSION:
+            raise self._invalid(
+                f"has format version {version}, but this mosaik reads only up to {VERSION}",
+                remedy="Upgrade mosaik",
+            )
+
+    def _read_header(self, payload: bytes) -> None:
+        try:
+            header = _header_codec.decode(payload)
+        except CodecError as error:
+            raise self._invalid("is corrupt: its header cannot be decoded") from error
+        if header.group != self._group:
+            raise self._invalid(
+                f"belongs to group {header.group[:8].hex()}, not to {self._group[:8].hex()}"
+            )
+        expected = self._expected
+        if expected is not None and header != Header(
+            self._group, expected.last_included, expected.metadata
+        ):
+            raise self._invalid("is not the expected file: its last entry or metadata differs")
+        self._header = header
+
+    def _read_block(self, payload: bytes) -> list[bytes]:
+        try:
+            # zstandard allocates the size that a frame states, whatever `max_output_size` is.
+            if not 0 < zstandard.frame_content_size(payload) <= BLOCK_SIZE:
+                raise self._invalid("is corrupt: a block states an invalid size")
+            plain = self._decompressor.decompress(payload, allow_extra_data=False)
+        except zstandard.ZstdError as error:
+            raise self._invalid(f"is corrupt: {error}") from error
+        self._plain.add(plain)
+        output = self._output
+        output += plain
+        chunks: list[bytes] = []
+        while len(output) >= _CHUNK.size:
+            (length,) = _CHUNK.unpack_from(output)
+            if length > MAX_CHUNK_SIZE:
+                raise self._invalid(f"is corrupt: a chunk states a size of {length} bytes")
+            end = _CHUNK.size + length
+            if len(output) < end:
+                break
+            chunks.append(bytes(memoryview(output)[_CHUNK.size : end]))
+            del output[:end]
+        return chunks
+
+    def _read_end(self, payload: bytes) -> None:
+        if self._output or payload != _TOTALS.pack(self._plain.size, self._plain.digest()):
+            raise self._invalid("is corrupt: its contents differ from what was compressed")
+        self._has_ended = True
+
+    def _invalid(
+        self, problem: str, remedy: str = "Use a copy from another member or from a backup"
+    ) -> InvalidSnapshot:
+        return InvalidSnapshot(f"snapshot {self._name} {problem}. {remedy}", url=self._url)
+
+
+def _ref(header: Header, name: str, stored: _Tally) -> SnapshotRef:
+    return SnapshotRef(header.last_included, name, stored.size, stored.digest(), header.metadata)

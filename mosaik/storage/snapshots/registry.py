@@ -1,0 +1,68 @@
+"""Choose a snapshot store by its URL."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from importlib.metadata import entry_points
+from pathlib import Path
+from typing import Final
+
+from mosaik._util.validation import did_you_mean
+from mosaik.errors import ConfigError, SnapshotUnavailable, UnknownScheme
+from mosaik.storage.snapshots.contract import SnapshotStore
+from mosaik.storage.snapshots.file import open_file_store
+from mosaik.storage.snapshots.memory import open_memory_store
+from mosaik.storage.url import StorageURL
+
+__all__ = ["ENTRY_POINTS", "open_snapshot_store"]
+
+ENTRY_POINTS: Final = "mosaik.snapshots"
+
+#: These need no scan of the installed packages, and no package can take over their schemes.
+_BUILT_IN: Final[Mapping[str, Callable[..., SnapshotStore]]] = {
+    "file": open_file_store,
+    "memory": open_memory_store,
+}
+
+
+def open_snapshot_store(url: str | None, *, data_dir: Path | None) -> SnapshotStore:
+    """Return the snapshot store that a URL names, without accessing it.
+
+    A package adds a scheme with an entry point in the group `mosaik.snapshots`. It names a function
+    that takes a `StorageURL` and the keyword `data_dir`, and returns a `SnapshotStore`.
+
+    Args:
+        url: `file` or None for `snapshots` in the data directory, `file:///absolute/path`, `memory`,
+            `s3://bucket/prefix`, or the URL of an installed store.
+        data_dir: The node's data directory.
+
+    Raises:
+        UnknownScheme: No store has this scheme.
+        ConfigError: The URL is invalid, `file` has no `data_dir`, or two packages register the scheme.
+        SnapshotUnavailable: The store's package or driver cannot be imported.
+    """
+    parsed = StorageURL.parse("file" if url is None else url)
+    factory = _BUILT_IN.get(parsed.scheme) or _load(parsed.scheme)
+    return factory(parsed, data_dir=data_dir)
+
+
+def _load(scheme: str) -> Callable[..., SnapshotStore]:
+    registered = entry_points(group=ENTRY_POINTS)
+    points = {point.value: point for point in registered if point.name == scheme}
+    if not points:
+        hint = did_you_mean(scheme, sorted({*_BUILT_IN, *registered.names}))
+        raise UnknownScheme(f"no snapshot store has the scheme {scheme!r}; {hint}")
+    if len(points) > 1:
+        raise ConfigError(
+            f"the snapshot scheme {scheme!r} is offered by {' and by '.join(sorted(points))}; "
+            "uninstall all but one"
+        )
+    (point,) = points.values()
+    try:
+        factory: Callable[..., SnapshotStore] = point.load()
+    except Exception as error:  # a module may raise anything on import
+        raise SnapshotUnavailable(
+            f"the snapshot store {scheme!r} cannot be loaded from {point.value}: {error}. "
+            "Reinstall its package"
+        ) from error
+    return factory
