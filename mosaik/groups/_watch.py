@@ -22,8 +22,7 @@ class Watch(Generic[T]):
     def __init__(self, value: T) -> None:
         self.value = value
         self._waiters: list[tuple[Callable[[T], bool], Pending[T]]] = []
-        #: The number of waiters at which cancelled ones are removed. Doubling it amortizes the
-        #: cost.
+        #: The number of waiters at which cancelled ones are removed. Doubling it amortizes the cost.
         self._prune_at = 1
         self._make_error: Callable[[], GroupTerminated] | None = None
 

@@ -20,7 +20,7 @@ from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.reads import run_query
 from mosaik.groups.runtime.request import VALIDATED_PER_TURN, WriteRequest
 from mosaik.groups.session import Session, open_session, skip_ahead
-from mosaik.groups.status import GroupReport, report_on
+from mosaik.groups.status import GroupReport, build_report
 from mosaik.groups.when import When
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
@@ -71,8 +71,7 @@ class Group(Generic[C, Q, R]):
         self._open = True
         running.handles += 1
 
-    # -- state
-    # --------------------------------------------------------------------------------------
+    # -- state --------------------------------------------------------------------------------------
 
     @property
     def id(self) -> Digest:
@@ -163,8 +162,8 @@ class Group(Generic[C, Q, R]):
         """Replicate commands in order and wait until this node has applied all of them.
 
         A batch of up to 512 commands and 512 KiB occupies consecutive indices. A batch is not a
-        transaction: if the leader changes, only a prefix may be applied, and the call raises
-        `OutcomeUnknown`.
+        transaction: a leader change can cut it short, so that only a prefix is applied. The call
+        then raises `OutcomeUnknown`.
 
         Args:
             commands: One or more values of the state machine's command type.
@@ -336,8 +335,7 @@ class Group(Generic[C, Q, R]):
             run_query(self._running.machine.query, query, pending)
         return pending
 
-    # -- inspection and backup
-    # ----------------------------------------------------------------------
+    # -- inspection and backup ----------------------------------------------------------------------
 
     async def inspect(self) -> GroupReport:
         """Return a report of this node's view of the group: leader, members, log and store.
@@ -345,7 +343,7 @@ class Group(Generic[C, Q, R]):
         Raises:
             StorageUnavailable: The store is not open.
         """
-        return await report_on(self._running)
+        return await build_report(self._running)
 
     def stream_backup(self) -> AsyncGenerator[bytes, None]:
         """Return the bytes of a backup as a stream of chunks. See `backup` for content and errors."""
@@ -354,9 +352,9 @@ class Group(Generic[C, Q, R]):
     async def backup(self, path: str | os.PathLike[str]) -> int:
         """Write the committed log to a new file while the group keeps running.
 
-        The backup holds every command that was acknowledged before the call. If a volatile group
-        has lost its majority, it holds this node's whole log. Restore it with ``mosaik log
-        restore``. The file is not encrypted.
+        The backup holds every command that was acknowledged before the call. If a majority of a
+        volatile group has lost the log, the backup holds this node's whole log instead. Restore it
+        with ``mosaik log restore``. The file is not encrypted.
 
         Args:
             path: The file to create.
@@ -380,7 +378,8 @@ class Group(Generic[C, Q, R]):
         Commands and queries that are submitted meanwhile are held and go to the new leader.
 
         Args:
-            peer: The transfer target. By default, the leader picks the most suitable voter.
+            peer: The transfer target. By default, the leader picks the most up-to-date reachable
+                voter, and avoids `Reluctant` ones.
 
         Raises:
             GroupError: This node is not the leader, or the target did not take over.
@@ -427,8 +426,7 @@ class Group(Generic[C, Q, R]):
         self._open = False
         self._running.handles -= 1
 
-    # -- closing
-    # ------------------------------------------------------------------------------------
+    # -- closing ------------------------------------------------------------------------------------
 
     async def close(self) -> None:
         """Close this handle. Closing the last handle stops the group on this node.

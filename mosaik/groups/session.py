@@ -76,8 +76,9 @@ class Session(Generic[C, Q, R]):
     Concurrent commands of a session may be applied in any order. If the order matters, await each
     command before submitting the next.
 
-    To survive a crash of the client, save `id` and a number from `reserve` before executing a
-    command. After the restart, resume the session and execute the same command with that number.
+    To survive a crash of the client, take a number from `reserve` and save it, with `id` and
+    `next_sequence`, before executing the command. After the restart, resume the session with
+    `Group.session` and execute the same command with that number.
 
     Attributes:
         id: The session's id, a random 63-bit integer.
@@ -92,11 +93,9 @@ class Session(Generic[C, Q, R]):
         self._reserved: OrderedDict[int, None] = OrderedDict()
         #: The highest sequence number that this object has submitted.
         self._highest = 0
-        #: Submitted sequence numbers without a result. Replicas keep the results from the lowest of
-        #: these.
+        #: Submitted sequence numbers without a result. Replicas keep the results from the lowest of these.
         self._unanswered: set[int] = set()
-        #: The unanswered numbers that a caller is awaiting. The others timed out and may be
-        #: retried.
+        #: The unanswered numbers that a caller is awaiting. The others timed out and may be retried.
         self._awaited: set[int] = set()
         self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
         #: True once this object has submitted a new sequence number. Until then, the caller of a
@@ -345,8 +344,7 @@ async def open_session(proposer: Proposer) -> Session[Any, Any, Any]:
 
 async def _wait_before_retry(proposer: Proposer) -> None:
     """Wait until a retry is likely to reach a leader."""
-    # Bound the wait: a lost cluster never comes online, and only the next attempt raises
-    # `ClusterLost`.
+    # Bound the wait: a lost cluster never comes online, and only the next attempt raises `ClusterLost`.
     with suppress(TimeoutError):
         async with asyncio.timeout(_ONLINE_TIMEOUT):
             await proposer.when().online()

@@ -9,7 +9,7 @@ import msgspec
 
 from mosaik.groups.runtime.lifecycle import RunningGroup
 
-__all__ = ["GroupReport", "LogReport", "MemberReport", "report_on"]
+__all__ = ["GroupReport", "LogReport", "MemberReport", "build_report"]
 
 
 class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -108,7 +108,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     log: LogReport | None
 
 
-async def report_on(running: RunningGroup) -> GroupReport:
+async def build_report(running: RunningGroup) -> GroupReport:
     """Build the report of a running group. Raise `StorageUnavailable` if its store is not open."""
     log = await _log_report(running)
     view = running.driver.view

@@ -155,9 +155,8 @@ class When:
     def committed(self) -> CommittedWatcher:
         """Return conditions on the committed entries that this node has applied.
 
-        They watch `Group.applied`, not the commit index. After ``await
-        when().committed().reaches(index)``, a weak query on this node reflects the entry at
-        ``index``.
+        They watch `Group.applied`, not the commit index. Once ``reaches(index)`` has resolved, a
+        weak query on this node reflects the entry at ``index``.
         """
         return CommittedWatcher(self._state.applied)
 

@@ -223,7 +223,7 @@ class FakeLog:
     def delete(self) -> None:
         self.rows.clear()
         self.hard_state = HardState(store=os.urandom(16))
-        self.store.retired += 1
+        self.store.deletions += 1
 
     def take(self, batch: WriteBatch[Any]) -> None:
         if batch.reset_to is not None:
@@ -250,7 +250,7 @@ class FakeStore:
         self.gate = threading.Event()
         self.gate.set()
         self.openings = 0
-        self.retired = 0
+        self.deletions = 0
         self.refuse_open: Exception | None = None
 
     def log(self, identity: LogIdentity, decode: Any = None) -> FakeLog:

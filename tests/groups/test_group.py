@@ -212,7 +212,7 @@ async def test_leave_removes_voter_and_deletes_log(world: World) -> None:
     store = groups[0]._running.storage.storage
     assert isinstance(store, FakeStore)
     await groups[0].leave()
-    assert store.retired == 1
+    assert store.deletions == 1
     await settle(groups[1:])
     await groups[1].execute(Counter.Increment(1))
     assert len(voters(groups[1])) == 2

@@ -141,8 +141,7 @@ class Mesh:
         self._searching = asyncio.get_running_loop().create_task(self._search.run(), name=name)
         self._on_entries_changed()
 
-    # -- outgoing links
-    # -----------------------------------------------------------------------------
+    # -- outgoing links -----------------------------------------------------------------------------
 
     def _on_entries_changed(self) -> None:
         if self._stopped:
@@ -365,8 +364,7 @@ class Mesh:
         else:
             link.close(CloseReason.NOT_ALLOWED, NO_TICKET)
 
-    # -- incoming links
-    # -----------------------------------------------------------------------------
+    # -- incoming links -----------------------------------------------------------------------------
 
     async def accept(self, link: Link, start: HandshakeStart) -> None:
         """Complete the handshake of an incoming link that names this group, or refuse it."""
@@ -431,8 +429,7 @@ class Mesh:
         bond.end(CloseReason.ALREADY_BONDED, "replaced by a newer link")
         self._remove_bond(bond, BondTermination(CloseReason.ALREADY_BONDED, "replaced", died=False))
 
-    # -- established bonds
-    # --------------------------------------------------------------------------
+    # -- established bonds --------------------------------------------------------------------------
 
     def _form_bond(self, link: Link, entry: SignedPeerEntry) -> None:
         if self._stopped:  # The mesh stopped in the turn in which the handshake completed.

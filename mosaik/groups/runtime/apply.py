@@ -46,13 +46,11 @@ AnyMachine = StateMachine[Any, Any, Any]
 SLICE: Final = 0.001
 #: The target duration of one chunk, in seconds.
 _CHUNK_SECONDS: Final = 0.0005
-#: Small enough that a chunk's allocations stay below the garbage collector's threshold of 700
-#: objects.
+#: Small enough that a chunk's allocations stay below the garbage collector's threshold of 700 objects.
 _MAX_CHUNK: Final = 128
 #: Bytes per read from the store. Verifying them takes the store's thread about a millisecond.
 READ_BYTES: Final = 32 * 1024
-#: These exceptions are meant for the process. Anything else that a machine raises is an
-#: `ApplyError`.
+#: These exceptions are meant for the process. Anything else that a machine raises is an `ApplyError`.
 _INTERRUPTS: Final = (KeyboardInterrupt, SystemExit)
 
 
@@ -98,8 +96,7 @@ class Applier:
         self._on_applied = on_applied
         self._guard = guard
         self._decode = Codec[Any](machine.command_type).decode
-        # The default `apply_batch` loops over `apply`. Looping here identifies the entry that
-        # raises.
+        # The default `apply_batch` loops over `apply`. Looping here identifies the entry that raises.
         self._one_by_one = type(machine).apply_batch is AnyMachine.apply_batch
         self._loop = asyncio.get_running_loop()
         self._source: EntrySource | None = None

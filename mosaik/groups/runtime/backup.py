@@ -1,7 +1,7 @@
 """Online backup of a running group.
 
-A backup holds the log up to the commit index at its start. That prefix never changes, so it can be read in
-slices on the store's thread, between the node's writes, and still be consistent.
+A backup holds the log up to the commit index at its start. That prefix never changes, so it can be
+read in slices on the store's thread, between the node's writes, and still be consistent.
 """
 
 from __future__ import annotations

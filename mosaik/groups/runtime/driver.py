@@ -159,18 +159,16 @@ class Driver:
         self.view: View | None = None
         """The core's state after its last step, or None while no core is attached."""
 
-    # -- attaching and detaching the core
-    # -----------------------------------------------------------
+    # -- attaching and detaching the core -----------------------------------------------------------
 
-    def attach(self, core: Consensus, disk: AsyncLog) -> None:
+    def attach(self, core: Consensus, async_log: AsyncLog) -> None:
         """Start driving ``core`` over an open log."""
         if self._previous_cluster_id and (
             self._previous_cluster_id != core.view.cluster_id or not core.view.last_index
         ):
             # Another cluster reuses indices and terms, so its entries cannot be told from this
             # node's commands. A replica with an empty log may still abandon its cluster, even if
-            # the leader has accepted its commands. Either way, the log no longer decides their
-            # outcome.
+            # the leader has accepted its commands. Either way, the log no longer decides their outcome.
             self.pipeline.mark_all_unknown(
                 "the store was reopened without the log that the command was proposed to"
             )
@@ -179,7 +177,7 @@ class Driver:
         self._gate = BootstrapGate()
         self._log = LogIO(
             self._name,
-            disk,
+            async_log,
             self._loop,
             on_persisted=lambda sequence: self._push(Persisted(sequence)),
             on_blocked=self._on_write_blocked,
@@ -228,8 +226,7 @@ class Driver:
         self.pipeline.fail_all(error)
         self.reads.fail_all(error)
 
-    # -- inputs
-    # -------------------------------------------------------------------------------------
+    # -- inputs -------------------------------------------------------------------------------------
 
     def _push(self, item: Input) -> None:
         self._inbox.append(item)
@@ -289,9 +286,9 @@ class Driver:
         """Submit a leadership transfer or a removal to the core, and return a future for its result."""
         pending: Pending[Done | Refused] = Pending(loop=self._loop)
 
-        def on_reply(answer: _Reply) -> None:
-            if not pending.done() and isinstance(answer, Done | Refused):
-                pending.set_result(answer)
+        def on_reply(result: _Reply) -> None:
+            if not pending.done() and isinstance(result, Done | Refused):
+                pending.set_result(result)
 
         if self._core is None:
             pending.set_result(Refused(0, None, "the store is being opened"))
@@ -331,9 +328,8 @@ class Driver:
         except MosaikError as error:
             self._on_fatal(error)
         except BaseException as error:  # KeyboardInterrupt can be raised anywhere too.
-            # A core or driver that was interrupted halfway is in an unknown state and must not
-            # continue.
-            # Proposals may have been sent, so do not report them as rejected.
+            # A core or driver that was interrupted halfway is in an unknown state and must stop.
+            # Its proposals may have been sent, so they must not be reported as rejected.
             self._reply_handlers = {}
             end = InternalError(f"interrupted, or a bug in mosaik: {error!r}")
             end.__cause__ = error
@@ -343,11 +339,8 @@ class Driver:
             log.exception("%s: ended by a bug in mosaik; please report it", self._name)
 
     def _step(self) -> None:
-        turn_start, now, wall_ms = (
-            time.perf_counter(),
-            self._loop.time(),
-            time.time_ns() // 1_000_000,
-        )
+        turn_start = time.perf_counter()
+        now, wall_ms = self._loop.time(), time.time_ns() // 1_000_000
         self.reads.expire(now)
         leadership = self._leadership()
         self._collect_inputs(leadership, now)
@@ -421,9 +414,9 @@ class Driver:
                 self._inbox.append(ReadRequest(token))
 
     def _submit_forwarded(self, bond: Bond, forward: Forward) -> None:
-        def on_reply(answer: _Reply) -> None:
-            if isinstance(answer, Accepted | Refused):
-                self._forwarded.reply(bond, forward.token, answer)
+        def on_reply(result: _Reply) -> None:
+            if isinstance(result, Accepted | Refused):
+                self._forwarded.reply(bond, forward.token, result)
 
         self._inbox.append(Submit(self._register(on_reply), forward.payloads))
 
@@ -436,11 +429,11 @@ class Driver:
             bond.send(Forward(token, leadership.cluster_id, leadership.term, tuple(payloads)))
             return True
 
-        def on_reply(answer: _Reply) -> None:
-            if isinstance(answer, Accepted):
-                self._on_accepted(self.peer, token, answer.first, answer.term)
-            elif isinstance(answer, Refused):
-                self.pipeline.on_refused(self.peer, token, answer.reason, retry=True)
+        def on_reply(result: _Reply) -> None:
+            if isinstance(result, Accepted):
+                self._on_accepted(self.peer, token, result.first, result.term)
+            elif isinstance(result, Refused):
+                self.pipeline.on_refused(self.peer, token, result.reason, retry=True)
                 self.wake()
 
         self._inbox.append(Submit(self._register(on_reply), payloads))
@@ -450,11 +443,11 @@ class Driver:
         self.pipeline.on_accepted(leader, token, first, term, self.applier.applied)
         self.wake()  # The next batch may now fit the in-flight limits.
 
-    def _on_read_reply(self, answer: _Reply) -> None:
-        if isinstance(answer, ReadReady):
-            self.reads.on_confirmed(answer.token, answer.index, self.applier.applied)
-        elif isinstance(answer, Refused):
-            self.reads.on_refused(answer.token, answer.reason)
+    def _on_read_reply(self, result: _Reply) -> None:
+        if isinstance(result, ReadReady):
+            self.reads.on_confirmed(result.token, result.index, self.applier.applied)
+        elif isinstance(result, Refused):
+            self.reads.on_refused(result.token, result.reason)
 
     def _arm(self, deadline: float) -> None:
         # Only ever move the timer earlier. An early timer costs one idle step, whereas rescheduling
@@ -471,8 +464,7 @@ class Driver:
         if not self._scheduled:
             self._turn()
 
-    # -- effects
-    # ------------------------------------------------------------------------------------
+    # -- effects ------------------------------------------------------------------------------------
 
     def _perform_effects(self, core: Consensus, log_io: LogIO, effects: Effects) -> None:
         if effects.reset_machine:
@@ -481,12 +473,11 @@ class Driver:
             self._publisher.on_event(event)
             if event.kind is EventKind.LEFT:
                 self._on_left()
-        # Reply before anything is sent or written. `ProposalPipeline.on_goodbye` relies on this
-        # order.
-        for answer in effects.results:
-            on_reply = self._reply_handlers.pop(answer.token, None)
+        # Reply before anything is sent or written. `ProposalPipeline.on_goodbye` relies on this order.
+        for result in effects.results:
+            on_reply = self._reply_handlers.pop(result.token, None)
             if on_reply is not None:
-                on_reply(answer)
+                on_reply(result)
         if effects.send:
             self._send(effects)
         if effects.write is not None:
@@ -536,8 +527,7 @@ class Driver:
         if self.pipeline.has_queued:
             self.wake()
 
-    # -- the log
-    # ------------------------------------------------------------------------------------
+    # -- the log ------------------------------------------------------------------------------------
 
     def _on_write_blocked(self) -> None:
         """Go offline and transfer leadership, because the store accepts no writes.
@@ -549,7 +539,7 @@ class Driver:
         if self.view is not None:
             self._publisher.publish(self.view, writable=False)
             if self.view.is_leader:
-                self._push(TransferLeadership(self._register(lambda answer: None)))
+                self._push(TransferLeadership(self._register(lambda result: None)))
 
     def _fetch(self, log_io: LogIO, fetch: Fetch) -> None:
         def on_entries(entries: list[Entry[Any]]) -> None:

@@ -81,8 +81,7 @@ class ForwardQueue:
             self._bytes -= size
             # Accept a batch only in the cluster and term that its sender named. In another term, a
             # later batch could be accepted after an earlier one was refused, which breaks the
-            # caller's order. In another cluster, a command that was reported as rejected could be
-            # applied.
+            # caller's order. In another cluster, a command that was reported as rejected could be applied.
             if (forward.cluster_id, forward.term) != current:
                 reason = "the receiver is not the leader of that term, or cannot write to its store"
                 bond.send(ForwardRefused(forward.token, reason, retry=True))

@@ -16,9 +16,10 @@ If an acknowledged entry is corrupt, the node first tries to repair it from its 
 fails, the log is opened without that entry and all later ones. The replica then neither leads nor
 counts towards a quorum until a leader has resent them. If there is no other voter, the group ends.
 
-The group also ends after `MAX_FAILURES` consecutive failures, or at once on an error that reopening
-cannot fix. Transient errors, such as a restarting database server or a full disk, do not count and
-are retried without limit.
+The group also ends after `MAX_FAILURES` consecutive failures, at once on an error that reopening
+cannot fix, and if the store cannot be opened at the start. Once the group has served, transient
+errors, such as a restarting database server or a full disk, do not count and are retried without
+limit.
 """
 
 from __future__ import annotations
@@ -80,8 +81,7 @@ ENDED: Final = "%s: ended: %s"
 MAX_FAILURES: Final = 3
 #: Seconds of service after which the failure count is reset.
 _FAILURE_RESET_AFTER: Final = 60.0
-#: Seconds before a failed store is reopened. The delay doubles with each attempt, up to the
-#: maximum.
+#: Seconds before a failed store is reopened. The delay doubles with each attempt, up to the maximum.
 _MIN_BACKOFF: Final = 0.1
 _MAX_BACKOFF: Final = 10.0
 _MAX_DOUBLINGS: Final = 8
@@ -126,8 +126,7 @@ class RunningGroup:
         self.machine = machine
         self.storage = storage
         self.handles = 0
-        #: One item per handle that was garbage collected but is still counted. Any thread may
-        #: append.
+        #: One item per handle that was garbage collected but is still counted. Any thread may append.
         self._dropped: deque[None] = deque()
         #: Closes the group after its last handle was dropped. The event loop holds tasks only weakly.
         self._closer: asyncio.Task[None] | None = None
@@ -168,15 +167,13 @@ class RunningGroup:
         name = f"mosaik group {config.group_id.short}"
         self.task = self._loop.create_task(self._run(after), name=name)
 
-    # -- opening, serving and reopening
-    # -------------------------------------------------------------
+    # -- opening, serving and reopening -------------------------------------------------------------
 
     async def _run(self, after: asyncio.Task[None] | None) -> None:
         if after is not None:
             await asyncio.wait([after])
         try:
-            # The machine may hold state from an earlier run, or state that the application put
-            # there.
+            # The machine may hold state from an earlier run, or state that the application put there.
             self.driver.reset_machine()
             self._announce()
             await self._serve()
@@ -290,7 +287,7 @@ class RunningGroup:
             if self._delete_log:
                 # Stop first, or the driver would write to the deleted log.
                 self.driver.stop(self.terminated)
-                await opened.retire()
+                await opened.delete()
                 self._log_deleted = True
         finally:
             self.opened = None
@@ -323,9 +320,8 @@ class RunningGroup:
         """
         try:
             while True:
-                await asyncio.sleep(
-                    _OWNERSHIP_CHECK_INTERVAL
-                )  # The server does not announce a lost session.
+                # Poll, because the server does not announce a lost session.
+                await asyncio.sleep(_OWNERSHIP_CHECK_INTERVAL)
                 await opened.check()
         except StorageError as error:
             self._on_storage_error(error)
@@ -372,8 +368,7 @@ class RunningGroup:
         self.state.end(self.terminated)
         self._on_ended(self)
 
-    # -- operations of the handles
-    # ------------------------------------------------------------------
+    # -- operations of the handles ------------------------------------------------------------------
 
     def terminated(self) -> GroupTerminated:
         """Return a new `GroupTerminated` error whose cause is the error that ended the group, if any."""
@@ -516,7 +511,7 @@ class RunningGroup:
     def handle_dropped(self) -> None:
         """Record that a handle was garbage collected without being closed. Safe in any thread."""
         self._dropped.append(None)
-        with contextlib.suppress(RuntimeError):
+        with contextlib.suppress(RuntimeError):  # The event loop may be closed.
             self._loop.call_soon_threadsafe(self.release_dropped)
 
     def release_dropped(self) -> None:
@@ -583,8 +578,7 @@ class RunningGroup:
             await other()
             return await self.driver.request_change(request)
 
-        # Without ``after``, submit in this turn of the loop, so that later calls are ordered behind
-        # it.
+        # Without ``after``, submit in this turn of the loop, so that later calls are ordered behind it.
         reply = self.driver.request_change(request) if after is None else request_after(after)
         try:
             answer = await asyncio.wait_for(reply, self.leader_timeout)
@@ -612,7 +606,7 @@ def _require_not_durable_member(core: Consensus) -> None:
         )
 
 
-def _discard_result(answer: asyncio.Future[Any]) -> None:
+def _discard_result(future: asyncio.Future[Any]) -> None:
     """Retrieve a finished future's exception, so that asyncio does not log it."""
-    if not answer.cancelled():
-        answer.exception()
+    if not future.cancelled():
+        future.exception()

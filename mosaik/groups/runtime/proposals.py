@@ -58,13 +58,11 @@ from mosaik.primitives.entry import Entry
 
 __all__ = ["MAX_BATCH_COMMANDS", "Dispatcher", "LeaderTerm", "ProposalPipeline"]
 
-#: The most commands in a batch. A leader can append this many in one turn without stalling its
-#: loop.
+#: The most commands in a batch. A leader can append this many in one turn without stalling its loop.
 MAX_BATCH_COMMANDS: Final = 512
 #: The most bytes in a batch, unless a single command is larger.
 MAX_BATCH_BYTES: Final = 512 * 1024
-#: Limits on one node's commands in flight. The excess waits in this node's memory, not the
-#: leader's.
+#: Limits on one node's commands in flight. The excess waits in this node's memory, not the leader's.
 MAX_INFLIGHT_COMMANDS: Final = 16 * 1024
 MAX_INFLIGHT_BYTES: Final = 16 * 1024 * 1024
 #: No batch is sent while this many bytes await the leader's reply.
@@ -108,8 +106,7 @@ class _Batch:
         self.token = token
         self.owners = owners
         self.size = size
-        #: When the reply timeout started: at sending, at the previous reply, or at the last
-        #: extension.
+        #: When the reply timeout started: at sending, at the previous reply, or at the last extension.
         self.awaited_since = sent
         #: The index of the first command, or 0 until the batch is accepted.
         self.first = 0
@@ -140,8 +137,7 @@ class ProposalPipeline:
         self._backoff = Backoff(timeout)
         #: When held commands are next retried, or fail.
         self._retry_at = float("inf")
-        #: The token of the batch whose reply timeout is running. Setting it to 0 restarts the
-        #: timeout.
+        #: The token of the batch whose reply timeout is running. Setting it to 0 restarts the timeout.
         self._awaited_token = 0
         self._stream: LeaderTerm | None = None
         self._stale_since = float("inf")
@@ -184,8 +180,7 @@ class ProposalPipeline:
         stall_deadline = self._stalled_since + _STALL_TIMEOUTS * self._timeout
         return min(silent_since + self._timeout, stall_deadline)
 
-    # -- sending
-    # ------------------------------------------------------------------------------------
+    # -- sending ------------------------------------------------------------------------------------
 
     def submit(self, request: WriteRequest) -> None:
         """Queue the commands of a request, or reject them if too many are held."""
@@ -327,8 +322,7 @@ class ProposalPipeline:
         self._queued -= len(owners)
         return owners, payloads, size
 
-    # -- replies from the leader
-    # --------------------------------------------------------------------
+    # -- replies from the leader --------------------------------------------------------------------
 
     def on_accepted(self, peer: bytes, token: int, first: int, term: int, applied: int) -> None:
         """Handle the reply that the leader has appended a batch.
@@ -428,8 +422,7 @@ class ProposalPipeline:
                     self._queue.appendleft(request)
         self._returned = []
 
-    # -- outcomes from the log
-    # ----------------------------------------------------------------------
+    # -- outcomes from the log ----------------------------------------------------------------------
 
     def on_applied(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
         """Resolve the batches that these consecutive applied entries decide, with one result per entry."""

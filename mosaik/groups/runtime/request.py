@@ -120,8 +120,7 @@ class WriteRequest:
         if self.pending.done():
             return
         if self.sent != self.rejected:
-            # Some commands may be in the log, so `Offline` would be false for the request as a
-            # whole.
+            # Some commands may be in the log, so `Offline` would be false for the request as a whole.
             self.mark_unknown(f"only a part of the batch was rejected ({reason})")
             return
         self.pending.set_exception(

@@ -100,8 +100,7 @@ class StatePublisher:
             self._leader = leader
             state.leader.set(PeerId.from_bytes(leader.peer) if leader is not None else None)
         state.term = view.term
-        # A core that was rebuilt from the store relearns the commit index; do not regress
-        # meanwhile.
+        # A core that was rebuilt from the store relearns the commit index; do not regress meanwhile.
         state.commit_index = max(state.commit_index, view.commit_index)
         state.voter.set(view.is_voter)
         connected = view.online and view.bootstrapped and writable
@@ -136,9 +135,9 @@ class StatePublisher:
 
     def on_event(self, event: Event) -> None:
         """Log an event of the core, and track the loss and return of the quorum."""
-        notice = event.kind
-        log.log(_LEVELS.get(notice, logging.INFO), "%s: %s: %s", self._name, notice, event.detail)
-        if notice is EventKind.QUORUM_LOST:
+        kind = event.kind
+        log.log(_LEVELS.get(kind, logging.INFO), "%s: %s: %s", self._name, kind, event.detail)
+        if kind is EventKind.QUORUM_LOST:
             self._state.quorum_lost.set(True)
-        elif notice is EventKind.QUORUM_RESTORED:
+        elif kind is EventKind.QUORUM_RESTORED:
             self._state.quorum_lost.set(False)

@@ -86,8 +86,7 @@ def start(node: FakeNode, link: Link, key: GroupKey = KEY, **changes: Any) -> by
     return start_codec.encode(HandshakeStart(**{**fields, **changes}))
 
 
-# -- the handshake
-# ----------------------------------------------------------------------------------
+# -- the handshake ----------------------------------------------------------------------------------
 
 
 async def test_acceptor_replies_with_valid_proof_to_honest_initiator(world: World) -> None:
@@ -246,8 +245,7 @@ async def test_mesh_tries_next_address_after_unexpected_dial_error(
     await asyncio.gather(*(group.close() for group in groups))
 
 
-# -- messages
-# ---------------------------------------------------------------------------------------
+# -- messages ---------------------------------------------------------------------------------------
 
 
 async def test_bond_ends_when_peer_forges_sender(world: World) -> None:
@@ -337,8 +335,7 @@ async def test_entry_in_bond_formed_message_enters_catalog(world: World) -> None
         await until(lambda: third.peer in world.entries)
 
 
-# -- termination
-# ------------------------------------------------------------------------------------
+# -- termination ------------------------------------------------------------------------------------
 
 
 async def test_bond_with_silent_peer_times_out_and_is_reestablished(world: World) -> None:

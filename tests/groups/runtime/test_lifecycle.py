@@ -198,7 +198,7 @@ async def test_leave_raises_when_log_cannot_be_deleted(
     async def full(_: OpenedLog) -> None:
         raise StorageFull("planted by the test")
 
-    monkeypatch.setattr(OpenedLog, "retire", full)
+    monkeypatch.setattr(OpenedLog, "delete", full)
     leaving = next(group for group in groups if not group.is_leader)
     with pytest.raises(StorageUnavailable, match="mosaik log reset") as error:
         await leaving.leave()
@@ -360,7 +360,7 @@ async def test_leave_that_timed_out_ends_group_when_removal_commits(world: World
             async with asyncio.timeout(10):
                 await repeat(call)
     await group.close()
-    assert stores[leaving].retired == 1
+    assert stores[leaving].deletions == 1
     await close_all(groups)
 
 
@@ -369,13 +369,13 @@ async def test_driver_stops_before_log_is_deleted(
 ) -> None:
     """A write to the deleted log could fail a transaction that another group shares."""
     running: list[bool] = []
-    retire = OpenedLog.retire
+    delete = OpenedLog.delete
 
     async def watched(opened: OpenedLog) -> None:
         running.append(group._driver._core is not None)
-        await retire(opened)
+        await delete(opened)
 
-    monkeypatch.setattr(OpenedLog, "retire", watched)
+    monkeypatch.setattr(OpenedLog, "delete", watched)
     group = join(await world.node())
     await group.when().online()
     await group.leave(end_cluster=True)

@@ -140,8 +140,7 @@ class OpenedLog:
         """Commit a batch, and call ``done`` with None or the error."""
         self._writer.write(self._log, batch, done)
         if not self._term_recorded and (hard := batch.hard_state) is not None:
-            # Record the first new term. From then on, any earlier copy of the store is detectably
-            # stale.
+            # Record the first new term. From then on, any earlier copy of the store is detectably stale.
             self._term_recorded = hard.term != self.recovered.hard_state.term
             if self._term_recorded:
                 self._record_progress()
@@ -181,7 +180,7 @@ class OpenedLog:
         """Run a blocking function on the writer thread, after all earlier operations."""
         return await self._writer.call(work)
 
-    async def retire(self) -> None:
+    async def delete(self) -> None:
         """Delete the log permanently."""
         if self._store_check is not None:
             await self._writer.call(self._store_check.release)

@@ -83,8 +83,7 @@ async def test_leader_reopens_store_after_failed_write_and_keeps_bonds(world: Wo
     assert stores[leader].openings == 2
     assert list(groups[leader].bonds()) == bonds  # The same bonds.
     values = {await group.query(Counter.Value()) for group in groups}
-    # The followers may have committed the command without this disk. Any reported outcome must be
-    # true.
+    # The followers may have committed the command without this disk. Any reported outcome must be true.
     assert len(values) == 1
     if isinstance(outcome, OutcomeUnknown):
         assert values < {1, 2}
