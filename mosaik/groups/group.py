@@ -6,9 +6,10 @@ import asyncio
 import os
 import warnings
 from collections.abc import AsyncGenerator, Callable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Generic, NamedTuple, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from mosaik.admin.backup import write_backup
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, NoCommands
@@ -18,7 +19,7 @@ from mosaik.groups.results import AppliedRange, Consistency, Pending
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.reads import run_query
-from mosaik.groups.runtime.request import VALIDATED_PER_TURN, WriteRequest
+from mosaik.groups.runtime.request import VALIDATED_PER_TURN, CommandRequest
 from mosaik.groups.session import Session, open_session, skip_ahead
 from mosaik.groups.status import GroupReport, build_report
 from mosaik.groups.when import When
@@ -32,7 +33,8 @@ Q = TypeVar("Q")
 R = TypeVar("R")
 
 
-class _SessionProposer(NamedTuple):
+@dataclass(frozen=True)
+class _SessionProposer:
     """The `Proposer` of a group's sessions. Its bound methods keep the handle alive."""
 
     encode: Callable[[Any], bytes]
@@ -216,7 +218,7 @@ class Group(Generic[C, Q, R]):
         return self._enqueue(commands, self._encode(commands), many=many, feed=feed)
 
     def _encode(self, commands: Sequence[C]) -> list[bytes]:
-        """Encode the commands and validate the first ones. `WriteRequest` validates the rest later."""
+        """Encode the commands and validate the first ones. `CommandRequest` validates the rest later."""
         payloads = self._codec.encode(commands)
         self._codec.validate(commands[:VALIDATED_PER_TURN], payloads[:VALIDATED_PER_TURN])
         return payloads
@@ -252,7 +254,9 @@ class Group(Generic[C, Q, R]):
     ) -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=self._loop)
         validate = self._codec.validate if len(commands) > VALIDATED_PER_TURN else None
-        request = WriteRequest(commands, payloads, pending, many=many, feed=feed, validate=validate)
+        request = CommandRequest(
+            commands, payloads, pending, many=many, feed=feed, validate=validate
+        )
         self._driver.pipeline.submit(request)
         self._driver.wake()
         return pending
@@ -285,7 +289,7 @@ class Group(Generic[C, Q, R]):
         proposer = _SessionProposer(self._encode_canonical, self._propose_payload, self.when)
         if id is None or next_sequence is None:
             return await open_session(proposer)
-        return Session(proposer, id, next_sequence=skip_ahead(next_sequence))
+        return Session[C, Q, R](proposer, id, next_sequence=skip_ahead(next_sequence))
 
     def _propose_payload(self, command: Any, payload: bytes) -> Pending[Applied[Any]]:
         """Replicate an encoded payload unchanged, with the outcomes of `execute`."""

@@ -19,7 +19,7 @@ from mosaik.errors import (
     SessionExpired,
 )
 from mosaik.groups import Group, Session
-from mosaik.groups.runtime.request import WriteRequest
+from mosaik.groups.runtime.request import CommandRequest
 from mosaik.groups.runtime.session_table import (
     MAX_RESULTS,
     CachedResult,
@@ -45,9 +45,9 @@ class ResultLoss:
     def __init__(self, patch: pytest.MonkeyPatch, times: int) -> None:
         self.left = times
         self.lost = 0
-        on_applied = WriteRequest.on_applied
+        on_applied = CommandRequest.on_applied
 
-        def applied(call: WriteRequest, index: int, result: Any) -> None:
+        def applied(call: CommandRequest, index: int, result: Any) -> None:
             if self.left and isinstance(result, CachedResult):
                 self.left -= 1
                 self.lost += 1
@@ -55,7 +55,7 @@ class ResultLoss:
             else:
                 on_applied(call, index, result)
 
-        patch.setattr(WriteRequest, "on_applied", applied)
+        patch.setattr(CommandRequest, "on_applied", applied)
 
 
 # -- groups -----------------------------------------------------------------------------------------

@@ -5,7 +5,7 @@ The write path
 A command passes through these files on its way from ``Group.execute`` to its result:
 
 1. ``groups/group.py`` encodes and validates the command (`command_codec`), wraps it in a
-   `WriteRequest` (`request`), and returns the request's future to the caller.
+   `CommandRequest` (`request`), and returns the request's future to the caller.
 2. `proposals` queues the request. On the next turn of the event loop it packs the queued commands
    into a batch for the leader. While no leader accepts them, they are held and retried (`hold`).
 3. `driver` dispatches the batch. On the leader, it becomes an input of the core. On a follower, it

@@ -53,7 +53,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from mosaik.errors import MosaikError
 from mosaik.groups.runtime.hold import Backoff, Hold
-from mosaik.groups.runtime.request import WriteRequest
+from mosaik.groups.runtime.request import CommandRequest
 from mosaik.primitives.entry import Entry
 
 __all__ = ["MAX_BATCH_COMMANDS", "Dispatcher", "LeaderTerm", "ProposalPipeline"]
@@ -102,7 +102,7 @@ class _Batch:
 
     __slots__ = ("applied_count", "awaited_since", "first", "must_fail", "owners", "size", "token")
 
-    def __init__(self, token: int, owners: list[WriteRequest], size: int, sent: float) -> None:
+    def __init__(self, token: int, owners: list[CommandRequest], size: int, sent: float) -> None:
         self.token = token
         self.owners = owners
         self.size = size
@@ -126,7 +126,7 @@ class ProposalPipeline:
     def __init__(self, dispatcher: Dispatcher, timeout: float) -> None:
         self._dispatcher = dispatcher
         self._timeout = timeout
-        self._queue: deque[WriteRequest] = deque()
+        self._queue: deque[CommandRequest] = deque()
         self._queued = 0
         #: The batches that await a reply, and the accepted ones. Both are in the order of sending.
         self._sent: deque[_Batch] = deque()
@@ -159,7 +159,7 @@ class ProposalPipeline:
         """True if some commands wait to be sent."""
         return bool(self._queued)
 
-    def requests(self) -> list[WriteRequest]:
+    def requests(self) -> list[CommandRequest]:
         """Return the requests that have commands without an outcome."""
         batches = (*self._accepted, *self._sent, *self._returned)
         return [
@@ -182,7 +182,7 @@ class ProposalPipeline:
 
     # -- sending ------------------------------------------------------------------------------------
 
-    def submit(self, request: WriteRequest) -> None:
+    def submit(self, request: CommandRequest) -> None:
         """Queue the commands of a request, or reject them if too many are held."""
         if not self._hold.admit(request):
             request.reject(f"too many commands are waiting for a leader ({self._hold.reason})")
@@ -300,10 +300,10 @@ class ProposalPipeline:
             self._awaited_token = batch.token
         self._sent.append(batch)
 
-    def _take_batch(self) -> tuple[list[WriteRequest], list[bytes], int]:
+    def _take_batch(self) -> tuple[list[CommandRequest], list[bytes], int]:
         """Dequeue one batch. Return each command's request, the payloads, and their total size."""
         queue = self._queue
-        owners: list[WriteRequest] = []
+        owners: list[CommandRequest] = []
         payloads: list[bytes] = []
         size = 0
         while queue and queue[0].is_validated:
@@ -509,7 +509,7 @@ class ProposalPipeline:
         for request in self._empty_queue():
             request.reject(reason)
 
-    def _empty_queue(self) -> deque[WriteRequest]:
+    def _empty_queue(self) -> deque[CommandRequest]:
         """Remove and return the requests that wait to be sent, including the held ones."""
         self._requeue()
         requests, self._queue, self._queued = self._queue, deque(), 0
@@ -548,7 +548,7 @@ class ProposalPipeline:
             self._extensions_left = _MAX_EXTENSIONS
 
 
-def _can_join_batch(request: WriteRequest, count: int, size: int) -> bool:
+def _can_join_batch(request: CommandRequest, count: int, size: int) -> bool:
     """Return True if a request may start in a batch that holds ``count`` commands and ``size`` bytes.
 
     A request that fits into one batch is never split across two.

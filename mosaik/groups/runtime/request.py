@@ -1,4 +1,4 @@
-"""A write request: the commands of one API call, and the future for their outcome."""
+"""A command request: the commands of one API call, and the future for their outcome."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from mosaik.errors import CodecError, MosaikError, Offline, OutcomeUnknown
 from mosaik.groups.results import AppliedRange, Pending
 from mosaik.primitives.position import Applied, Index, IndexRange
 
-__all__ = ["VALIDATED_PER_TURN", "WriteRequest"]
+__all__ = ["VALIDATED_PER_TURN", "CommandRequest"]
 
 #: Commands to validate in one turn of the event loop. This takes less than half a millisecond.
 VALIDATED_PER_TURN: Final = 1024
 
 
-class WriteRequest:
+class CommandRequest:
     """One call of ``execute``, ``execute_many``, ``feed`` or ``feed_many``.
 
     Its commands get their outcomes one by one, in order. The request completes with the last

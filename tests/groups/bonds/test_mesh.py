@@ -88,9 +88,8 @@ async def test_new_link_replaces_bond_older_than_handshake_timeout(
         await first.receive(1.0)
         second_link = await outsider.dial(node.transport.address, node.peer, 1.0)
         second_link.send(start(outsider, second_link))
-        assert (
-            await closed(second_link) == CloseReason.ALREADY_BONDED
-        )  # The dials may have crossed.
+        # The dials may have crossed.
+        assert await closed(second_link) == CloseReason.ALREADY_BONDED
         old = group.bonds().get(outsider.peer)
         assert old is not None
         monkeypatch.setattr("mosaik.groups.bonds.mesh.HANDSHAKE_TIMEOUT", 0.0)

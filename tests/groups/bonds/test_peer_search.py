@@ -123,9 +123,8 @@ async def test_new_node_reaches_all_members_through_one_neighbour(
 async def test_search_pauses_after_immediate_dial_failures(world: World) -> None:
     node = await world.node()
     dials = DialRecorder(node)
-    publish_fake_members(
-        world, 100, "memory:absent"
-    )  # With more entries, the scan alone would slow the dials down.
+    # With more entries, the scan alone would slow the dials down.
+    publish_fake_members(world, 100, "memory:absent")
     async with join(node) as group:
         await group.when().online()
         dials.dialled.clear()

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
-from mosaik.groups.runtime.request import WriteRequest
+from mosaik.groups.runtime.request import CommandRequest
 from mosaik.primitives.entry import Entry, EntryKind, seal
 
 __all__ = ["A1", "B2", "FakeLeader", "PipelineHarness", "outcome"]
@@ -44,7 +44,9 @@ class PipelineHarness:
     def submit(self, *names: str, many: bool = False, feed: bool = False) -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
         payloads = [name.encode() for name in names]
-        call = WriteRequest(list(names), payloads, pending, many=many or len(names) > 1, feed=feed)
+        call = CommandRequest(
+            list(names), payloads, pending, many=many or len(names) > 1, feed=feed
+        )
         self.pipeline.submit(call)
         return pending
 

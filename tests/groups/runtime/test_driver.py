@@ -22,7 +22,7 @@ from mosaik.errors import ClusterLost, MosaikError, Offline, QueryOffline
 from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.driver import Driver
-from mosaik.groups.runtime.request import WriteRequest
+from mosaik.groups.runtime.request import CommandRequest
 from mosaik.groups.runtime.state import GroupState
 from mosaik.machines import Counter
 from mosaik.primitives.encoding.codec import Codec
@@ -151,7 +151,7 @@ async def test_pending_command_is_offline_unless_cluster_was_lost(
     """A failed bootstrap and an abandoned cluster never held a command."""
     harness = DriverHarness()
     pending: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    call = WriteRequest([1], [b"x"], cast("Any", pending), many=False, feed=False)
+    call = CommandRequest([1], [b"x"], cast("Any", pending), many=False, feed=False)
     harness.driver.pipeline.submit(call)
 
     def end(effects: Effects, _: Sequence[Input]) -> None:

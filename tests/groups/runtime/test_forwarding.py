@@ -16,7 +16,7 @@ from mosaik.groups.results import Pending
 from mosaik.groups.runtime import forwarding
 from mosaik.groups.runtime.forwarding import ForwardQueue
 from mosaik.groups.runtime.proposals import LeaderTerm, ProposalPipeline
-from mosaik.groups.runtime.request import WriteRequest
+from mosaik.groups.runtime.request import CommandRequest
 
 H = b"h" * 32
 LEADER_TERM = LeaderTerm(b"leader", 1, H)
@@ -109,7 +109,7 @@ class Follower:
 
     def submit(self, *payloads: bytes) -> Pending[Any]:
         pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
-        self.pipeline.submit(WriteRequest(payloads, payloads, pending, many=False, feed=True))
+        self.pipeline.submit(CommandRequest(payloads, payloads, pending, many=False, feed=True))
         self.pipeline.advance(LEADER_TERM, 0.0)
         return pending
 

@@ -17,7 +17,7 @@ from mosaik.groups.runtime.proposals import (
     LeaderTerm,
     ProposalPipeline,
 )
-from mosaik.groups.runtime.request import VALIDATED_PER_TURN, WriteRequest
+from mosaik.groups.runtime.request import VALIDATED_PER_TURN, CommandRequest
 from mosaik.primitives.entry import Entry, seal
 from mosaik.primitives.position import Applied, Index, IndexRange
 from tests.groups.runtime.pipeline_harness import A1, B2, PipelineHarness, outcome
@@ -324,7 +324,7 @@ def submit_long(
 
     payloads = [each.encode() for each in commands]
     harness.pipeline.submit(
-        WriteRequest(commands, payloads, pending, many=True, feed=False, validate=validate)
+        CommandRequest(commands, payloads, pending, many=True, feed=False, validate=validate)
     )
     return pending
 
