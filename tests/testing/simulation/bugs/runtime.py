@@ -15,14 +15,14 @@ from mosaik.errors import Offline
 from mosaik.groups import group
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.group import Group
-from mosaik.groups.results import Consistency, Pending
+from mosaik.groups.results import AppliedRange, Consistency, Pending
 from mosaik.groups.runtime import apply as applier
 from mosaik.groups.runtime.apply import Applier, EntrySource
 from mosaik.groups.runtime.log.io import LogIO, WriteOutcome
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.proposals import ProposalPipeline
 from mosaik.groups.runtime.reads import ReadQueue, run_query
-from mosaik.groups.runtime.request import AppliedRange, CommandRequest
+from mosaik.groups.runtime.request import CommandRequest
 from mosaik.groups.runtime.session_table import (
     CachedResult,
     ResultDiscarded,
