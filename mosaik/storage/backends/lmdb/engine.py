@@ -2,8 +2,8 @@
 
 Theory of operation
 -------------------
-One LMDB environment holds two named databases. ``rows`` has the segments, keyed by ``log ‖
-big-endian first index``, and ``meta`` has each log's metadata. A commit is one LMDB transaction.
+One LMDB environment holds two named databases. ``rows`` has the segments, keyed by log and
+big-endian first index, and ``meta`` has each log's metadata. A commit is one LMDB transaction.
 LMDB writes and syncs the new pages and then writes a meta page, which switches to the new state
 atomically. A transaction begins and ends within one call, because LMDB binds it to its thread.
 

@@ -102,11 +102,7 @@ class RocksdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def _corrupt(message: str, url: str) -> StorageError:
-    return CorruptEntry(
-        0,
-        f"RocksDB reports corruption: {message}; {ROCKSDB_REMEDY}",
-        url=url,
-    )
+    return CorruptEntry(0, f"RocksDB reports corruption: {message}; {ROCKSDB_REMEDY}", url=url)
 
 
 def _full(message: str, url: str) -> StorageError:
@@ -148,9 +144,8 @@ class RocksdbEngine:
     def __init__(self, path: Path, options: RocksdbOptions, url: str) -> None:
         import rocksdict
 
-        import_module(
-            "google_crc32c"
-        )  # fail now if it is missing, not during a later crash recovery
+        # Only crash recovery needs this module. If it is missing, fail now rather than then.
+        import_module("google_crc32c")
         if not 1 << 16 <= options.write_buffer <= 1 << 30:
             raise ConfigError(f"write_buffer={options.write_buffer} must be between 64KiB and 1GiB")
         self._rocksdict = rocksdict
@@ -177,8 +172,7 @@ class RocksdbEngine:
             raise
 
     def _open(self, options: RocksdbOptions) -> Any:
-        # Always pass options: without them, rocksdict would rewrite the mode in its own config
-        # file.
+        # Always pass options: without them, rocksdict would rewrite the mode in its config file.
         try:
             return self._rocksdict.Rdict(str(self._path), _options(options))
         except Exception as error:  # rocksdict has no exception types
