@@ -420,7 +420,7 @@ def test_backend_list_marks_wrappers(capsys: pytest.CaptureFixture[str]) -> None
     assert main(["storage", "list"]) == 0
     lines = {line.split()[0]: line for line in capsys.readouterr().out.splitlines()}
     assert lines["faulty"].endswith("(those of the wrapped backend)")
-    assert "wraps" not in lines["sqlite"]
+    assert "wrapped" not in lines["sqlite"]
 
 
 FUNCTIONAL = rules(Guarantee.FUNCTIONAL)

@@ -184,7 +184,7 @@ async def test_slow_disk_delays_commands(tmp_path: Path) -> None:
 @pytest.mark.slow
 async def test_failed_cluster_start_closes_proxy(tmp_path: Path) -> None:
     cluster = make_cluster(tmp_path, nodes=1, machine="nowhere:Nothing")
-    with pytest.raises(ProcessEnded, match="'nowhere:Nothing' cannot be made"):
+    with pytest.raises(ProcessEnded, match="cannot create the state machine 'nowhere:Nothing'"):
         await cluster.__aenter__()
     host, _, port = cluster.addresses[0].rpartition(":")
     with pytest.raises(ConnectionRefusedError):
