@@ -117,7 +117,7 @@ async def test_container_node_uses_wrapper_and_mounted_machine(
     )
     wrapper = ["env", "MACHINE=Counter"]
     with containers(1, directory, path=[source]) as hosts:
-        with pytest.raises(ConfigError, match="sees only what is mounted"):
+        with pytest.raises(ConfigError, match="can import only from mounted directories"):
             Cluster(directory, nodes=1, path=[source], hosts=hosts)
         async with Cluster(
             directory, nodes=1, consensus=FAST, machine="mine:make", wrapper=wrapper, hosts=hosts
@@ -187,14 +187,14 @@ def test_missing_prerequisites_are_reported(
             stack.enter_context(containers(1, tmp_path, image="none", path=path))
         return str(raised.value)
 
-    assert "no container of none starts" in refusal()
-    assert "nowhere, which is no directory" in refusal(tmp_path / "nowhere")
+    assert "cannot start a container of none" in refusal()
+    assert "nowhere is not a directory" in refusal(tmp_path / "nowhere")
     monkeypatch.setenv("DOCKER_HOST", "unix:///nowhere")
     assert "no engine answers" in refusal()
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert "there is no command `docker`" in refusal()
+    assert "command `docker` not found" in refusal()
     monkeypatch.setitem(sys.modules, "testcontainers.core.container", None)
-    assert "extra `containers`" in refusal()
+    assert "install mosaik-raft[containers]" in refusal()
 
 
 def test_hanging_tool_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
