@@ -40,12 +40,12 @@ _TIME: Final = 1_790_000_000_000
 
 
 class Expected(msgspec.Struct, frozen=True):
-    """The contents of one log, with a digest for each entry. The fields are the keys of the JSON file."""
+    """The contents of one log, with a digest for each entry. The JSON keys must not change."""
 
     identity: LogIdentity
     hard_state: HardState
-    last_pruned: LogId
-    tail: LogId
+    last_pruned: LogId = msgspec.field(name="anchor")
+    last_id: LogId = msgspec.field(name="tail")
     term_starts: tuple[tuple[int, int], ...]
     snapshot: SnapshotRef | None
     entries: tuple[str, ...]
@@ -123,7 +123,7 @@ def read_all(log: GroupLog[Any], identity: LogIdentity) -> Expected:
         identity=identity,
         hard_state=log.hard_state,
         last_pruned=log.last_pruned,
-        tail=log.last_id,
+        last_id=log.last_id,
         term_starts=tuple(log.term_starts),
         snapshot=log.snapshot,
         entries=tuple(Digest.hash(entry.sealed).hex() for entry in entries),
