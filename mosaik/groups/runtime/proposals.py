@@ -139,6 +139,7 @@ class ProposalPipeline:
         self._retry_at = float("inf")
         #: The token of the batch whose reply timeout is running. Setting it to 0 restarts the timeout.
         self._awaited_token = 0
+        #: The leader and term of the batches in flight, and since when it has not been the current one.
         self._stream: LeaderTerm | None = None
         self._stale_since = float("inf")
         #: When an entry was last applied, or when the oldest accepted batch started to wait.
