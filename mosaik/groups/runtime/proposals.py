@@ -53,18 +53,16 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from mosaik.errors import MosaikError
 from mosaik.groups.runtime.hold import Backoff, Hold
-from mosaik.groups.runtime.request import WriteRequest
+from mosaik.groups.runtime.request import CommandRequest
 from mosaik.primitives.entry import Entry
 
 __all__ = ["MAX_BATCH_COMMANDS", "Dispatcher", "LeaderTerm", "ProposalPipeline"]
 
-#: The most commands in a batch. A leader can append this many in one turn without stalling its
-#: loop.
+#: The most commands in a batch. A leader can append this many in one turn without stalling its loop.
 MAX_BATCH_COMMANDS: Final = 512
 #: The most bytes in a batch, unless a single command is larger.
 MAX_BATCH_BYTES: Final = 512 * 1024
-#: Limits on one node's commands in flight. The excess waits in this node's memory, not the
-#: leader's.
+#: Limits on one node's commands in flight. The excess waits in this node's memory, not the leader's.
 MAX_INFLIGHT_COMMANDS: Final = 16 * 1024
 MAX_INFLIGHT_BYTES: Final = 16 * 1024 * 1024
 #: No batch is sent while this many bytes await the leader's reply.
@@ -104,12 +102,11 @@ class _Batch:
 
     __slots__ = ("applied_count", "awaited_since", "first", "must_fail", "owners", "size", "token")
 
-    def __init__(self, token: int, owners: list[WriteRequest], size: int, sent: float) -> None:
+    def __init__(self, token: int, owners: list[CommandRequest], size: int, sent: float) -> None:
         self.token = token
         self.owners = owners
         self.size = size
-        #: When the reply timeout started: at sending, at the previous reply, or at the last
-        #: extension.
+        #: When the reply timeout started: at sending, at the previous reply, or at the last extension.
         self.awaited_since = sent
         #: The index of the first command, or 0 until the batch is accepted.
         self.first = 0
@@ -129,7 +126,7 @@ class ProposalPipeline:
     def __init__(self, dispatcher: Dispatcher, timeout: float) -> None:
         self._dispatcher = dispatcher
         self._timeout = timeout
-        self._queue: deque[WriteRequest] = deque()
+        self._queue: deque[CommandRequest] = deque()
         self._queued = 0
         #: The batches that await a reply, and the accepted ones. Both are in the order of sending.
         self._sent: deque[_Batch] = deque()
@@ -140,9 +137,9 @@ class ProposalPipeline:
         self._backoff = Backoff(timeout)
         #: When held commands are next retried, or fail.
         self._retry_at = float("inf")
-        #: The token of the batch whose reply timeout is running. Setting it to 0 restarts the
-        #: timeout.
+        #: The token of the batch whose reply timeout is running. Setting it to 0 restarts the timeout.
         self._awaited_token = 0
+        #: The leader and term of the batches in flight, and since when it has not been the current one.
         self._stream: LeaderTerm | None = None
         self._stale_since = float("inf")
         #: When an entry was last applied, or when the oldest accepted batch started to wait.
@@ -163,7 +160,7 @@ class ProposalPipeline:
         """True if some commands wait to be sent."""
         return bool(self._queued)
 
-    def requests(self) -> list[WriteRequest]:
+    def requests(self) -> list[CommandRequest]:
         """Return the requests that have commands without an outcome."""
         batches = (*self._accepted, *self._sent, *self._returned)
         return [
@@ -184,10 +181,9 @@ class ProposalPipeline:
         stall_deadline = self._stalled_since + _STALL_TIMEOUTS * self._timeout
         return min(silent_since + self._timeout, stall_deadline)
 
-    # -- sending
-    # ------------------------------------------------------------------------------------
+    # -- sending ------------------------------------------------------------------------------------
 
-    def submit(self, request: WriteRequest) -> None:
+    def submit(self, request: CommandRequest) -> None:
         """Queue the commands of a request, or reject them if too many are held."""
         if not self._hold.admit(request):
             request.reject(f"too many commands are waiting for a leader ({self._hold.reason})")
@@ -305,10 +301,10 @@ class ProposalPipeline:
             self._awaited_token = batch.token
         self._sent.append(batch)
 
-    def _take_batch(self) -> tuple[list[WriteRequest], list[bytes], int]:
+    def _take_batch(self) -> tuple[list[CommandRequest], list[bytes], int]:
         """Dequeue one batch. Return each command's request, the payloads, and their total size."""
         queue = self._queue
-        owners: list[WriteRequest] = []
+        owners: list[CommandRequest] = []
         payloads: list[bytes] = []
         size = 0
         while queue and queue[0].is_validated:
@@ -327,8 +323,7 @@ class ProposalPipeline:
         self._queued -= len(owners)
         return owners, payloads, size
 
-    # -- replies from the leader
-    # --------------------------------------------------------------------
+    # -- replies from the leader --------------------------------------------------------------------
 
     def on_accepted(self, peer: bytes, token: int, first: int, term: int, applied: int) -> None:
         """Handle the reply that the leader has appended a batch.
@@ -428,8 +423,7 @@ class ProposalPipeline:
                     self._queue.appendleft(request)
         self._returned = []
 
-    # -- outcomes from the log
-    # ----------------------------------------------------------------------
+    # -- outcomes from the log ----------------------------------------------------------------------
 
     def on_applied(self, entries: Sequence[Entry[Any]], results: Sequence[Any]) -> None:
         """Resolve the batches that these consecutive applied entries decide, with one result per entry."""
@@ -516,7 +510,7 @@ class ProposalPipeline:
         for request in self._empty_queue():
             request.reject(reason)
 
-    def _empty_queue(self) -> deque[WriteRequest]:
+    def _empty_queue(self) -> deque[CommandRequest]:
         """Remove and return the requests that wait to be sent, including the held ones."""
         self._requeue()
         requests, self._queue, self._queued = self._queue, deque(), 0
@@ -555,7 +549,7 @@ class ProposalPipeline:
             self._extensions_left = _MAX_EXTENSIONS
 
 
-def _can_join_batch(request: WriteRequest, count: int, size: int) -> bool:
+def _can_join_batch(request: CommandRequest, count: int, size: int) -> bool:
     """Return True if a request may start in a batch that holds ``count`` commands and ``size`` bytes.
 
     A request that fits into one batch is never split across two.
