@@ -1,9 +1,9 @@
-"""Long runs, in parts that can be interrupted and taken up again: ``python -m tests.soak PART [FROM]``.
+"""Long, resumable test campaigns: `python -m tests.soak PART [FROM]`.
 
-A part does rounds until its goal is reached or 45 minutes have passed. What it has done is kept in
-``.soak/``, for the very files of ``mosaik/`` that it uses; when one of them changes, it starts anew. What was
-done in another clone does not have to be done again: ``FROM`` is the first round that is left, and the
-checksum that each line ends with tells whether it was the same code.
+A part runs numbered rounds until it reaches its goal or 45 minutes have passed. Progress is saved
+in `.soak/` with a checksum of the `mosaik/` files that the part uses, and restarts if they change.
+To continue a campaign from another clone, pass the first remaining round as FROM. The checksum at
+the end of each output line shows whether both clones ran the same code.
 """
 
 from __future__ import annotations
@@ -38,18 +38,18 @@ __all__ = ["PARTS", "SoakPart", "main"]
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 STATE: Final = ROOT / ".soak"
-#: One call never takes longer, in seconds.
+#: The time limit of one invocation, in seconds.
 LIMIT: Final = 45 * 60
 
 
 class SoakPart(NamedTuple):
-    """One long run.
+    """One campaign.
 
     Attributes:
-        summary: what it does.
-        goal: so many rounds.
-        round: does the round of a number, which is its seed; answers counts. Raises when it fails.
-        uses: the module or package that it runs, with all that this imports.
+        summary: A description for the list of parts.
+        goal: Number of rounds.
+        round: Runs one round, seeded by its number, and returns counters. It raises on failure.
+        uses: The module or package under test. Its checksum includes everything that it imports.
     """
 
     summary: str
@@ -58,12 +58,12 @@ class SoakPart(NamedTuple):
     uses: str = "mosaik"
 
 
-class Kept(msgspec.Struct, kw_only=True):
-    """What a part has done so far, and on which code: rounds from ``first`` up to ``rounds``.
+class Progress(msgspec.Struct, kw_only=True):
+    """The saved progress of a part: the rounds from `first` up to `rounds` passed on `code`.
 
     Attributes:
-        failed: the round that failed. With real processes the same one may pass the next time; it has failed
-            all the same, and no other is run on this code.
+        failed: The round that failed. No further round runs on this code, because a round with real
+            processes might pass on a retry and hide the failure.
     """
 
     code: str = ""
@@ -74,7 +74,7 @@ class Kept(msgspec.Struct, kw_only=True):
 
 
 def _simulate_core(number: int) -> Mapping[str, int]:
-    """A hundred seeds of the consensus simulator."""
+    """Run 100 seeds of the consensus simulator."""
     seeds = 100
     command = [sys.executable, "-m", "tests.consensus.simulation", "--seeds", str(seeds)]
     subprocess.run([*command, "--start", str(number * seeds)], cwd=ROOT, check=True)
@@ -82,21 +82,28 @@ def _simulate_core(number: int) -> Mapping[str, int]:
 
 
 def _simulate(number: int) -> Mapping[str, int]:
-    """A hundred seeds of whole groups, and five that destroy more than a group can stand."""
-    seeds, beyond = 100, 5
+    """Run 100 seeds of the full simulator, and five with quorum loss."""
+    seeds, quorum_loss = 100, 5
     command = [sys.executable, "-m", "mosaik", "simulate"]
     run = [*command, "--seed", str(number * seeds), "--seeds", str(seeds)]
     subprocess.run(run, cwd=ROOT, check=True)
-    run = [*command, "--quorum-loss", "--seed", str(number * beyond), "--seeds", str(beyond)]
+    run = [
+        *command,
+        "--quorum-loss",
+        "--seed",
+        str(number * quorum_loss),
+        "--seeds",
+        str(quorum_loss),
+    ]
     subprocess.run(run, cwd=ROOT, check=True)
-    return {"seeds": seeds, "beyond": beyond}
+    return {"seeds": seeds, "quorum_loss": quorum_loss}
 
 
 def _demo(backend: str) -> Callable[[int], Mapping[str, int]]:
     def kill(number: int) -> Mapping[str, int]:
         command = [sys.executable, "-m", "mosaik", "demo", "--json", "--backend", backend]
-        place = STATE / f"demo-{backend}-{time.time_ns()}"
-        command += ["--seed", str(number), "--kills", "25", "--directory", str(place)]
+        directory = STATE / f"demo-{backend}-{time.time_ns()}"
+        command += ["--seed", str(number), "--kills", "25", "--directory", str(directory)]
         done = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
         report = json.loads(done.stdout)
         names = ("acknowledged", "lost", "unknown", "kills")
@@ -122,24 +129,24 @@ def _kill(backend: str) -> Callable[[int], Mapping[str, int]]:
 
 
 def _million(number: int) -> Mapping[str, int]:
-    """A ring of copies."""
+    """Copy a log of a million entries through every backend and back."""
     return around(STATE / f"million-{number}")
 
 
 def _fuzz(number: int) -> Mapping[str, int]:
-    """A minute for all decoders; what one round finds useful the next begins with."""
+    """Fuzz all decoders for a minute. Each round continues with the corpus of the previous one."""
     command = [sys.executable, "-m", "tests.fuzz", "--seconds", "60", "--seed", str(number + 1)]
     subprocess.run([*command, "--corpus", str(STATE / "fuzz")], cwd=ROOT, check=True)
     return {"minutes": 1}
 
 
 def _howto(_: int) -> Mapping[str, int]:
-    """A stranger who has nothing but the page."""
+    """Follow the backend how-to in an empty directory, as a new user would."""
     return follow(STATE / "howto")
 
 
 def _stalls(number: int) -> Mapping[str, int]:
-    """A node starts on a log of ten million entries, on each backend in turn."""
+    """Start a node on a log of ten million entries. The rounds cycle through the backends."""
     backends = ("sqlite", "lmdb", "rocksdb")
     length = 10_000_000
     command = [
@@ -154,31 +161,29 @@ def _stalls(number: int) -> Mapping[str, int]:
 
 PARTS: Final[Mapping[str, SoakPart]] = {
     "consensus": SoakPart(
-        "20,000 seeds of the core's simulator", 200, _simulate_core, "mosaik.consensus"
+        "20,000 seeds of the consensus simulator", 200, _simulate_core, "mosaik.consensus"
     ),
     "simulation": SoakPart(
-        "20,000 seeds of whole groups with all faults", 200, _simulate, "mosaik.cli.simulate"
+        "20,000 seeds of the full simulator", 200, _simulate, "mosaik.cli.simulate"
     ),
     "sqlite": SoakPart("1,000 leaders killed on SQLite", 40, _demo("sqlite")),
     "lmdb": SoakPart("1,000 leaders killed on LMDB", 40, _demo("lmdb")),
     "rocksdb": SoakPart("1,000 leaders killed on RocksDB", 40, _demo("rocksdb")),
     **{
         f"kills-{name}": SoakPart(
-            f"1,000 nodes killed on {name}, nothing lost, each history with an order",
+            f"1,000 nodes killed on {name}, checking for lost writes and linearizability",
             40,
             _kill(name),
         )
         for name in ("sqlite", "lmdb", "rocksdb", "postgres", "mariadb")
     },
-    "fuzz": SoakPart("30 minutes of odd bytes for every decoder", 30, _fuzz),
+    "fuzz": SoakPart("30 minutes of fuzzing all decoders", 30, _fuzz),
     "stalls": SoakPart("30 replays of 10,000,000 entries without a stall", 30, _stalls),
-    "million": SoakPart(
-        "1,000,000 entries on every durable backend, copied in a ring", 1, _million
-    ),
-    "howto": SoakPart("the how-to for backends, typed into an empty directory", 1, _howto),
+    "million": SoakPart("1,000,000 entries copied through every durable backend", 1, _million),
+    "howto": SoakPart("the backend how-to, followed in an empty directory", 1, _howto),
     **{
         f"power-{name}": SoakPart(
-            f"every disk that a power failure may leave of {POWER_ROUNDS} histories on {name}",
+            f"every crash state of {POWER_ROUNDS} write sequences after a power failure on {name}",
             POWER_ROUNDS,
             power(name),
         )
@@ -186,15 +191,16 @@ PARTS: Final[Mapping[str, SoakPart]] = {
     },
     **{
         f"model-{name}": SoakPart(
-            f"2,000 long sequences of batches, openings and kills on {name}, against plain lists",
+            f"2,000 sequences of writes, reopens and kills on {name}, compared with a model",
             MODEL_ROUNDS,
             model(name),
         )
         for name in BACKENDS
     },
     **{
-        f"damage-{name}": SoakPart(
-            f"every byte of headers, footers and the last batch, and 2,000 others, damaged on {name}",
+        f"corruption-{name}": SoakPart(
+            "corruption of every byte of headers, footers and the last batch, and 2,000 "
+            f"more, on {name}",
             CORRUPTION_ROUNDS,
             corruption(name),
         )
@@ -204,13 +210,13 @@ PARTS: Final[Mapping[str, SoakPart]] = {
 
 
 def git(*words: str) -> str:
-    """What git answers; nothing where there is none."""
+    """Run git and return its output, which is empty on failure."""
     done = subprocess.run(["git", *words], cwd=ROOT, capture_output=True, text=True, check=False)
     return done.stdout.strip()
 
 
 def code(uses: str) -> str:
-    """A checksum of a module's or package's files and of all in ``mosaik/`` that they import, near or far."""
+    """Return a checksum of a module or package and everything in `mosaik/` that it imports transitively."""
     graph = grimp.build_graph("mosaik", cache_dir=None)
     modules = {uses} | graph.find_descendants(uses)
     modules = modules.union(*map(graph.find_upstream_modules, modules))
@@ -223,57 +229,64 @@ def code(uses: str) -> str:
 
 
 def soak(name: str, part: SoakPart, first: int | None = None) -> int:
-    """Does the rounds of one part that are left, or those from ``first`` on; answers the exit status."""
+    """Run the remaining rounds of a part, or those from `first` on. Return the exit status."""
     STATE.mkdir(exist_ok=True)
-    path, now = STATE / f"{name}.json", code(part.uses)
-    kept = msgspec.json.decode(path.read_bytes(), type=Kept) if path.exists() else Kept()
-    if kept.code != now or not (first is None or kept.first <= first <= kept.rounds):
-        kept = Kept(code=now, first=first or 0, rounds=first or 0)
-    if kept.failed is not None:
+    path, checksum = STATE / f"{name}.json", code(part.uses)
+    progress = (
+        msgspec.json.decode(path.read_bytes(), type=Progress) if path.exists() else Progress()
+    )
+    if progress.code != checksum or not (
+        first is None or progress.first <= first <= progress.rounds
+    ):
+        progress = Progress(code=checksum, first=first or 0, rounds=first or 0)
+    if progress.failed is not None:
         print(
-            f"{name}: round {kept.failed} failed on this very code, {now}; remove {path} to begin anew"
+            f"{name}: round {progress.failed} already failed on code {checksum}; remove {path} to start over"
         )
         return 1
     deadline = time.monotonic() + LIMIT
     longest = 0.0
-    while kept.rounds < part.goal and time.monotonic() + longest < deadline:
+    while progress.rounds < part.goal and time.monotonic() + longest < deadline:
         started = time.monotonic()
         try:
-            counts = part.round(kept.rounds)
+            counts = part.round(progress.rounds)
         except subprocess.CalledProcessError as error:
-            print(f"{name}: round {kept.rounds} failed on {now}: {' '.join(map(str, error.cmd))}")
-            kept.failed = kept.rounds
-            path.write_bytes(msgspec.json.encode(kept))
+            print(
+                f"{name}: round {progress.rounds} failed on {checksum}: {' '.join(map(str, error.cmd))}"
+            )
+            progress.failed = progress.rounds
+            path.write_bytes(msgspec.json.encode(progress))
             return 1
         longest = max(longest, time.monotonic() - started)
-        kept.rounds += 1
-        kept.counts = dict(Counter(kept.counts) + Counter(counts))
-        path.write_bytes(msgspec.json.encode(kept))
-        _print(name, part, kept)
-    _print(name, part, kept)
+        progress.rounds += 1
+        progress.counts = dict(Counter(progress.counts) + Counter(counts))
+        path.write_bytes(msgspec.json.encode(progress))
+        _print(name, part, progress)
+    _print(name, part, progress)
     return 0
 
 
-def _print(name: str, part: SoakPart, kept: Kept) -> None:
+def _print(name: str, part: SoakPart, progress: Progress) -> None:
     print(
-        f"{name}: rounds {kept.first} to {kept.rounds - 1} of {part.goal}, whose seeds come from their "
-        f"numbers; {kept.counts}, commit {git('rev-parse', '--short=12', 'HEAD')}, code {kept.code}",
+        f"{name}: rounds {progress.first} to {progress.rounds - 1} of {part.goal}, seeded by "
+        f"round number; {progress.counts}, commit {git('rev-parse', '--short=12', 'HEAD')}, "
+        f"code {progress.code}",
         flush=True,
     )
 
 
 def main(arguments: list[str]) -> int:
-    """Runs the named part: what is left of it, or from a given round on."""
+    """Run the part that the arguments name, or list all parts."""
     parser = argparse.ArgumentParser(prog="make soak", description=__doc__)
     parser.add_argument("part", nargs="?", choices=PARTS, metavar="PART")
     parser.add_argument("first", nargs="?", type=int, metavar="FROM")
-    given = parser.parse_args(arguments)
-    if given.part is None:
+    options = parser.parse_args(arguments)
+    if options.part is None:
         print("make soak PART=... [FROM=round], one of:", file=sys.stderr)
         for name, part in PARTS.items():
             print(f"  {name:<15} {part.summary}", file=sys.stderr)
         return 2
-    return soak(given.part, PARTS[given.part], given.first)
+    return soak(options.part, PARTS[options.part], options.first)
 
 
 if __name__ == "__main__":

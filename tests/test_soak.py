@@ -1,4 +1,4 @@
-"""A long run goes on where it stopped, on the same code only, and does not forget a failure."""
+"""A soak campaign resumes on unchanged code and remembers failures."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from tests import soak
 
 
 class Rounds:
-    """A part of three rounds that notes which were done.
+    """A part with three rounds that records which of them ran.
 
     Attributes:
-        failing: the round that fails.
-        done: the rounds that were done.
+        failing: The round that fails.
+        done: The rounds that passed.
     """
 
     def __init__(self, failing: int | None = None) -> None:
@@ -38,29 +38,29 @@ code = soak.code
 
 
 @pytest.fixture(autouse=True)
-def _alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _isolated_state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(soak, "STATE", tmp_path / "soak")
     monkeypatch.setattr(soak, "code", "{} of one tree".format)
 
 
-def test_all_rounds_are_done_once(capsys: pytest.CaptureFixture[str]) -> None:
+def test_soak_runs_each_round_once(capsys: pytest.CaptureFixture[str]) -> None:
     rounds = Rounds()
     assert rounds.run() == 0
-    assert rounds.run() == 0, "there is nothing left to do"
+    assert rounds.run() == 0, "no round is left"
     assert rounds.done == [0, 1, 2]
     assert "rounds 0 to 2 of 3" in capsys.readouterr().out
 
 
-def test_a_clone_begins_with_the_first_round_that_is_left() -> None:
+def test_soak_starts_at_given_round() -> None:
     rounds = Rounds()
     assert rounds.run(first=1) == 0
-    assert rounds.run() == 0, "those before it are not wanted the next time either"
+    assert rounds.run() == 0, "the skipped rounds stay skipped"
     assert rounds.done == [1, 2]
     assert rounds.run(first=0) == 0
-    assert rounds.done == [1, 2, 0, 1, 2], "unless they are asked for"
+    assert rounds.done == [1, 2, 0, 1, 2], "an explicit start runs them"
 
 
-def test_a_failure_is_not_forgotten_on_the_same_code(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_soak_remembers_failure_until_code_changes(monkeypatch: pytest.MonkeyPatch) -> None:
     failing, later = Rounds(failing=1), Rounds()
     assert failing.run() == 1
     assert later.run() == 1
@@ -71,7 +71,7 @@ def test_a_failure_is_not_forgotten_on_the_same_code(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.slow
-def test_only_what_a_part_uses_makes_it_begin_anew(
+def test_checksum_covers_only_modules_that_part_uses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shutil.copytree(soak.ROOT / "mosaik", tmp_path / "mosaik")

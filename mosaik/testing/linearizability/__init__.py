@@ -1,4 +1,9 @@
-"""Checks histories of concurrent operations: could one server that does one thing at a time answer so?"""
+"""A linearizability checker for histories of concurrent operations.
+
+Record the operations in a `History`, describe the sequential behavior of one key with a `Model`,
+and call `assert_linearizable`. `assert_not_vacuous` verifies that the history could have revealed a
+bug.
+"""
 
 from __future__ import annotations
 

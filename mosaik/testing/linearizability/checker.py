@@ -1,34 +1,40 @@
-"""Whether a history is linearizable (Herlihy and Wing, 1990).
+"""Decide whether a history is linearizable (Herlihy and Wing, 1990).
 
 Theory of operation
 -------------------
-Linearizable means: each operation can be given one moment between its call and its end, so that done one
-after the other at these moments all of them have the outputs that they had. Histories are checked key by
-key, since a history is linearizable exactly when its part of every key is (ibid., theorem 1).
+A history is linearizable if each operation can be assigned an instant between its call and its
+return, such that running the operations sequentially in that order gives the recorded outputs. Each
+key is checked separately, because a history is linearizable exactly if its restriction to every key
+is (ibid., theorem 1).
 
-The search is that of Wing and Gong (1993) with the memory of Lowe (2017). Calls and ends stand in one list
-by time. Any operation that was called before the first end may come first: take one that the model allows,
-remove it from the list, go on from the beginning. At an end whose operation is still there nothing else
-may come before it, so the last choice is taken back. A choice that leads to operations and a state that
-were both reached before is not tried again; that makes it fast enough.
+The search is that of Wing and Gong (1993) with the memoization of Lowe (2017). All calls and
+returns are in one list, sorted by time. Any operation that is called before the first return may be
+linearized next. The search picks one that the model allows, removes it from the list, and restarts
+at the head. When it reaches a return whose operation is still in the list, it backtracks. It never
+revisits a combination of linearized operations and model state.
 
-An operation without an end never stands in anybody's way, and once only such are left all is well: they
-happened later, or never. Twenty of them could be used in a million ways, though, so they are kept apart:
-one is taken only where nothing else fits, and only if what comes next needs it: without it that would be
-refused, or would lead elsewhere. And to have used fewer of them is never worse. Where the same others were
-ordered, with the same state, using no more of these, nothing new can follow. Of those that asked for the same
-the earliest is taken first: it can stand wherever another one can.
+An open operation is one with an unknown outcome. It never blocks the search, and the search
+succeeds when only open operations remain: they took effect later, or never. Twenty of them have a
+million subsets, so three rules prune them:
 
-Commands of which clients were told where they are in the log are taken in that order. A write that was
-acknowledged and lost could else hide behind one that ran at the same time.
+- An open operation is tried only when no completed operation fits. It is kept only if it changes
+  whether the next operation is legal, or the state after it.
+- A state is skipped if it was already reached with the same completed operations and a subset of
+  the open ones.
+- Of open operations with equal input, the earliest is used first. It fits wherever a later one
+  does.
 
-Still it is a search among exponentially many orders, and some histories would take it for ever: payments of
-many amounts whose outcome is unknown, and a balance that none of their sums explains. So it gives up after
-some steps, and says so.
+Commands with a known log index are linearized in log order. Otherwise a lost write could hide
+behind a concurrent one.
 
-One such key must not delay the refutation of another. The keys therefore take turns: each undecided key gets
-a small budget of steps, then ten times as many, and so on. The check stops at the first refuted key. A search
-starts again in each round, which repeats a ninth of the steps and keeps one key's search in memory at a time.
+The search is still exponential in the worst case. An example is many deposits of different amounts
+with unknown outcomes, and a balance that no subset explains. The search therefore has a step limit,
+and raises `Undecided` when it reaches that limit.
+
+One hard key must not delay the refutation of another, so the keys are searched in rounds. Each
+undecided key gets a small step budget, then ten times as much, and so on. The check stops at the
+first refuted key. Each round restarts the search, which repeats a ninth of the steps but keeps only
+one key's search in memory.
 """
 
 from __future__ import annotations
@@ -51,56 +57,59 @@ __all__ = [
     "check_linearizable",
 ]
 
-#: Operations that are shown on either side of where the order breaks off.
-_SHOWN = 5
-#: So many steps of a model the search for an order of one key's operations may take: half a minute's.
-_STEPS = 10_000_000
-#: The budget of a key in the first round, and its factor from one round to the next.
+#: The maximum number of operations in each list of a failure message.
+_MAX_SHOWN = 5
+#: The maximum number of search steps for one key. That takes about half a minute.
+_MAX_STEPS = 10_000_000
+#: The step budget of a key in the first round, and its growth factor per round.
 _FIRST_STEPS = 1_000
 _GROWTH = 10
-#: So many comparisons of what was reached take as long as a step.
-_COMPARISONS = 8
-#: What answers where nobody says what does: the machine that `mosaik.testing.Cluster` runs.
+#: This many comparisons in the memo table count as one step.
+_COMPARISONS_PER_STEP = 8
+#: The default model. It matches the state machine that `mosaik.testing.Cluster` runs.
 _MAP: Final = MapModel()
 
 
 class Failure(NamedTuple):
-    """The operations of one key that cannot be ordered.
+    """A counterexample: the operations on one key have no valid order.
 
     Attributes:
-        key: which.
-        ordered: the longest order that was found, and
-        state: what it leads to.
-        blocked: an operation that ended when only these had happened, and does not fit.
-        rivals: those that could have come next, none of which helps.
+        key: The key.
+        ordered: The longest valid order that the search reached.
+        state: The model state after `ordered`.
+        blocked: An operation that must be linearized next but is not legal in that state.
+        concurrent: The other operations that could have come first. None of them helps.
     """
 
     key: Hashable
     ordered: Sequence[Operation]
     state: Any
     blocked: Operation
-    rivals: Sequence[Operation]
+    concurrent: Sequence[Operation]
 
     def __str__(self) -> str:
         lines = [
-            f"the operations on {self.key!r} cannot be ordered: after {len(self.ordered)} of them the "
-            f"state is {self.state!r}, and this one does not fit:",
+            (
+                f"the operations on {self.key!r} are not linearizable: after "
+                f"{len(self.ordered)} of them the state is {self.state!r}, in which this "
+                "operation is illegal:"
+            ),
             f"    {self.blocked}",
         ]
-        if self.rivals:
-            lines.append("whatever comes first of those that ran beside it:")
-            lines += [f"    {each}" for each in self.rivals[:_SHOWN]]
+        if self.concurrent:
+            lines.append("none of these concurrent operations helps if it comes first:")
+            lines += [f"    {each}" for each in self.concurrent[:_MAX_SHOWN]]
         if self.ordered:
-            lines.append("the last that could be ordered:")
-            lines += [f"    {each}" for each in self.ordered[-_SHOWN:]]
+            lines.append("the last operations that were linearized:")
+            lines += [f"    {each}" for each in self.ordered[-_MAX_SHOWN:]]
         return "\n".join(lines)
 
 
 class NotLinearizable(AssertionError):
-    """A history has no order.
+    """The history is not linearizable.
 
     Attributes:
-        failures: the failure of the key that was refuted first.
+        failures: The counterexample for the first key that was refuted.
     """
 
     def __init__(self, failures: Sequence[Failure]) -> None:
@@ -112,7 +121,7 @@ class NotLinearizable(AssertionError):
 
 
 class Undecided(AssertionError):
-    """The search was given up: nobody knows whether the history has an order."""
+    """The search reached its step limit. The history may or may not be linearizable."""
 
 
 def assert_linearizable(
@@ -121,16 +130,18 @@ def assert_linearizable(
     *,
     progress: Callable[[int], None] | None = None,
 ) -> None:
-    """See `check_linearizable`.
+    """Assert that a history is linearizable. See `check_linearizable` for the arguments.
 
     Raises:
-        NotLinearizable: it is not; names the operations that cannot be ordered.
-        Vacuous: nobody was answered anything in it.
-        Undecided, ValueError, TypeError: as `check_linearizable` does.
+        NotLinearizable: The history is not linearizable. The message shows a counterexample.
+        Vacuous: No operation in the history completed.
+        Undecided: The search reached its step limit.
+        ValueError: An operation ended before it began.
+        TypeError: The model breaks the contract of `Model`.
     """
     operations = list(history)
     if all(each.ended is None for each in operations):
-        raise Vacuous("the history is empty: nobody was answered anything")
+        raise Vacuous("the history is empty: no operation completed")
     failures = check_linearizable(operations, model, progress=progress)
     if failures:
         raise NotLinearizable(failures)
@@ -142,50 +153,55 @@ def check_linearizable(
     *,
     progress: Callable[[int], None] | None = None,
 ) -> list[Failure]:
-    """Returns the failure of the first key that is refuted; an empty list if the history is linearizable.
+    """Check whether a history is linearizable.
 
-    Takes time in proportion to the operations while few run at once, and in the worst case exponentially many
-    steps of those that do.
+    The time is linear in the number of operations while few of them are concurrent. In the worst
+    case it is exponential in the number of concurrent operations.
 
     Args:
-        model: what one key of the machine answers; that of a `mosaik.machines.Map`, when not given.
-        progress: is called with the number of operations of each key that is done.
+        history: The operations, in any order. A `History` can be passed directly.
+        model: The sequential specification of one key. The default describes `mosaik.machines.Map`.
+        progress: Called after each key is decided, with its number of operations.
+
+    Returns:
+        An empty list if the history is linearizable. Otherwise a list with the counterexample for
+        the first key that was refuted.
 
     Raises:
-        Undecided: the search took too long for some key, and no other one failed.
-        ValueError: an operation ended before it began.
-        TypeError: the model refuses what it must not, or its states are not hashable.
+        Undecided: The search reached its step limit for some key, and no other key was refuted.
+        ValueError: An operation ended before it began.
+        TypeError: The model rejects the output `UNKNOWN`, or its states are not hashable.
     """
-    parts: defaultdict[Hashable, list[Operation]] = defaultdict(list)
+    by_key: defaultdict[Hashable, list[Operation]] = defaultdict(list)
     for operation in history:
         if operation.ended is not None and operation.ended < operation.call:
             raise ValueError(f"this operation ended before it began: {operation}")
         if operation.ended is None:
-            operation = operation._replace(output=UNKNOWN)  # noqa: PLW2901  # whatever stands there was not said
-        parts[operation.key].append(operation)
+            operation = operation._replace(output=UNKNOWN)  # noqa: PLW2901  # an open operation has no output
+        by_key[operation.key].append(operation)
     for budget in _budgets():
-        for key, operations in list(parts.items()):
+        for key, operations in list(by_key.items()):
             try:
                 failure = _check(key, operations, model, budget)
             except _OutOfSteps:
                 continue
-            del parts[key]
+            del by_key[key]
             if progress is not None:
                 progress(len(operations))
             if failure is not None:
                 return [failure]
-    if parts:
-        raise _undecided(*next(iter(parts.items())))
+    if by_key:
+        raise _undecided(*next(iter(by_key.items())))
     return []
 
 
 def _budgets() -> Iterator[int]:
-    """The steps that each undecided key may take, round by round."""
+    """Yield the step budget of each round."""
     budget = _FIRST_STEPS
-    while budget < _STEPS:
+    while budget < _MAX_STEPS:
         yield budget
         budget *= _GROWTH
-    yield _STEPS
+    yield _MAX_STEPS
 
 
 class _OutOfSteps(Exception):
@@ -193,7 +209,7 @@ class _OutOfSteps(Exception):
 
 
 class _Event:
-    """A call, or the end of one, in a list with links both ways."""
+    """A call or a return, as a node of a doubly linked list."""
 
     __slots__ = ("after", "bit", "end", "next", "operation", "previous")
 
@@ -202,21 +218,21 @@ class _Event:
     ) -> None:
         self.operation = operation
         self.bit = bit
-        #: Of a call: the bit of the one that the log has before it.
+        #: For a call: the bit of the operation that precedes it in the log, or 0.
         self.after = after
-        #: Of a call: its end. An end has none, and no bit.
+        #: For a call: its return. For a return this is None, and `bit` is 0.
         self.end = end
         self.previous: _Event = self
         self.next: _Event | None = None
 
     def lift(self) -> None:
-        """Takes a call and its end out of the list."""
+        """Remove a call and its return from the list."""
         self._unlink()
         if self.end is not None:
             self.end._unlink()
 
     def unlift(self) -> None:
-        """Puts them back, where they were."""
+        """Undo `lift`."""
         if self.end is not None:
             self.end._link()
         self._link()
@@ -232,14 +248,14 @@ class _Event:
             self.next.previous = self
 
 
-def _linked(operations: Sequence[Operation]) -> _Event:
-    """The events of operations that ended, by time, behind an empty one."""
+def _build_event_list(operations: Sequence[Operation]) -> _Event:
+    """Return the head of a list of the calls and returns of completed operations, sorted by time."""
     timed: list[tuple[float, int, _Event]] = []
-    after = _after_in_log(operations)
+    after = _log_predecessor_bits(operations)
     for number, operation in enumerate(operations):
         assert operation.ended is not None
         end = _Event(operation, 0, None)
-        # At one and the same time calls come first: the operations may then overlap.
+        # At equal times calls sort first, so such operations count as concurrent.
         timed.append((operation.call, 0, _Event(operation, 1 << number, end, after[number])))
         timed.append((operation.ended, 1, end))
     timed.sort(key=lambda each: each[:2])
@@ -250,25 +266,27 @@ def _linked(operations: Sequence[Operation]) -> _Event:
     return head
 
 
-def _after_in_log(operations: Sequence[Operation]) -> list[int]:
-    """For each operation the bit of the one that the log has before it; 0 without one."""
-    told = sorted(
+def _log_predecessor_bits(operations: Sequence[Operation]) -> list[int]:
+    """Return, for each operation, the bit of its predecessor in the log, or 0."""
+    indexed = sorted(
         (operation.entry, number)
         for number, operation in enumerate(operations)
         if operation.entry is not None
     )
     after = [0] * len(operations)
-    for (_, earlier), (_, later) in pairwise(told):
+    for (_, earlier), (_, later) in pairwise(indexed):
         after[later] = 1 << earlier
     return after
 
 
-class _Memory:
-    """What was reached: which of the operations that ended are ordered, and the state. For each, the least
-    sets of the others that it took.
+class _Memo:
+    """The memo table of visited search states.
+
+    The key is the set of linearized completed operations and the model state. The value lists the
+    minimal sets of open operations with which it was reached. Sets are bit masks.
 
     Attributes:
-        compared: so many of these sets were looked at.
+        compared: Number of set comparisons so far.
     """
 
     def __init__(self) -> None:
@@ -276,30 +294,34 @@ class _Memory:
         self._reached: dict[tuple[int, Any], list[int]] = {}
 
     def is_new(self, done: int, state: Any, used: int) -> bool:
-        """Notes it; False when as much was reached before, with no more."""
+        """Record a search state. Return False if it was already reached with a subset of `used`."""
         try:
-            least = self._reached.setdefault((done, state), [])
+            minimal = self._reached.setdefault((done, state), [])
         except TypeError as error:
             raise TypeError(
-                f"the model's state {state!r} cannot be hashed; make it a tuple or a frozenset"
+                f"the model's state {state!r} cannot be hashed; use a tuple or a frozenset"
             ) from error
-        self.compared += len(least)
-        if any(before & used == before for before in least):
+        self.compared += len(minimal)
+        if any(before & used == before for before in minimal):
             return False
-        least[:] = [before for before in least if before & used != used]
-        least.append(used)
+        minimal[:] = [before for before in minimal if before & used != used]
+        minimal.append(used)
         return True
 
 
-class _Taken(NamedTuple):
-    """A choice: an event, or the number of an operation without an end; and the state before it."""
+class _Choice(NamedTuple):
+    """One linearized operation, with the model state before it.
+
+    `event` is the call of a completed operation. If it is None, `number` identifies an open
+    operation.
+    """
 
     event: _Event | None
     number: int
     state: Any
 
-    def needed(self, operation: Operation, after: Any, model: Model[Any]) -> bool:
-        """Whether an operation that leads to ``after`` would have led elsewhere without this one."""
+    def is_needed(self, operation: Operation, after: Any, model: Model[Any]) -> bool:
+        """Return False if this is an open operation without which `operation` also leads to `after`."""
         if self.event is not None:
             return True
         return bool(model.step(self.state, operation.input, operation.output) != after)
@@ -308,125 +330,128 @@ class _Taken(NamedTuple):
 def _check(
     key: Hashable, operations: Sequence[Operation], model: Model[Any], budget: int
 ) -> Failure | None:
-    head = _linked([each for each in operations if each.ended is not None])
-    endless = sorted(
+    head = _build_event_list([each for each in operations if each.ended is not None])
+    open_operations = sorted(
         (each for each in operations if each.ended is None), key=lambda each: each.call
     )
-    twins = _twins(endless)
-    left = len(operations) - len(endless)
+    duplicates = _duplicate_bits(open_operations)
+    remaining = len(operations) - len(open_operations)
     state, done, used = model.initial(key), 0, 0
-    memory = _Memory()
-    memory.is_new(done, state, used)
-    taken: list[_Taken] = []
+    memo = _Memo()
+    memo.is_new(done, state, used)
+    choices: list[_Choice] = []
     best: tuple[list[Operation], Any, _Event] | None = None
     event, number, steps = head.next, 0, 0
 
-    def leads_on(operation: Operation, after: Any) -> bool:
-        return after is not ILLEGAL and (not taken or taken[-1].needed(operation, after, model))
+    def is_useful(operation: Operation, after: Any) -> bool:
+        return after is not ILLEGAL and (
+            not choices or choices[-1].is_needed(operation, after, model)
+        )
 
-    while left and event is not None:
+    while remaining and event is not None:
         steps += 1
-        if steps + memory.compared // _COMPARISONS > budget:
+        if steps + memo.compared // _COMPARISONS_PER_STEP > budget:
             raise _OutOfSteps
         operation = _operation_of(event)
         if event.bit:
-            free = done & event.after == event.after
-            after = model.step(state, operation.input, operation.output) if free else ILLEGAL
-            if not leads_on(operation, after) or not memory.is_new(done | event.bit, after, used):
+            allowed = done & event.after == event.after
+            after = model.step(state, operation.input, operation.output) if allowed else ILLEGAL
+            if not is_useful(operation, after) or not memo.is_new(done | event.bit, after, used):
                 event = event.next
                 continue
-            taken.append(_Taken(event, 0, state))
+            choices.append(_Choice(event, 0, state))
             state, done = after, done | event.bit
-            left -= 1
+            remaining -= 1
             event.lift()
             event, number = head.next, 0
             continue
-        # An end. Of those that ended nothing else may come before it; of the others, what was called by now.
+        # This is a return, so no later completed operation can come first. Try the open operations
+        # that were called by now.
         assert operation.ended is not None
-        if number < len(endless) and endless[number].call <= operation.ended:
-            bit, other = 1 << number, endless[number]
-            free = not used & bit and used & twins[number] == twins[number]
-            after = _unanswered(state, other, model) if free else ILLEGAL
-            if not leads_on(other, after) or not memory.is_new(done, after, used | bit):
+        if number < len(open_operations) and open_operations[number].call <= operation.ended:
+            bit, other = 1 << number, open_operations[number]
+            allowed = not used & bit and used & duplicates[number] == duplicates[number]
+            after = _step_open(state, other, model) if allowed else ILLEGAL
+            if not is_useful(other, after) or not memo.is_new(done, after, used | bit):
                 number += 1
                 continue
-            taken.append(_Taken(None, number, state))
+            choices.append(_Choice(None, number, state))
             state, used = after, used | bit
             event, number = head.next, 0
             continue
-        if best is None or len(taken) > len(best[0]):
-            best = ([_chosen(each, endless) for each in taken], state, event)
-        if not taken:
+        if best is None or len(choices) > len(best[0]):
+            best = ([_chosen_operation(each, open_operations) for each in choices], state, event)
+        if not choices:
             return _failure(key, best, operations)
-        back, number, state = taken.pop()
-        if back is None:
+        undone, number, state = choices.pop()
+        if undone is None:
             used &= ~(1 << number)
             number += 1
-            event = _first_end(head)
+            event = _first_return(head)
         else:
-            done &= ~back.bit
-            left += 1
-            back.unlift()
-            event, number = back.next, 0
+            done &= ~undone.bit
+            remaining += 1
+            undone.unlift()
+            event, number = undone.next, 0
     return None
 
 
-def _twins(endless: Sequence[Operation]) -> list[int]:
-    """For each operation without an end the bit of the last one before it that asked for the same; 0 without
-    one."""
-    twins: list[int] = []
-    for number, one in enumerate(endless):
+def _duplicate_bits(open_operations: Sequence[Operation]) -> list[int]:
+    """Return, for each open operation, the bit of the closest earlier one with equal input, or 0."""
+    duplicates: list[int] = []
+    for number, one in enumerate(open_operations):
         before = (
             1 << earlier
             for earlier in range(number - 1, -1, -1)
-            if _asks_the_same(one, endless[earlier])
+            if _has_equal_input(one, open_operations[earlier])
         )
-        twins.append(next(before, 0))
-    return twins
+        duplicates.append(next(before, 0))
+    return duplicates
 
 
-def _asks_the_same(one: Operation, other: Operation) -> bool:
-    # Named tuples of different classes may be equal.
+def _has_equal_input(one: Operation, other: Operation) -> bool:
+    # Named tuples of different classes can compare equal.
     return type(one.input) is type(other.input) and bool(one.input == other.input)
 
 
-def _unanswered(state: Any, operation: Operation, model: Model[Any]) -> Any:
-    """The state after an operation that has no end."""
+def _step_open(state: Any, operation: Operation, model: Model[Any]) -> Any:
+    """Return the state after an open operation."""
     after = model.step(state, operation.input, operation.output)
     if after is ILLEGAL:
         raise TypeError(
-            f"{type(model).__name__}.step refuses {operation.input!r} with the output UNKNOWN in the state "
-            f"{state!r}; nobody knows what it was answered, so answer the state after it whatever that was"
+            f"{type(model).__name__}.step rejects {operation.input!r} with the output "
+            f"UNKNOWN in the state {state!r}; for UNKNOWN it must return the state after "
+            "the operation"
         )
     return after
 
 
 def _undecided(key: Hashable, operations: Sequence[Operation]) -> Undecided:
-    endless = sum(each.ended is None for each in operations)
-    why = (
-        f"{endless} of them have an unknown outcome: record fewer of these"
-        if endless
-        else "too many of them ran at the same time: let fewer clients ask at once"
+    unknown = sum(each.ended is None for each in operations)
+    advice = (
+        f"{unknown} of them have an unknown outcome: record fewer of these"
+        if unknown
+        else "too many of them are concurrent: use fewer clients"
     )
     return Undecided(
-        f"{_STEPS} steps did not show whether the {len(operations)} operations on {key!r} have an order; "
-        f"{why}, or spread them over more keys"
+        f"{_MAX_STEPS} steps did not decide whether the {len(operations)} operations on "
+        f"{key!r} are linearizable; {advice}, or spread them over more keys"
     )
 
 
-def _first_end(head: _Event) -> _Event | None:
+def _first_return(head: _Event) -> _Event | None:
     event = head.next
     while event is not None and event.bit:
         event = event.next
     return event
 
 
-def _chosen(taken: _Taken, endless: Sequence[Operation]) -> Operation:
-    return endless[taken.number] if taken.event is None else _operation_of(taken.event)
+def _chosen_operation(choice: _Choice, open_operations: Sequence[Operation]) -> Operation:
+    return open_operations[choice.number] if choice.event is None else _operation_of(choice.event)
 
 
 def _operation_of(event: _Event) -> Operation:
-    assert event.operation is not None  # of a call
+    assert event.operation is not None  # only the head of the list has none
     return event.operation
 
 
@@ -435,11 +460,11 @@ def _failure(
 ) -> Failure:
     ordered, state, event = best
     blocked = _operation_of(event)
-    assert blocked.ended is not None  # it is an end that blocks
+    assert blocked.ended is not None  # only a completed operation can block
     placed = set(map(id, ordered))
-    rivals = [
+    concurrent = [
         each
         for each in operations
         if id(each) not in placed and each is not blocked and each.call <= blocked.ended
     ]
-    return Failure(key, ordered, state, blocked, rivals)
+    return Failure(key, ordered, state, blocked, concurrent)

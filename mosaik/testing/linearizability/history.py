@@ -1,4 +1,4 @@
-"""What clients did and saw: a history of operations, each with its beginning and its end."""
+"""The record of what clients requested and observed."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ __all__ = ["UNKNOWN", "History", "Operation", "Unknown"]
 
 
 class Unknown:
-    """The output of an operation whose outcome nobody knows. There is one, and a copy of it is it."""
+    """The type of `UNKNOWN`, the output of an operation with an unknown outcome.
+
+    It is a singleton, even after copying or pickling.
+    """
 
     def __repr__(self) -> str:
         return "unknown"
@@ -25,15 +28,15 @@ class Operation(NamedTuple):
     """One operation of one client.
 
     Attributes:
-        key: what it was done to; operations on different keys know nothing of each other.
-        input: what was asked for.
-        output: what was answered; of one that has no end nobody knows, whatever stands here (`UNKNOWN`).
-        call: when it began, on any clock that all operations of a history share.
-        ended: when it was answered; None when it was not. It may then take effect at any time after its
-            call, or never.
-        client: who did it, for people.
-        entry: the index of its entry in the log, as its client was told; None when it was not told. Commands
-            on one key took effect in the order of the log.
+        key: The object that it acts on. Operations on different keys are independent.
+        input: The command or query.
+        output: The result. It is ignored if `ended` is None.
+        call: The start time, on any clock that all operations of the history share.
+        ended: The time of the response, or None if the outcome is unknown. The operation may then
+            take effect at any time after `call`, or never.
+        client: A label for the client, used only in messages.
+        entry: The log index that the client received, or None. Commands on one key must take effect
+            in the order of their indexes.
     """
 
     key: Hashable
@@ -46,16 +49,16 @@ class Operation(NamedTuple):
 
     def __str__(self) -> str:
         span = f"{self.call:g}-" + ("" if self.ended is None else f"{self.ended:g}")
-        who = "" if self.client is None else f"{self.client}: "
-        where = "" if self.entry is None else f" (entry {self.entry})"
-        return f"[{span}] {who}{self.key!r} {self.input} -> {self.output}{where}"
+        client = "" if self.client is None else f"{self.client}: "
+        entry = "" if self.entry is None else f" (entry {self.entry})"
+        return f"[{span}] {client}{self.key!r} {self.input} -> {self.output}{entry}"
 
 
 class History:
-    """Records operations while they happen.
+    """A recorder of concurrent operations, with a logical clock.
 
-    `begin` and exactly one of `end`, `lose` and `drop` are called for each. One that nobody ended is open: it
-    counts as unknown.
+    Call `begin` for each operation, and later one of `end`, `mark_unknown` and `discard`. An
+    operation that is never finished has an unknown outcome. The class is not thread-safe.
     """
 
     def __init__(self) -> None:
@@ -70,30 +73,45 @@ class History:
         return iter(self.operations())
 
     def mark(self) -> int:
-        """This moment, on the history's clock: for noting when faults came and went."""
-        # A counter is all that is needed of a clock: it tells which of two events came first.
+        """Advance the history's clock and return its time. Use it to record when faults occur."""
+        # A counter suffices, because only the order of events matters.
         self._clock += 1
         return self._clock
 
     def begin(self, key: Hashable, input_: Any, *, client: Hashable = None) -> int:
-        """An operation begins; answers the number by which it is ended."""
-        number = self.mark()
-        self._open[number] = Operation(key, input_, UNKNOWN, number, None, client)
-        return number
+        """Record the start of an operation.
 
-    def end(self, number: int, output: Any, *, entry: int | None = None) -> None:
-        """It was answered; a command, perhaps, with its place in the log."""
-        operation = self._open.pop(number)
+        Args:
+            key: The object that it acts on.
+            input_: The command or query.
+            client: A label for messages.
+
+        Returns:
+            The id to pass to `end`, `mark_unknown` or `discard`.
+        """
+        operation_id = self.mark()
+        self._open[operation_id] = Operation(key, input_, UNKNOWN, operation_id, None, client)
+        return operation_id
+
+    def end(self, operation_id: int, output: Any, *, entry: int | None = None) -> None:
+        """Record the result of an operation.
+
+        Args:
+            operation_id: The id that `begin` returned.
+            output: The result.
+            entry: The log index of a command, if the client received one.
+        """
+        operation = self._open.pop(operation_id)
         self._closed.append(operation._replace(output=output, ended=self.mark(), entry=entry))
 
-    def mark_unknown(self, number: int) -> None:
-        """Its outcome is unknown: it stays open for ever."""
-        self._closed.append(self._open.pop(number))
+    def mark_unknown(self, operation_id: int) -> None:
+        """Record that the outcome is unknown. The operation may take effect at any later time."""
+        self._closed.append(self._open.pop(operation_id))
 
-    def discard(self, number: int) -> None:
-        """It was certainly not done."""
-        del self._open[number]
+    def discard(self, operation_id: int) -> None:
+        """Remove an operation that certainly did not take effect."""
+        del self._open[operation_id]
 
     def operations(self) -> list[Operation]:
-        """All of them, in the order in which they began."""
+        """Return all operations in the order in which they began."""
         return sorted([*self._closed, *self._open.values()], key=lambda each: each.call)

@@ -1,4 +1,4 @@
-"""The specification of `mosaik.machines.Map`, one key at a time."""
+"""The sequential specification of `mosaik.machines.Map`."""
 
 from __future__ import annotations
 
@@ -13,29 +13,33 @@ __all__ = ["MapModel"]
 
 
 class MapModel:
-    """What is under one key of a `Map`; inputs are the machine's own commands and queries, outputs what it
-    answers. Commands on all keys at once are not for it."""
+    """A `Model` of one key of a `Map`. The state is the value, or None if the key is absent.
+
+    The inputs are `Map.Get`, `Map.Insert`, `Map.Remove` and `Map.Exchange`, and the outputs are
+    their results. Commands and queries that span all keys are not supported.
+    """
 
     def initial(self, key: Hashable) -> Any:
+        """Return None, because every key starts absent."""
         del key
 
     def step(self, state: Any, input: Any, output: Any) -> Any:
-        """See `Model.step`; a state is the value, None without one."""
+        """Return the next state, or `ILLEGAL`. See `Model.step`."""
         match input:
             case Map.Get():
-                answer, after = state, state
+                result, after = state, state
             case Map.Insert():
-                answer, after = state, input.value
+                result, after = state, input.value
             case Map.Remove():
-                answer, after = state, None
+                result, after = state, None
             case Map.Exchange():
-                answer = state == input.expected
-                after = input.new if answer else state
+                result = state == input.expected
+                after = input.new if result else state
             case _:
-                raise TypeError(f"{input!r} is not about one key of a Map")
-        return after if output is UNKNOWN or _is(output, answer) else ILLEGAL
+                raise TypeError(f"{input!r} is not an operation on one key of a Map")
+        return after if output is UNKNOWN or _is_equal(output, result) else ILLEGAL
 
 
-def _is(output: Any, answer: Any) -> bool:
-    # NaN is not equal to itself, and may be read all the same.
-    return bool(output == answer or (output != output and answer != answer))
+def _is_equal(output: Any, result: Any) -> bool:
+    # NaN does not equal itself, but it is a valid value to read.
+    return bool(output == result or (output != output and result != result))

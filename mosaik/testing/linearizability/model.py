@@ -1,4 +1,4 @@
-"""Sequential specifications: what one client alone would see."""
+"""Sequential specifications: the `Model` protocol and a register that implements it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ S = TypeVar("S", bound=Hashable)
 
 
 class _Illegal:
-    """No state."""
+    """The type of `ILLEGAL`."""
 
     def __repr__(self) -> str:
         return "refused"
@@ -22,28 +22,36 @@ class _Illegal:
         return "ILLEGAL"
 
 
-#: What a model answers when an output cannot be.
+#: The value that `Model.step` returns if an operation cannot have the given output.
 ILLEGAL: Final[Any] = _Illegal()
 
 
 class Model(Protocol[S]):
-    """What the object of one key is, and what operations do to it."""
+    """The sequential behavior of the object under one key.
+
+    States must be hashable and immutable. States that behave alike should compare equal.
+    """
 
     def initial(self, key: Hashable) -> S:
-        """The state before all operations; states are hashable and equal when they behave alike."""
+        """Return the state of a key before any operation."""
         ...
 
     def step(self, state: S, input: Any, output: Any) -> S:
-        """The state after an operation; `ILLEGAL` when it could not have had this output in that state.
+        """Apply one operation to a state.
 
         Args:
-            output: `UNKNOWN` fits every state.
+            state: The state before the operation. It must not be modified.
+            input: The command or query.
+            output: The result that the client observed. `UNKNOWN` must be accepted in every state.
+
+        Returns:
+            The state after the operation, or `ILLEGAL` if it cannot return `output` in `state`.
         """
         ...
 
 
 class _Absent:
-    """There is no value. One object says so, also after pickling and copying."""
+    """The type of `ABSENT`. It is a singleton, even after copying or pickling."""
 
     def __repr__(self) -> str:
         return "absent"
@@ -57,43 +65,46 @@ ABSENT: Final[Any] = _Absent()
 
 
 class Read(NamedTuple):
-    """Its output is the value."""
+    """A `Register` operation whose output is the current value."""
 
 
 class Write(NamedTuple):
-    """Its output does not matter."""
+    """A `Register` operation that sets the value. Its output is ignored."""
 
     value: Hashable
 
 
 class CompareExchange(NamedTuple):
-    """Writes ``new`` where it finds ``expected``; its output says whether it did."""
+    """A `Register` operation that writes `new` if the value is `expected`. Its output is whether it did."""
 
     expected: Hashable
     new: Hashable
 
 
 class Append(NamedTuple):
-    """Adds to a text; its output does not matter."""
+    """A `Register` operation that appends to a string value. Its output is ignored."""
 
     text: str
 
 
 class Register:
-    """One value that is read, written, and compared and exchanged.
+    """A `Model` of a single value, with the operations `Read`, `Write`, `CompareExchange` and
+    `Append`.
 
     Args:
-        initial: of every key.
+        initial: The initial value of every key.
     """
 
     def __init__(self, initial: Hashable = ABSENT) -> None:
         self._initial = initial
 
     def initial(self, key: Hashable) -> Hashable:
+        """Return the initial value."""
         del key
         return self._initial
 
     def step(self, state: Hashable, input: Any, output: Any) -> Any:
+        """Return the next state, or `ILLEGAL`. See `Model.step`."""
         match input:
             case Read():
                 return state if output is UNKNOWN or output == state else ILLEGAL
@@ -107,4 +118,4 @@ class Register:
                     return ILLEGAL
                 return new if done else state
             case _:
-                raise TypeError(f"a register knows no {input!r}")
+                raise TypeError(f"{input!r} is not a register operation")

@@ -1,4 +1,4 @@
-"""Whether a history can show anything: one in which nothing could have gone wrong proves nothing."""
+"""Checks that a history could have revealed a bug. One without concurrency or failover proves little."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from mosaik.testing.linearizability.history import Operation
 
 __all__ = ["Vacuous", "assert_not_vacuous", "with_stale_read"]
 
-#: Of the operations that were answered, at least so many must be of each kind that matters,
-SHARE: Final = 0.05
-#: so many begin while another one is under way,
-CONCURRENT: Final = 0.1
-#: and so many while one on the same key is: operations on different keys have no order to get wrong.
-RIVALS: Final = 0.01
+#: The minimum fraction of completed operations that are reads, and that are exchanges.
+_MIN_KIND: Final = 0.05
+#: The minimum fraction that overlap the previous operation.
+_MIN_CONCURRENT: Final = 0.1
+#: The minimum fraction that overlap the previous operation on the same key.
+_MIN_CONCURRENT_ON_KEY: Final = 0.01
 
-Kind = Callable[[Operation], bool]
+Predicate = Callable[[Operation], bool]
 
 
 class Vacuous(AssertionError):
-    """A history shows too little to conclude anything from it."""
+    """The history exercises too little for its linearizability to mean anything."""
 
 
-def _answered_true(each: Operation) -> bool:
+def _returned_true(each: Operation) -> bool:
     return each.output is True
 
 
@@ -33,110 +33,127 @@ def assert_not_vacuous(
     operations: Sequence[Operation],
     changes: Sequence[tuple[float, float]],
     *,
-    is_read: Kind,
-    is_exchange: Kind | None = None,
-    succeeded: Kind = _answered_true,
+    is_read: Predicate,
+    is_exchange: Predicate | None = None,
+    succeeded: Predicate = _returned_true,
 ) -> None:
-    """Requires what makes a history worth checking.
+    """Assert that a history contains the situations in which a replication bug would be visible.
+
+    The history must meet all of these conditions:
+
+    - At least 5% of the completed operations are reads.
+    - If `is_exchange` is given, at least 5% are exchanges, and one of them succeeded.
+    - At least 10% overlap the previous operation, and 1% the previous one on the same key.
+    - Some operation was in flight during a leader change.
+    - After a leader change, a client read a key that was written before it.
 
     Args:
-        operations: in the order in which they began, as `History.operations` gives them.
-        changes: when leaders changed: from the old one's end to the new one's beginning, on the history's
-            clock (`History.mark`).
-        is_read: tells a strong read.
-        is_exchange: tells a compare-and-exchange, whose answer depends on what was there before; for a machine
-            that has none, leave it out.
-        succeeded: tells an exchange that found what it expected; one that was answered True, when not given.
+        operations: The operations in the order in which they began, as from `History.operations`.
+        changes: For each leader change, when the old leader stopped and when the new one started.
+            The times are those of `History.mark`.
+        is_read: Returns whether an operation is a strong read.
+        is_exchange: Returns whether an operation is a compare-and-exchange. Omit it if the state
+            machine has none.
+        succeeded: Returns whether an exchange succeeded. The default is that its output is True.
 
     Raises:
-        Vacuous: fewer than a twentieth of the operations that were answered are reads, or exchanges; no
-            exchange was done; few ran at the same time on one key; none was under way while a leader changed;
-            or nobody asked a new leader for what had been written before it led.
+        Vacuous: A condition is not met. The message says which.
     """
-    ended = [each for each in operations if each.ended is not None]
-    _require_share("reads", is_read, ended)
-    exchanged = is_exchange or _never
+    completed = [each for each in operations if each.ended is not None]
+    _require_share("reads", is_read, completed)
+    exchanges = is_exchange or _never
     if is_exchange is not None:
-        _require_share("exchanges", is_exchange, ended)
-        if not any(is_exchange(each) and succeeded(each) for each in ended):
+        _require_share("exchanges", is_exchange, completed)
+        if not any(is_exchange(each) and succeeded(each) for each in completed):
             raise Vacuous(
-                "no exchange found what it expected; succeeded= tells those that did, unless they answer True"
+                "no exchange succeeded; pass succeeded= if a successful exchange does "
+                "not return True"
             )
     by_key: defaultdict[Hashable, list[Operation]] = defaultdict(list)
-    for each in ended:
+    for each in completed:
         by_key[each.key].append(each)
-    rivals = (RIVALS, by_key.values(), " on their key")
-    for share, of, where in ((CONCURRENT, [ended], ""), rivals):
-        overlaps = sum(map(_overlaps, of))
-        if overlaps < share * len(ended):
+    per_key = (_MIN_CONCURRENT_ON_KEY, by_key.values(), " on the same key")
+    for share, groups, where in ((_MIN_CONCURRENT, [completed], ""), per_key):
+        overlaps = sum(map(_count_overlaps, groups))
+        if overlaps < share * len(completed):
             raise Vacuous(
-                f"{overlaps} of {len(ended)} began during the one before{where}: one at a time"
+                f"only {overlaps} of {len(completed)} operations overlap the previous "
+                f"one{where}: use more concurrent clients"
             )
-    # One that nobody answered proves nothing here, unless it was asked meanwhile: it may have been lost long
-    # before.
+    # An operation with an unknown outcome counts only if it began during the change. An earlier one
+    # may have been lost long before.
     if not any(
-        each.call < over and began < (each.call if each.ended is None else each.ended)
-        for began, over in changes
+        each.call < end and start < (each.call if each.ended is None else each.ended)
+        for start, end in changes
         for each in operations
     ):
         raise Vacuous(
-            f"no operation was under way during any of {len(changes)} leader changes; those that were "
-            "refused or failed do not count, so let clients work before the leader goes, and until they are "
-            "answered again"
+            f"no operation was in flight during any of {len(changes)} leader changes; "
+            "rejected and failed operations do not count, so keep the clients running "
+            "from before the leader fails until they get results again"
         )
     written: dict[object, float] = {}
-    for each in ended:
-        # An exchange that did not find what it expected wrote nothing.
-        if not is_read(each) and (not exchanged(each) or succeeded(each)):
+    for each in completed:
+        # A failed exchange writes nothing.
+        if not is_read(each) and (not exchanges(each) or succeeded(each)):
             written[each.key] = min(each.ended or 0, written.get(each.key, float("inf")))
     if not any(
-        over < each.call and written.get(each.key, over) < began
-        for began, over in changes
-        for each in ended
-        if is_read(each) or exchanged(each)
+        end < each.call and written.get(each.key, end) < start
+        for start, end in changes
+        for each in completed
+        if is_read(each) or exchanges(each)
     ):
-        raise Vacuous("nobody asked a new leader for what had been written before it led")
+        raise Vacuous(
+            "after a leader change, no client read a key that was written before the change"
+        )
 
 
-def _overlaps(answered: Sequence[Operation]) -> int:
-    return sum(one.call < other.call < (one.ended or 0) for one, other in pairwise(answered))
+def _count_overlaps(completed: Sequence[Operation]) -> int:
+    return sum(one.call < other.call < (one.ended or 0) for one, other in pairwise(completed))
 
 
 def _never(_: Operation) -> bool:
     return False
 
 
-def _require_share(kind: str, wanted: Kind, answered: Sequence[Operation]) -> None:
-    found = sum(map(wanted, answered))
-    if not answered or found < len(answered) * SHARE:
-        raise Vacuous(f"{found} of {len(answered)} operations are {kind}: too few")
+def _require_share(kind: str, predicate: Predicate, completed: Sequence[Operation]) -> None:
+    count = sum(map(predicate, completed))
+    if not completed or count < len(completed) * _MIN_KIND:
+        raise Vacuous(f"only {count} of {len(completed)} operations are {kind}")
 
 
 def with_stale_read(
-    operations: Sequence[Operation], *, is_read: Kind, written: Callable[[Operation], object | None]
+    operations: Sequence[Operation],
+    *,
+    is_read: Predicate,
+    written: Callable[[Operation], object | None],
 ) -> list[Operation]:
-    """A copy in which one read saw what had been overwritten long before; no checker may let it pass.
+    """Return a copy of a history in which one read returns an overwritten value.
+
+    The copy is not linearizable. Use it to verify that a model and the checker would catch a stale
+    read.
 
     Args:
-        operations: of which no two write the same value under one key.
-        is_read: tells a strong read.
-        written: the value that an operation put there for certain; None when it did not.
+        operations: The operations in the order in which they began. No two may write the same value
+            to the same key.
+        is_read: Returns whether an operation is a strong read.
+        written: Returns the value that an operation certainly wrote, or None.
 
     Raises:
-        Vacuous: there is no read after two writes that followed each other.
+        Vacuous: No read follows two consecutive writes to its key.
     """
-    for at in range(len(operations) - 1, -1, -1):
-        read = operations[at]
+    for position in range(len(operations) - 1, -1, -1):
+        read = operations[position]
         if read.ended is None or not is_read(read):
             continue
         before = [
             each
-            for each in operations[:at]
+            for each in operations[:position]
             if each.key == read.key and each.ended is not None and each.ended < read.call
         ]
         writes = [each for each in before if written(each) is not None]
         for old in writes:
             if any(old.ended is not None and old.ended < new.call for new in writes):
                 stale = read._replace(output=written(old))
-                return [*operations[:at], stale, *operations[at + 1 :]]
-    raise Vacuous("no read can be made stale: none follows two writes of its key")
+                return [*operations[:position], stale, *operations[position + 1 :]]
+    raise Vacuous("no read can be made stale: none follows two writes to its key")

@@ -1,4 +1,4 @@
-"""What operations on a `Map` are, for whoever asks about a history of them."""
+"""Classification of the operations in a history of a `Map`."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ __all__ = ["inserted", "is_exchange", "is_read"]
 
 
 def is_read(each: Operation) -> bool:
-    """Whether it is a strong read."""
+    """Return whether the operation is a strong read."""
     return isinstance(each.input, Map.Get)
 
 
 def is_exchange(each: Operation) -> bool:
-    """Whether it is a compare-and-exchange."""
+    """Return whether the operation is a compare-and-exchange."""
     return isinstance(each.input, Map.Exchange)
 
 
@@ -25,5 +25,5 @@ def _is_insertion(each: Operation) -> bool:
 
 
 def inserted(each: Operation) -> Any:
-    """The value that it put there for certain; None when it did not."""
+    """Return the value that the operation certainly inserted, or None."""
     return each.input.value if _is_insertion(each) and each.ended is not None else None

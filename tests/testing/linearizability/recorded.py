@@ -1,4 +1,4 @@
-"""Histories that others recorded, as kept with Porcupine: where they are, and how they are read."""
+"""Parsers for the recorded histories in the test data of Porcupine, a checker written in Go."""
 
 from __future__ import annotations
 
@@ -18,61 +18,63 @@ from mosaik.testing.linearizability import (
 
 __all__ = ["data", "read_jepsen", "read_kv", "verdicts"]
 
-ROOT = Path(__file__).resolve().parent.parent.parent
+ROOT = Path(__file__).resolve().parents[3]
 
 
 def data() -> Path | None:
-    """The directory with the histories; None when it is not on this machine."""
-    place = (
+    """Return the directory with the histories, or None if it is not on this machine."""
+    directory = (
         Path(os.environ.get("MOSAIK_SHARED_DATA", ROOT.parent / "shared" / "data")) / "porcupine"
     )
-    return place if place.is_dir() else None
+    return directory if directory.is_dir() else None
 
 
 def verdicts() -> dict[Path, bool]:
-    """Each history and whether it is linearizable."""
-    place = data()
-    if place is None:
+    """Return the path of each history, with whether it is linearizable."""
+    directory = data()
+    if directory is None:
         return {}
-    lines = (place / "jepsen" / "expected.tsv").read_text().splitlines()
-    found = {
-        place / "jepsen" / name: verdict == "linearizable"
+    lines = (directory / "jepsen" / "expected.tsv").read_text().splitlines()
+    jepsen = {
+        directory / "jepsen" / name: verdict == "linearizable"
         for name, verdict in (line.split() for line in lines)
     }
-    return found | {path: path.stem.endswith("ok") for path in (place / "kv").glob("*.txt")}
+    return jepsen | {path: path.stem.endswith("ok") for path in (directory / "kv").glob("*.txt")}
 
 
 _EVENT = re.compile(r"(\d+)\s+:(invoke|ok|fail|info)\s+:(read|write|cas)\s+(.*)")
 
 
 def read_jepsen(path: Path) -> list[Operation]:
-    """One register, read, written, and compared and exchanged."""
+    """Parse a Jepsen log of read, write and compare-and-set operations on one register."""
     history, running = History(), dict[str, int]()
     for line in path.read_text().splitlines():
         match = _EVENT.search(line)
         if match is None:
             continue
-        process, kind, what, value = match.groups()
+        process, kind, function, value = match.groups()
         if kind == "invoke":
-            running[process] = history.begin("register", _asked(what, value), client=process)
+            running[process] = history.begin(
+                "register", _parse_input(function, value), client=process
+            )
         elif kind == "ok":
-            output = _value(value) if what == "read" else True if what == "cas" else None
+            output = _value(value) if function == "read" else True if function == "cas" else None
             history.end(running.pop(process), output)
         elif kind == "info":
             history.mark_unknown(running.pop(process))
-        elif what == "cas":
-            # The comparison failed, which is an answer.
+        elif function == "cas":
+            # A failed comparison is a result, not an error.
             history.end(running.pop(process), False)
         else:
             history.discard(running.pop(process))
     return history.operations()
 
 
-def _asked(what: str, value: str) -> object:
-    if what == "cas":
+def _parse_input(function: str, value: str) -> object:
+    if function == "cas":
         expected, new = map(int, value.strip("[]").split())
         return CompareExchange(expected, new)
-    return Read() if what == "read" else Write(int(value))
+    return Read() if function == "read" else Write(int(value))
 
 
 def _value(text: str) -> object:
@@ -85,15 +87,15 @@ _PAIR = re.compile(
 
 
 def read_kv(path: Path) -> list[Operation]:
-    """Texts under keys, got, put and appended to; a text that was never put is empty."""
+    """Parse a log of get, put and append operations on string values, which start empty."""
     history, running = History(), dict[str, int]()
     for line in path.read_text().splitlines():
         match = _PAIR.search(line)
         assert match is not None, line
-        process, kind, what, key, _, value = match.groups()
+        process, kind, function, key, _, value = match.groups()
         if kind == "invoke":
-            asked = {"get": Read(), "put": Write(value), "append": Append(value)}[what]
-            running[process] = history.begin(key, asked, client=process)
+            input_ = {"get": Read(), "put": Write(value), "append": Append(value)}[function]
+            running[process] = history.begin(key, input_, client=process)
         else:
-            history.end(running.pop(process), value if what == "get" else None)
+            history.end(running.pop(process), value if function == "get" else None)
     return history.operations()

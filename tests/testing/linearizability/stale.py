@@ -1,4 +1,4 @@
-"""Whether the checker would have seen a stale read in a history of a `Map`."""
+"""A self-test of the checker on a real history of a `Map`."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ __all__ = ["assert_linearizable_and_stale_read_caught"]
 
 
 def assert_linearizable_and_stale_read_caught(operations: Sequence[Operation]) -> None:
-    """The history has an order, and a copy with one stale read has none.
+    """Assert that the history is linearizable, and that a copy with one stale read is not.
 
-    Both are asked here, of the same operations: a history from which writes were left out is rejected
-    with or without a stale read, and that would show nothing of the checker.
+    Both checks must use the same operations. A history that lacks some writes would be rejected
+    even without the stale read, which would prove nothing about the checker.
 
     Raises:
-        NotLinearizable: the history has no order as it is.
-        Vacuous: no read can be made stale.
+        NotLinearizable: The unmodified history is not linearizable.
+        Vacuous: No read can be made stale.
     """
     assert_linearizable(operations)
     stale = with_stale_read(operations, is_read=is_read, written=inserted)
-    assert check_linearizable(stale), "the checker let a stale read pass"
+    assert check_linearizable(stale), "the checker accepted a stale read"

@@ -1,4 +1,4 @@
-"""The checker: small histories whose answer anybody can see, and all small ones, against a slow oracle."""
+"""The checker on hand-written histories, and on random ones against a brute-force oracle."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ from mosaik.testing.linearizability import (
 K = "k"
 
 
-def op(asked: Any, output: Any, call: float, ended: float | None, key: str = K) -> Operation:
-    return Operation(key, asked, output, call, ended)
+def op(input_: Any, output: Any, call: float, ended: float | None, key: str = K) -> Operation:
+    return Operation(key, input_, output, call, ended)
 
 
-def test_one_after_the_other() -> None:
+def test_checker_accepts_sequential_history() -> None:
     assert_linearizable(
         [
             op(Read(), ABSENT, 0, 1),
@@ -48,10 +48,10 @@ def test_one_after_the_other() -> None:
     )
 
 
-def test_a_stale_read_is_named() -> None:
+def test_checker_reports_stale_read() -> None:
     history = [op(Write(1), None, 0, 1), op(Write(2), None, 2, 3), op(Read(), 1, 4, 5)]
     with pytest.raises(
-        NotLinearizable, match=r"the state is 2, and this one does not fit"
+        NotLinearizable, match=r"the state is 2, in which this operation is illegal"
     ) as raised:
         assert_linearizable(history, Register())
     (failure,) = raised.value.failures
@@ -60,19 +60,19 @@ def test_a_stale_read_is_named() -> None:
     assert "[4-5] 'k' Read() -> 1" in str(failure)
 
 
-def test_what_runs_at_once_may_come_in_any_order() -> None:
+def test_checker_allows_any_order_of_concurrent_operations() -> None:
     write = op(Write(1), None, 0, 9)
     assert_linearizable([write, op(Read(), ABSENT, 1, 2), op(Read(), 1, 3, 4)], Register())
     backwards = [write, op(Read(), 1, 1, 2), op(Read(), ABSENT, 3, 4)]
     assert check_linearizable(backwards, Register())
 
 
-def test_calls_and_ends_at_one_time_overlap() -> None:
+def test_checker_treats_call_and_return_at_same_time_as_concurrent() -> None:
     assert_linearizable([op(Write(1), None, 0, 5), op(Read(), ABSENT, 5, 6)], Register())
 
 
-def test_what_ran_at_once_comes_in_the_order_of_the_log_where_that_is_known() -> None:
-    """Else the second write, which was acknowledged and is lost, could have been overwritten by the first."""
+def test_checker_orders_concurrent_commands_by_log_index() -> None:
+    """Otherwise a lost second write could be explained as overwritten by the first."""
     one, other = op(Write(1), None, 0, 9), op(Write(2), None, 1, 8)
     seen = op(Read(), 1, 10, 11)
     assert_linearizable([one, other, seen], Register())
@@ -82,24 +82,24 @@ def test_what_ran_at_once_comes_in_the_order_of_the_log_where_that_is_known() ->
         assert_linearizable([one._replace(entry=34), other._replace(entry=35), seen], Register())
 
 
-def test_an_unknown_outcome_may_be_seen_late_or_never() -> None:
+def test_unknown_outcome_may_take_effect_late_or_never() -> None:
     lost = op(Write(1), UNKNOWN, 0, None)
     for later in (ABSENT, 1):
         assert_linearizable([lost, op(Read(), ABSENT, 1, 2), op(Read(), later, 5, 6)], Register())
     assert check_linearizable([lost, op(Read(), 1, 1, 2), op(Read(), ABSENT, 5, 6)], Register())
     assert check_linearizable(
         [op(Read(), 1, 1, 2)], Register()
-    )  # dropped, it would explain nothing
+    )  # without the open write, nothing explains the read
 
 
-def test_what_stands_as_the_output_of_an_open_operation_was_not_said() -> None:
-    """Whoever converts a log of his own writes None there."""
+def test_checker_ignores_output_of_open_operation() -> None:
+    """A converter for another log format may put None there."""
     lost = op(Write(1), None, 0, None)
     for seen in (Register().initial("k"), 1):
         assert check_linearizable([lost, op(Read(), seen, 1, 2)], Register()) == []
 
 
-def test_keys_know_nothing_of_each_other() -> None:
+def test_checker_treats_keys_independently() -> None:
     history = [
         op(Write(1), None, 0, 1, "a"),
         op(Read(), ABSENT, 2, 3, "b"),
@@ -110,21 +110,21 @@ def test_keys_know_nothing_of_each_other() -> None:
 
 
 @pytest.mark.slow
-def test_ten_thousand_operations_on_a_hundred_keys() -> None:
-    """Five at a time run on one key. And then one read among them is made stale."""
+def test_checker_handles_ten_thousand_operations_on_hundred_keys() -> None:
+    """Five operations at a time run on one key. The second check makes one read wrong."""
     history = History()
     running: list[tuple[int, Any]] = []
     for number in range(10_000):
         key = number // 5 % 100
-        asked = Read() if number % 3 == 0 else Write(number)
-        running.append((history.begin(key, asked), None))
+        input_ = Read() if number % 3 == 0 else Write(number)
+        running.append((history.begin(key, input_), None))
         if len(running) == 20:
             done, _ = running.pop(0)
             history.end(done, None)
     operations = history.operations()
     values: dict[Any, Any] = {}
     answered: list[Operation] = []
-    # Of each five the last takes effect first: the order of their calls does not fit.
+    # In each group of five the last takes effect first, so the call order is not a valid order.
     for each in (one for at in range(0, 10_000, 5) for one in reversed(operations[at : at + 5])):
         values[each.key] = (
             each.input.value if isinstance(each.input, Write) else values.get(each.key, ABSENT)
@@ -139,25 +139,26 @@ def test_ten_thousand_operations_on_a_hundred_keys() -> None:
     assert failure.blocked.output == -1
 
 
-# -- against an oracle that tries every order -----------------------------------------------------------
+# -- comparison with a brute-force oracle
+# ---------------------------------------------------------------
 
 
 def oracle(history: list[Operation]) -> bool:
-    """Herlihy and Wing's definition, word for word."""
-    must = [each for each in history if each.ended is not None]
-    may = [each for each in history if each.ended is None]
+    """Apply Herlihy and Wing's definition literally, by trying every order."""
+    completed = [each for each in history if each.ended is not None]
+    still_open = [each for each in history if each.ended is None]
     model = Register()
-    for count in range(len(may) + 1):
-        for chosen in permutations(may, count):
-            for order in permutations([*must, *chosen]):
+    for count in range(len(still_open) + 1):
+        for chosen in permutations(still_open, count):
+            for order in permutations([*completed, *chosen]):
                 if _in_time(order) and _fits(order, model):
                     return True
     return False
 
 
 def _in_time(order: tuple[Operation, ...]) -> bool:
-    told = [each.entry for each in order if each.entry is not None]
-    return told == sorted(told) and not any(
+    indexes = [each.entry for each in order if each.entry is not None]
+    return indexes == sorted(indexes) and not any(
         later.ended is not None and later.ended < earlier.call
         for at, earlier in enumerate(order)
         for later in order[at + 1 :]
@@ -177,9 +178,9 @@ values = st.integers(0, 2)
 
 
 @st.composite
-def operations(draw: st.DrawFn, endless: int = 1) -> Operation:
-    """Any; so many of six have no end."""
-    asked = draw(
+def operations(draw: st.DrawFn, open_sixths: int = 1) -> Operation:
+    """Draw an operation. It is open with a probability of `open_sixths` in six."""
+    input_ = draw(
         st.one_of(
             st.just(Read()),
             st.builds(Write, values),
@@ -187,14 +188,14 @@ def operations(draw: st.DrawFn, endless: int = 1) -> Operation:
         )
     )
     call = draw(st.integers(0, 12))
-    if draw(st.integers(0, 5)) < endless:
-        return op(asked, UNKNOWN, call, None)
+    if draw(st.integers(0, 5)) < open_sixths:
+        return op(input_, UNKNOWN, call, None)
     outputs = {
         Read: st.one_of(values, st.just(ABSENT)),
         Write: st.none(),
         CompareExchange: st.booleans(),
     }
-    return op(asked, draw(outputs[type(asked)]), call, call + draw(st.integers(1, 6)))
+    return op(input_, draw(outputs[type(input_)]), call, call + draw(st.integers(1, 6)))
 
 
 histories = st.lists(operations(), max_size=6)
@@ -203,42 +204,42 @@ histories = st.lists(operations(), max_size=6)
 @pytest.mark.slow
 @settings(max_examples=600, deadline=None)
 @given(histories)
-def test_it_agrees_with_the_definition(history: list[Operation]) -> None:
+def test_checker_agrees_with_oracle(history: list[Operation]) -> None:
     assert (check_linearizable(history, Register()) == []) == oracle(history)
 
 
 @pytest.mark.slow
 @settings(max_examples=600, deadline=None)
-@given(st.lists(operations(endless=3), max_size=6))
-def test_it_agrees_where_many_outcomes_are_unknown(history: list[Operation]) -> None:
+@given(st.lists(operations(open_sixths=3), max_size=6))
+def test_checker_agrees_with_oracle_on_many_unknown_outcomes(history: list[Operation]) -> None:
     assert (check_linearizable(history, Register()) == []) == oracle(history)
 
 
 @pytest.mark.slow
 @settings(max_examples=600, deadline=None)
-@given(st.lists(operations(endless=2), max_size=6), st.permutations([1, 2, 3, 4, None, None]))
-def test_it_agrees_where_places_in_the_log_are_known(
-    history: list[Operation], places: list[int | None]
+@given(st.lists(operations(open_sixths=2), max_size=6), st.permutations([1, 2, 3, 4, None, None]))
+def test_checker_agrees_with_oracle_on_known_log_indexes(
+    history: list[Operation], indexes: list[int | None]
 ) -> None:
-    placed = [
-        each if each.ended is None or isinstance(each.input, Read) else each._replace(entry=place)
-        for each, place in zip(history, places, strict=False)
+    indexed = [
+        each if each.ended is None or isinstance(each.input, Read) else each._replace(entry=index)
+        for each, index in zip(history, indexes, strict=False)
     ]
-    assert not disagrees(placed)
+    assert not disagrees(indexed)
 
 
-def test_many_unknown_outcomes_take_no_time() -> None:
-    """Thirty of them could have happened in a billion ways."""
+def test_checker_is_fast_with_many_unknown_outcomes() -> None:
+    """Thirty open operations have a billion subsets."""
     lost = [op(Write(1000 + n), UNKNOWN, n, None) for n in range(30)]
     seen = [op(Read(), 1000 + n, 100 + 2 * n, 101 + 2 * n) for n in range(0, 30, 3)]
     written = [op(Write(n), None, 200 + 2 * n, 201 + 2 * n) for n in range(200)]
     assert check_linearizable([*lost, *seen, *written], Register()) == []
-    never = op(Read(), 77, 700, 701)
-    assert check_linearizable([*lost, *seen, *written, never], Register()) != []
+    never_needed = op(Read(), 77, 700, 701)
+    assert check_linearizable([*lost, *seen, *written, never_needed], Register()) != []
 
 
 class Sum:
-    """A number to which writes add; sure of itself, it refuses what nobody knows the answer of."""
+    """A model of a counter to which writes add. It does not accept a read with an unknown output."""
 
     def initial(self, key: object) -> int:
         return 0
@@ -249,20 +250,20 @@ class Sum:
         return state + input.value if output in (None, UNKNOWN) else ILLEGAL
 
 
-def test_many_unknown_outcomes_of_the_same_take_no_time() -> None:
-    """Each order of forty payments of one amount leads to the same: none explains a balance of 41."""
+def test_checker_is_fast_with_many_identical_unknown_outcomes() -> None:
+    """Every order of forty equal deposits gives the same state, and none explains a balance of 41."""
     lost = [op(Write(1), UNKNOWN, n, None) for n in range(40)]
     assert check_linearizable([*lost, op(Read(), 40, 50, 51)], Sum()) == []
     assert check_linearizable([*lost, op(Read(), 41, 50, 51)], Sum())
 
 
-def test_what_would_take_for_ever_is_undecided_unless_another_key_fails(
+def test_checker_is_undecided_at_step_limit_unless_another_key_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(checker, "_STEPS", 10_000)
+    monkeypatch.setattr(checker, "_MAX_STEPS", 10_000)
     sums = [op(Write(2**n), UNKNOWN, n, None) for n in range(40)]
     sums.append(op(Read(), -1, 50, 51))
-    with pytest.raises(Undecided, match="the 41 operations on 'k' have an order; 40 of them"):
+    with pytest.raises(Undecided, match="the 41 operations on 'k' are linearizable; 40 of them"):
         assert_linearizable(sums, Sum())
     (failure,) = check_linearizable([*sums, op(Read(), 7, 1, 2, "other")], Sum())
     assert failure.key == "other"
@@ -295,15 +296,15 @@ def test_checker_stops_at_the_first_refuted_key() -> None:
 
 
 @pytest.mark.slow
-def test_comparing_with_what_was_reached_counts_as_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Many sets of payments come to the same sum, and each new one is compared with all of them."""
-    monkeypatch.setattr(checker, "_STEPS", 200_000)
+def test_memo_comparisons_count_toward_step_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Many subsets of the deposits have the same sum, and each new one is compared with all of them."""
+    monkeypatch.setattr(checker, "_MAX_STEPS", 200_000)
     sums = [op(Write(n), UNKNOWN, n, None) for n in range(1, 14)]
     with pytest.raises(Undecided):
         check_linearizable([*sums, op(Read(), -1, 50, 51)], Sum())
 
 
-def test_a_model_is_told_what_it_does_wrong() -> None:
+def test_checker_explains_invalid_model() -> None:
     lost, seen = op(Write(1), UNKNOWN, 0, None), op(Read(), 1, 1, 2)
 
     class Strict(Sum):
@@ -311,7 +312,7 @@ def test_a_model_is_told_what_it_does_wrong() -> None:
             return ILLEGAL if output is UNKNOWN else super().step(state, input, output)
 
     with pytest.raises(
-        TypeError, match=r"Strict.step refuses Write\(value=1\) with the output UNKN"
+        TypeError, match=r"Strict.step rejects Write\(value=1\) with the output UNKN"
     ):
         check_linearizable([lost, seen], Strict())
 
@@ -323,10 +324,10 @@ def test_a_model_is_told_what_it_does_wrong() -> None:
         check_linearizable([seen], Listing())
 
 
-def test_what_cannot_be_a_history_is_refused() -> None:
+def test_checker_rejects_malformed_and_empty_history() -> None:
     with pytest.raises(ValueError, match=r"ended before it began: \[5-1\] 'k' Write"):
         check_linearizable([op(Write(1), None, 5, 1)], Register())
-    with pytest.raises(Vacuous, match="nobody was answered anything"):
+    with pytest.raises(Vacuous, match="no operation completed"):
         assert_linearizable([op(Write(1), UNKNOWN, 0, None)], Register())
 
 
@@ -334,9 +335,10 @@ def disagrees(history: list[Operation]) -> bool:
     return (check_linearizable(history, Register()) == []) != oracle(history)
 
 
-def test_planted_bugs_disagree_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Dropping unknown outcomes; not minding how many of them were used; ends before calls of the same time;
-    forgetting to take a choice back."""
+def test_oracle_detects_planted_checker_bugs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The bugs drop or never use open operations, ignore which were used, sort returns before calls at
+    equal times, and skip the undo when backtracking.
+    """
     seen_later = [op(Write(1), UNKNOWN, 0, None), op(Read(), 1, 1, 2)]
     touching = [op(Write(1), None, 0, 5), op(Read(), ABSENT, 5, 6)]
     used_up = [
@@ -359,61 +361,61 @@ def test_planted_bugs_disagree_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
         wrong_first[1::-1] + wrong_first[2:],
     ):
         assert not disagrees(history)
-    linked, check, is_new = checker._linked, checker._check, checker._Memory.is_new
+    linked, check, is_new = checker._build_event_list, checker._check, checker._Memo.is_new
 
-    def dropping(key: Any, given_: Any, model: Any, budget: int) -> Any:
-        return check(key, [each for each in given_ if each.ended is not None], model, budget)
+    def drop_open(key: Any, history: Any, model: Any, budget: int) -> Any:
+        return check(key, [each for each in history if each.ended is not None], model, budget)
 
     with monkeypatch.context() as patch:
-        patch.setattr(checker, "_check", dropping)
+        patch.setattr(checker, "_check", drop_open)
         assert disagrees(seen_later)
 
-    def careless(memory: Any, done: int, state: Any, used: int) -> bool:
+    def ignore_used(memory: Any, done: int, state: Any, used: int) -> bool:
         del used
         return is_new(memory, done, state, 0)
 
     with monkeypatch.context() as patch:
-        patch.setattr(checker._Memory, "is_new", careless)
+        patch.setattr(checker._Memo, "is_new", ignore_used)
         assert disagrees(used_up)
 
-    def never(taken: Any, operation: Any, after: Any, model: Any) -> bool:
+    def never_needed(taken: Any, operation: Any, after: Any, model: Any) -> bool:
         del operation, after, model
         return taken.event is not None
 
     with monkeypatch.context() as patch:
-        patch.setattr(checker._Taken, "needed", never)
+        patch.setattr(checker._Choice, "is_needed", never_needed)
         assert disagrees(seen_later)
 
-    def forgetful(_: object) -> None:
-        """Leaves the event where it is not."""
+    def skip_unlift(_: object) -> None:
+        """Do not put the event back into the list."""
 
-    def early(given_: Any) -> Any:
-        return linked([each._replace(ended=each.ended - 0.5) for each in given_])
+    def end_early(history: Any) -> Any:
+        return linked([each._replace(ended=each.ended - 0.5) for each in history])
 
     with monkeypatch.context() as patch:
-        patch.setattr(checker, "_linked", early)
+        patch.setattr(checker, "_build_event_list", end_early)
         assert disagrees(touching)
     with monkeypatch.context() as patch:
-        patch.setattr(checker._Event, "unlift", forgetful)
+        patch.setattr(checker._Event, "unlift", skip_unlift)
         assert any(disagrees(h) for h in (wrong_first, wrong_first[1::-1] + wrong_first[2:]))
 
 
 # -- recording --------------------------------------------------------------------------------------------
 
 
-def test_a_history_keeps_what_nobody_ended() -> None:
+def test_history_keeps_unfinished_operations_open() -> None:
     history = History()
     done, lost, undone, running = (history.begin(K, Write(n), client=n) for n in range(4))
     history.end(done, None)
     history.mark_unknown(lost)
     history.discard(undone)
-    found = history.operations()
-    assert [(each.input.value, each.ended is None, each.output) for each in found] == [
+    recorded = history.operations()
+    assert [(each.input.value, each.ended is None, each.output) for each in recorded] == [
         (0, False, None),
         (1, True, UNKNOWN),
         (3, True, UNKNOWN),
     ]
-    assert list(history) == found
+    assert list(history) == recorded
     assert len(history) == 3
     history.end(running, None)
     assert history.operations()[-1].ended is not None

@@ -1,4 +1,4 @@
-"""The verdicts of others on histories that others recorded."""
+"""The checker agrees with Porcupine on its recorded histories."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from tests.testing.linearizability.recorded import data, read_jepsen, read_kv, v
 VERDICTS = verdicts()
 
 
-def test_the_histories_are_here_where_they_have_to_be() -> None:
+def test_recorded_histories_are_present_when_required() -> None:
     if data() is None:
         assert "shared-data" not in os.environ.get("MOSAIK_REQUIRE", "").split(",")
-        pytest.skip("the recorded histories are not on this machine; MOSAIK_SHARED_DATA names them")
+        pytest.skip("the recorded histories are missing; set MOSAIK_SHARED_DATA to their location")
     assert len(VERDICTS) >= 65
     assert set(VERDICTS.values()) == {True, False}
 
 
 @pytest.mark.parametrize("path", VERDICTS, ids=lambda path: path.name)
-def test_the_verdict_is_right(path: object) -> None:
-    (found,) = [each for each in VERDICTS if each == path]
-    jepsen = found.parent.name == "jepsen"
-    operations: list[Operation] = (read_jepsen if jepsen else read_kv)(found)
+def test_checker_matches_recorded_verdict(path: object) -> None:
+    (recorded,) = [each for each in VERDICTS if each == path]
+    jepsen = recorded.parent.name == "jepsen"
+    operations: list[Operation] = (read_jepsen if jepsen else read_kv)(recorded)
     assert len(operations) > 20
     failures = check_linearizable(operations, Register() if jepsen else Register(""))
-    assert (not failures) == VERDICTS[found], "\n".join(map(str, failures))
+    assert (not failures) == VERDICTS[recorded], "\n".join(map(str, failures))

@@ -1,4 +1,4 @@
-"""A history that shows nothing is refused, and a stale read put into a good one is found."""
+"""The detection of vacuous histories, and the injection of a stale read."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def op(input_: Any, output: Any, call: float, ended: float | None) -> Operation:
     return Operation("k", input_, output, call, ended)
 
 
-#: Two clients, and an exchange that is under way while the leader changes.
+#: Two clients, with an exchange that is in flight during the leader change.
 GOOD = [
     op(Write(1), None, 1, 4),
     op(Read(), 1, 2, 5),
@@ -53,7 +53,7 @@ GOOD = [
 CHANGES = [(11.0, 13.0)]
 
 
-def test_a_good_one_is_telling_and_its_stale_copy_is_not_accepted() -> None:
+def test_good_history_is_accepted_and_its_stale_copy_is_rejected() -> None:
     assert_not_vacuous(GOOD, CHANGES, is_read=is_read, is_exchange=is_exchange)
     assert_linearizable(GOOD, Register())
     stale = with_stale_read(GOOD, is_read=is_read, written=written)
@@ -63,25 +63,25 @@ def test_a_good_one_is_telling_and_its_stale_copy_is_not_accepted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("operations", "why"),
+    ("operations", "message"),
     [
         ([], "0 of 0 operations are reads"),
         ([each for each in GOOD if not is_read(each)] * 20, "0 of 60 operations are reads"),
         ([each for each in GOOD if not is_exchange(each)], "0 of 5 operations are exchanges"),
         (
             [each._replace(output=False) if is_exchange(each) else each for each in GOOD],
-            "no exchange found what it expected",
+            "no exchange succeeded",
         ),
         (
             [
                 each._replace(call=number * 2, ended=number * 2 + 1)
                 for number, each in enumerate(GOOD)
             ],
-            "one at a time",
+            "use more concurrent clients",
         ),
         (
             [each._replace(key=number) for number, each in enumerate(GOOD)],
-            "0 of 6 began during the one before on their key",
+            "0 of 6 operations overlap the previous one on the same key",
         ),
         (
             [each._replace(output=UNKNOWN, ended=None) if is_read(each) else each for each in GOOD],
@@ -89,42 +89,46 @@ def test_a_good_one_is_telling_and_its_stale_copy_is_not_accepted() -> None:
         ),
     ],
 )
-def test_too_little_of_something_is_vacuous(operations: list[Operation], why: str) -> None:
-    with pytest.raises(Vacuous, match=why):
+def test_history_is_vacuous_if_a_condition_is_not_met(
+    operations: list[Operation], message: str
+) -> None:
+    with pytest.raises(Vacuous, match=message):
         assert_not_vacuous(operations, CHANGES, is_read=is_read, is_exchange=is_exchange)
 
 
-def padded(length: int, input_: Any, *, beside: bool) -> list[Operation]:
-    """The good one after others, so many in all; these are on keys of their own, and run at the same time."""
+def padded(length: int, input_: Any, *, concurrent: bool) -> list[Operation]:
+    """Return `GOOD`, preceded by operations on other keys so that there are `length` in total."""
     others = length - len(GOOD)
-    ran = 30 if beside else 10
+    duration = 30 if concurrent else 10
     return [
-        Operation(number, input_, None, -20 * number, -20 * number + ran)
+        Operation(number, input_, None, -20 * number, -20 * number + duration)
         for number in range(others, 0, -1)
     ] + GOOD
 
 
 @pytest.mark.parametrize(
-    ("enough", "other", "beside", "exchanges", "why"),
+    ("enough", "other", "concurrent", "exchanges", "message"),
     [
         pytest.param(60, Write(0), True, None, "3 of 61 operations are reads", id="reads"),
         pytest.param(20, Read(), True, is_exchange, "1 of 21 operations are exc", id="exchanges"),
-        pytest.param(30, Read(), False, None, "3 of 31 began during the one", id="at once"),
-        pytest.param(300, Read(), True, None, "3 of 301 began .* on their key", id="on one key"),
+        pytest.param(30, Read(), False, None, "3 of 31 operations overlap", id="concurrent"),
+        pytest.param(
+            300, Read(), True, None, "3 of 301 operations overlap .* on the same key", id="same key"
+        ),
     ],
 )
-def test_each_share_is_just_enough_or_just_too_little(
-    enough: int, other: Any, beside: bool, exchanges: Any, why: str
+def test_each_minimum_fraction_is_exact(
+    enough: int, other: Any, concurrent: bool, exchanges: Any, message: str
 ) -> None:
-    just, more = (padded(length, other, beside=beside) for length in (enough, enough + 1))
+    just, more = (padded(length, other, concurrent=concurrent) for length in (enough, enough + 1))
     assert_not_vacuous(just, CHANGES, is_read=is_read, is_exchange=exchanges)
-    with pytest.raises(Vacuous, match=why):
+    with pytest.raises(Vacuous, match=message):
         assert_not_vacuous(more, CHANGES, is_read=is_read, is_exchange=exchanges)
 
 
-def test_an_exchange_may_answer_what_was_there() -> None:
+def test_custom_predicate_identifies_successful_exchange() -> None:
     answered = [each._replace(output=2) if is_exchange(each) else each for each in GOOD]
-    with pytest.raises(Vacuous, match="succeeded= tells those that did"):
+    with pytest.raises(Vacuous, match="pass succeeded= if a successful exchange"):
         assert_not_vacuous(answered, CHANGES, is_read=is_read, is_exchange=is_exchange)
 
     def succeeded(each: Operation) -> bool:
@@ -135,7 +139,7 @@ def test_an_exchange_may_answer_what_was_there() -> None:
     )
 
 
-def test_a_machine_without_exchanges_can_be_telling() -> None:
+def test_exchanges_are_optional() -> None:
     without = [each for each in GOOD if not is_exchange(each)]
     assert_not_vacuous(without, CHANGES, is_read=is_read)
     with pytest.raises(Vacuous, match="0 of 2 operations are reads"):
@@ -145,16 +149,17 @@ def test_a_machine_without_exchanges_can_be_telling() -> None:
 
 
 @pytest.mark.parametrize("changes", [[], [(5.2, 5.8)], [(18.0, 19.0)]])
-def test_a_change_of_leaders_that_nothing_met_does_not_count(
+def test_history_is_vacuous_if_no_operation_spans_leader_change(
     changes: list[tuple[float, float]],
 ) -> None:
     with pytest.raises(
-        Vacuous, match=r"during any of .* refused or failed do not count, so let clients"
+        Vacuous,
+        match=r"during any of .* rejected and failed operations do not count, so keep the clients",
     ):
         assert_not_vacuous(GOOD, changes, is_read=is_read, is_exchange=is_exchange)
 
 
-def test_what_was_lost_long_before_a_change_did_not_meet_it() -> None:
+def test_earlier_unknown_outcome_does_not_span_leader_change() -> None:
     long_ago = GOOD[0]._replace(ended=None, output=UNKNOWN)
     after = max(each.ended or 0 for each in GOOD) + 100
     with pytest.raises(Vacuous, match="during any of"):
@@ -163,36 +168,36 @@ def test_what_was_lost_long_before_a_change_did_not_meet_it() -> None:
         )
 
 
-def test_a_new_leader_that_is_asked_for_new_keys_only_could_have_forgotten_all() -> None:
+def test_history_is_vacuous_if_new_leader_serves_only_new_keys() -> None:
     after = [each._replace(key="new") if each.call > CHANGES[0][1] else each for each in GOOD]
-    with pytest.raises(Vacuous, match="before it led"):
+    with pytest.raises(Vacuous, match="written before the change"):
         assert_not_vacuous(after, CHANGES, is_read=is_read, is_exchange=is_exchange)
 
 
-def test_a_new_leader_is_asked_for_what_was_certainly_written_before() -> None:
-    """The key was written twice: first by what ended last, or by an exchange that wrote nothing."""
+def test_read_after_leader_change_needs_completed_earlier_write() -> None:
+    """The earliest completed write of the key counts. A failed exchange does not."""
     late = [
         op(Write(1), None, 1, 40)._replace(key="old"),
         op(Write(2), None, 2, 5)._replace(key="old"),
     ]
-    asked = op(Read(), 1, 60, 62)._replace(key="old")
+    read = op(Read(), 1, 60, 62)._replace(key="old")
     during = op(CompareExchange(0, 1), True, 20, 50)._replace(key="new")
-    rest = [during, op(Read(), None, 21, 49)._replace(key="new"), asked]
+    rest = [during, op(Read(), None, 21, 49)._replace(key="new"), read]
     assert_not_vacuous([*late, *rest], [(30.0, 45.0)], is_read=is_read, is_exchange=is_exchange)
     failed = op(CompareExchange(7, 8), False, 2, 5)._replace(key="old")
-    with pytest.raises(Vacuous, match="before it led"):
+    with pytest.raises(Vacuous, match="written before the change"):
         assert_not_vacuous(
             [failed, *rest], [(30.0, 45.0)], is_read=is_read, is_exchange=is_exchange
         )
 
 
-@pytest.mark.parametrize("only", [UNKNOWN, ABSENT, ILLEGAL], ids=repr)
-def test_what_there_is_one_of_is_still_one_after_a_journey(only: object) -> None:
-    assert pickle.loads(pickle.dumps(only)) is only
-    assert copy.deepcopy(only) is only
+@pytest.mark.parametrize("sentinel", [UNKNOWN, ABSENT, ILLEGAL], ids=repr)
+def test_sentinel_keeps_identity_after_pickle_and_copy(sentinel: object) -> None:
+    assert pickle.loads(pickle.dumps(sentinel)) is sentinel
+    assert copy.deepcopy(sentinel) is sentinel
 
 
-def test_what_nobody_knows_the_end_of_is_not_a_write_that_was_overwritten() -> None:
+def test_stale_read_does_not_use_write_with_unknown_outcome() -> None:
     lost = [op(Write(1), UNKNOWN, 1, None), op(Write(2), None, 2, 3), op(Read(), 2, 4, 5)]
     with pytest.raises(Vacuous, match="no read can be made stale"):
         with_stale_read(lost, is_read=is_read, written=written)
